@@ -49,7 +49,7 @@ class Coding:
         cells = columns[self.column]
         if not self.values:
             return np.full(len(cells), NONE)
-        values = np.array(self.values, None if cells.dtype.kind == "U" else cells.dtype)
+        values = np.array(self.values)
         nearest = np.searchsorted(values[:-1], cells)
         return np.where(values[nearest] == cells, np.array(self.numbers, np.int64)[nearest], NONE)
 

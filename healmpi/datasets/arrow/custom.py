@@ -9,8 +9,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar
 
-from healmpi.datasets.arrow import flower, formats, libraries, values
-from healmpi.datasets.arrow.base import ArrowData, ArrowSettings, Named
+from healmpi.datasets.arrow import files, flower, libraries, values
+from healmpi.datasets.formats import endings
+from healmpi.datasets.formats.options import TableSettings
+from healmpi.datasets.tables.sources import Source, stem_of
+from healmpi.datasets.user_files import Listing
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.data import Data, Dataset
 from healmpi.settings import UsageError, error_text
@@ -26,59 +29,17 @@ _KINDS = (
 _FORMS = "a pyarrow Table, a DataFrame, a Dataset of Hugging Face or a dictionary of columns"
 
 
-class CustomTable(Data):
-    """Base class of custom data sets that are tables. It implements `load`; you implement `table`.
+def source_of(pieces: Mapping[str, Piece], owner_column: str = "") -> Source:
+    """Tables in memory, named like the files of a folder."""
+    named = [(name, Path(name or "table")) for name in pieces]
+    by_path = {path: pieces[name] for name, path in named}
 
-    The table is read like a Parquet file, so `data.label`, `data.owner`, `data.drop` and the other
-    options of tables apply. The options of its own `Settings` are in `data.options`.
+    def piece(path: Path, settings: TableSettings) -> Piece | None:
+        if path in by_path:
+            return by_path[path]
+        return None if stem_of(path, endings.TEXT) else files.read(path, settings)  # data.test_file
 
-    - table_settings: the options of tables; set before `load`
-    """
-
-    images: ClassVar[bool] = True
-    table_settings: ArrowSettings = ArrowSettings()
-
-    def table(self) -> Any:
-        """The samples, one in each row and the same on every rank.
-
-        Returns a pyarrow Table, a DataFrame of pandas or polars, a Dataset of Hugging Face or a
-        dictionary of columns; or a dictionary of such tables, named like the files of a folder:
-        `train` and `test`, or the owners.
-        """
-        raise NotImplementedError
-
-    def tokenizer_files(self) -> tuple[Path, ...]:
-        return InMemory(self, {}, "").tokenizer_files()
-
-    def load(self, seed: int) -> Dataset:
-        try:
-            pieces = pieces_of(self.table())
-        except TableError as error:
-            raise UsageError("data.factory", type(self).__name__, f"expected {error}") from error
-        return replace(
-            InMemory(self, pieces, type(self).__name__).load(seed), digest=digest_of(pieces)
-        )
-
-
-class InMemory(ArrowData):
-    """Reads pieces for a custom data set, whose task and other attributes it takes over."""
-
-    def __init__(self, data: CustomTable, pieces: Mapping[str, Piece], origin: str):
-        vars(self).update(vars(data), name="table")
-        self.settings, self._pieces, self._origin = data.table_settings, pieces, origin
-
-    def origin(self) -> str:
-        return self._origin
-
-    def refused(self, allowed: str) -> UsageError:
-        return UsageError("data", self._origin, allowed)
-
-    def named(self) -> tuple[Named, Sequence[str]]:
-        return [(name, Path(name or "table")) for name in self._pieces], ()
-
-    def piece(self, path: Path) -> Piece:
-        found = (one for name, one in self._pieces.items() if Path(name or "table") == path)
-        return next(found, None) or formats.read(path)  # data.test_file
+    return Source(Listing(named), piece, owner_column)
 
 
 def is_table(value: Any) -> bool:
@@ -91,13 +52,13 @@ def are_tables(value: Any) -> bool:
     """Whether a value is a dictionary of tables."""
     if not isinstance(value, Mapping) or not value:
         return False
-    return all(is_table(one) or isinstance(one, Mapping) for one in value.values())
+    return all(is_table(table) or isinstance(table, Mapping) for table in value.values())
 
 
 def pieces_of(value: Any) -> dict[str, Piece]:
     """A table, or a dictionary of them, by name. Raises TableError."""
     if are_tables(value):
-        return {str(name): piece_of(one) for name, one in value.items()}
+        return {str(name): piece_of(table) for name, table in value.items()}
     return {"": piece_of(value)}
 
 
@@ -111,8 +72,8 @@ def piece_of(value: Any) -> Piece:
         return Piece(value)
     if hasattr(value, "with_format"):
         if value.format["type"] == "custom":
-            how = "apply it with map, since a transform is not stored in the table"
-            raise TableError(f"a Dataset without set_transform or with_transform; {how}")
+            advice = "apply it with map, since a transform is not stored in the table"
+            raise TableError(f"a Dataset without set_transform or with_transform; {advice}")
         with libraries.datasets():
             return flower.piece_of(value)
     try:
@@ -122,7 +83,7 @@ def piece_of(value: Any) -> Piece:
         if not isinstance(value, Mapping):  # of the index of pandas, only named levels are data
             names = [name for name in value.index.names if name not in (None, *value.columns)]
             columns[:0] = [(name, value.index.get_level_values(name)) for name in names]
-        table = pa.table([_column(one) for _, one in columns], [str(name) for name, _ in columns])
+        table = pa.table([_column(cells) for _, cells in columns], [str(name) for name, _ in columns])
     except (pa.ArrowException, TypeError, ValueError) as error:
         raise TableError(f"columns of equal length ({error_text(error)})") from error
     return Piece(table)
@@ -130,11 +91,11 @@ def piece_of(value: Any) -> Piece:
 
 def digest_of(pieces: Mapping[str, Piece]) -> str:
     """The SHA-256 of the names, values and classes of pieces, in hexadecimal."""
-    found = [
-        (name, values.digest_of(one.table), [*map(one.classes, one.table.column_names)])
-        for name, one in pieces.items()
+    contents = [
+        (name, values.digest_of(piece.table), [*map(piece.classes, piece.table.column_names)])
+        for name, piece in pieces.items()
     ]
-    return hashlib.sha256(repr(found).encode()).hexdigest()
+    return hashlib.sha256(repr(contents).encode()).hexdigest()
 
 
 def _column(cells: Any) -> Any:
@@ -149,4 +110,4 @@ def _column(cells: Any) -> Any:
     if str(getattr(cells, "dtype", "object")) != "object":
         return pa.array(cells, from_pandas=True)
     gaps = cells.isna() if hasattr(cells, "isna") else [False] * len(cells)
-    return values.column_of([None if gap else one for one, gap in zip(cells, gaps, strict=True)])
+    return values.column_of([None if gap else cell for cell, gap in zip(cells, gaps, strict=True)])

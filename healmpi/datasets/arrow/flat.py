@@ -8,21 +8,23 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
 import numpy as np
 
 from healmpi.datasets.arrow import values
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.tables.columns import CsvSettings, listed
+from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.table import Block, Coded, Request, Table
 from healmpi.datasets.targets import FLAGS, TOKENS
 from healmpi.text_tables.dialect import Line, TableError, mark_in
 
 _HEAD_ROWS = 200  # with the names, as for a csv file
-_HEAD_CELLS, _CELLS_AT_ONCE = 2**17, 2**21
+_FEWEST_HEAD_ROWS = 20
+_HEAD_CELLS = 2**17
+_CELLS_AT_ONCE = 2**21
 
 Cells = Callable[[int, int], np.ndarray | Coded]
 """Returns the cells of a column, given the first row and the number of rows."""
@@ -34,53 +36,61 @@ class Flat:
     - names: their names
     """
 
-    def __init__(self, piece: Piece, settings: CsvSettings, wanted: str):
-        """Raises Undecided if columns have nested values."""
+    def __init__(self, piece: Piece, settings: CsvSettings, wanted: str, supplied: Collection[str] = ()):
+        """Raises Undecided if columns have nested values.
+
+        - supplied: the columns that arrays.py reads. Beside them, all nested ones are empty here
+        """
         self.names: list[str] = []
-        self._piece, self._columns = piece, list[Cells]()
-        labels = listed(settings.label)
-        self._dropped, self._wanted, nested = {*settings.drop}, wanted, {}
+        self._piece = piece
+        self._columns: list[Cells] = []
+        self._dropped = set(settings.drop)
+        self._may_have_commas = wanted != FLAGS and not supplied  # 1,2 may list labels
+        questions = []
         for name, column in zip(piece.table.column_names, piece.table.columns, strict=True):
-            is_label = not {name or None, len(self.names) + 1}.isdisjoint(labels)
+            number = len(self.names) + 1
+            is_label = not {name or None, number}.isdisjoint(settings.columns("label"))
             classes = piece.classes(name)
             if values.is_single(column.type):
                 self._add(name, functools.partial(_single, name, column, classes, is_label))
-            elif name in settings.drop:
+            elif name in settings.drop or name in supplied:
                 self._add(name, _nothing)
-            elif is_label and wanted == FLAGS and lists_labels(column, classes):
+            elif (is_label or supplied) and wanted == FLAGS and lists_labels(column, classes):
                 self._add(name, functools.partial(_joined, name, column, classes))
-            elif width := _width(column):
+            elif not supplied and (width := _width(column)):
                 self._add_entries(name, column, width)
+            elif is_label:
+                way = "with task.name = 'multi-label' they can be lists of labels"
+                raise settings.unusable(f"the labels in {name} are {_what(column)}; {way}")
             else:
-                if is_label:
-                    way = "with task.name = 'multi-label' they can be lists of labels"
-                    raise settings.unusable(f"the labels in {name} are {_what(column)}; {way}")
-                if len(self.names) + 1 not in settings.drop:
-                    nested[name] = _what(column)
                 self._add(name, _nothing)
-        # Beside texts that are learnt from, all other columns are left out.
-        if nested and settings.text == "" and wanted != TOKENS:
-            raise undecided(settings, *(_question(settings, *one) for one in nested.items()))
+                if number not in settings.drop:
+                    questions.append(_question(settings, name, _what(column)))
+        # Beside texts and whole samples, all other columns are left out.
+        if questions and settings.text == "" and wanted != TOKENS and not supplied:
+            raise undecided(settings, *questions)
 
     def table(self, decimal: str) -> Table:
         """The table. decimal: the decimal mark of numbers in texts; '': detect it."""
         piece = self._piece
-        most = max(20, min(_HEAD_ROWS - piece.has_names, _HEAD_CELLS // max(1, len(self.names))))
-        count, columns = min(most, len(piece.table)), []
-        first = [read(0, count) for read in self._columns]
-        decimal = decimal or self._mark(first)
-        for found in first:
-            mark = "." if isinstance(found, Coded) else decimal
-            columns.append([text.replace(".", mark) for text in values.texts(found)])
-        head = [Line(self._rows[0] - 1 if count else 0, self.names)] * piece.has_names
+        if not self.names:
+            return Table((), self._blocks)
+        most = max(_FEWEST_HEAD_ROWS, min(_HEAD_ROWS - piece.has_names, _HEAD_CELLS // len(self.names)))
+        count = min(most, len(piece.table))
+        first_cells = [read(0, count) for read in self._columns]
+        decimal = decimal or self._mark(first_cells)
+        columns = []
+        for cells in first_cells:
+            mark = "." if isinstance(cells, Coded) else decimal
+            columns.append([text.replace(".", mark) for text in values.texts(cells)])
+        head = [Line(self._rows[0] - 1 if count else 0, self.names)] if piece.has_names else []
         head += map(Line, self._rows, map(list, zip(*columns, strict=True)))
-        head = head if self.names else []
         return Table(tuple(head), self._blocks, decimal, has_names=piece.has_names)
 
     def _mark(self, columns: Sequence[np.ndarray | Coded]) -> str:
         """The decimal mark in the texts of the columns that are used. Raises DoubtfulNumbers."""
-        if self._wanted == FLAGS:
-            return "."  # 1,2 may list labels
+        if not self._may_have_commas:
+            return "."
         return mark_in(
             cell
             for number, (name, column) in enumerate(zip(self.names, columns, strict=True), 1)
@@ -98,7 +108,8 @@ class Flat:
         step = max(1, _CELLS_AT_ONCE // request.width)
         for first in range(0, len(self._rows), step):
             rows = self._rows[first : first + step]
-            yield Block.of(request, rows, functools.partial(self._cells, first, len(rows)))
+            block = Block.of(request, rows, functools.partial(self._cells, first, len(rows)))
+            yield block._replace(row_word="row")
 
     def _cells(self, first: int, count: int, place: int) -> np.ndarray | Coded:
         return self._columns[place](first, count)
@@ -113,10 +124,10 @@ class Flat:
             lists = values.plain(column.slice(first, count))
             entries = values.cells(lists.flatten())
             if isinstance(entries, Coded):
-                entries = np.array([float(one or "nan") for one in entries.names])[entries.codes]
-            found = np.full((count, width), np.nan)
-            found[values.lengths(lists) >= 0] = entries.reshape(-1, width)
-            return found
+                entries = np.array([float(text or "nan") for text in entries.names])[entries.codes]
+            rows = np.full((count, width), np.nan)
+            rows[values.lengths(lists) >= 0] = entries.reshape(-1, width)
+            return rows
 
         def entry(at: int, first: int, count: int) -> np.ndarray:
             return block(first, count)[:, at]
@@ -125,18 +136,18 @@ class Flat:
             self._add(f"{name}[{at}]", functools.partial(entry, at))
 
 
-def spread_of(piece: Piece, wanted: str) -> dict[str, list[str]]:
+def entries_of(piece: Piece, wanted: str) -> dict[str, list[str]]:
     """For each column with records or lists of numbers, the names of the columns it can become."""
-    widths = zip(piece.table.column_names, map(_width, piece.table.columns), strict=True)
-    found = {name: [f"{name}[{at}]" for at in range(width)] for name, width in widths if width}
-    if wanted == FLAGS:
-        listing = [one for one in found if lists_labels(piece.table[one], piece.classes(one))]
-        found = {name: one for name, one in found.items() if name not in listing}
+    entries = {}
+    for name, column in zip(piece.table.column_names, piece.table.columns, strict=True):
+        width = _width(column)
+        if width and not (wanted == FLAGS and lists_labels(column, piece.classes(name))):
+            entries[name] = [f"{name}[{at}]" for at in range(width)]
     names = dict.fromkeys(piece.table.column_names)
     for name in names:
         if (record := name.rpartition(".")[0]) and record not in names:
-            found.setdefault(record, []).extend(found.get(name, [name]))
-    return found
+            entries.setdefault(record, []).extend(entries.get(name, [name]))
+    return entries
 
 
 def _question(settings: CsvSettings, name: str, what: str) -> Question:
@@ -158,10 +169,10 @@ def class_numbers(name: str, numbers: Any, classes: list[str]) -> np.ndarray:
 
 def named(name: str, column: Any, classes: list[str]) -> np.ndarray | Coded:
     """Like `values.cells`, with the names of the classes if there are any."""
-    found = values.cells(column)
+    cells = values.cells(column)
     if not classes:
-        return found
-    codes = np.nan_to_num(class_numbers(name, found, classes), nan=len(classes))
+        return cells
+    codes = np.nan_to_num(class_numbers(name, cells, classes), nan=len(classes))
     return Coded([*classes, ""], codes.astype(np.int64))
 
 
@@ -187,7 +198,7 @@ def _single(
 def _joined(name: str, column: Any, classes: list[str], first: int, count: int) -> Coded:
     lists = listed_labels(name, column.slice(first, count), classes)
     # The last bar tells a list without labels from an empty cell.
-    return Coded.of(["" if one is None else f"{'|'.join(one)}|" for one in lists])
+    return Coded.of(["" if labels is None else f"{'|'.join(labels)}|" for labels in lists])
 
 
 def _nothing(first: int, count: int) -> np.ndarray:

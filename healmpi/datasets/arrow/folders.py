@@ -18,7 +18,7 @@ from typing import Any
 
 from healmpi.datasets import uncorrected_data
 from healmpi.datasets.arrow import lakes
-from healmpi.datasets.arrow.formats import ENDINGS
+from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.user_files import in_order
 from healmpi.nesting import parse_json
@@ -44,7 +44,7 @@ def is_layout(folder: Path) -> bool:
     is_saved_split = (folder / _STATE).is_file() and any(folder.glob("*.arrow"))
     if is_saved_split or (folder / _SPLITS).is_file() or lakes.has_tables(folder):
         return True
-    return any(path.suffix in ENDINGS for path in folder.glob("*=*/**/*"))
+    return any(path.suffix in TYPED for path in folder.glob("*=*/**/*"))
 
 
 def tables_in(folder: Path) -> Listing:
@@ -107,7 +107,7 @@ def _tables(folder: Path, files: Sequence[Path], logged: Mapping[Path, str]) -> 
     """`tables_in` for these files. logged: the table of each file that a log lists."""
     bare = {name: re.sub(r"(?i)\.gz$", "", name.as_posix()) for name in files}
     endings = {Path(name).suffix.lower() for name in bare.values()}
-    ending = next((ending for ending in (*ENDINGS, ".json") if ending in endings), None)
+    ending = next((ending for ending in TYPED_OR_JSON if ending in endings), None)
     if ending is None:
         raise TableError("a folder with Parquet, Arrow or JSON Lines files, or workbooks")
     stems = {

@@ -11,10 +11,10 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from healmpi.datasets.arrow import custom, flower, libraries
-from healmpi.datasets.arrow.custom import CustomTable, InMemory, is_table, piece_of
+from healmpi.datasets.arrow.custom import is_table, piece_of
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.user_files import part_of
@@ -22,13 +22,13 @@ from healmpi.settings import UsageError, error_text
 from healmpi.text_tables.dialect import TableError
 
 
-class GivenTables(CustomTable):
-    """Base class of the classes that `class_of` makes.
+class Tables(NamedTuple):
+    """What the arguments hold.
 
     - pieces: the tables, named like the files of a folder
     - nodes: the number of nodes that they imply; 0: any
     - kind: the type of `train`, for messages
-    - owner_column: as in ArrowData
+    - owner_column: as in Source
     """
 
     pieces: Mapping[str, Piece]
@@ -37,27 +37,20 @@ class GivenTables(CustomTable):
     owner_column: str
     digest: str
 
-    def samples(self) -> int:
-        return sum(len(one.table) for one in self.pieces.values())
-
-    def load(self, seed: int) -> Dataset:
-        reader = InMemory(self, self.pieces, self.kind)
-        reader.owner_column = self.owner_column
-        return replace(reader.load(seed), digest=self.digest)
-
 
 def has_tables(train: Any) -> bool:
     """Whether `train` has one of the forms of this module."""
     if isinstance(train, list) and train and all(map(is_table, train)):
         # Two DataFrames with different columns are the inputs and the targets.
-        first, last = (_names(train[at]) for at in (0, -1))
+        first = _names(train[0])
+        last = _names(train[-1])
         return len(train) != 2 or (first == last and train[0] is not train[1] and "0" not in first)
     is_named = custom.are_tables(train) and all(map(is_table, train.values()))
     return is_table(train) or is_named or flower.is_from_flower(train, "FederatedDataset")
 
 
-def class_of(train: Any, test: Any, partitioner: Any = None) -> type[GivenTables]:
-    """The class for `data.factory`. Raises UsageError.
+def tables_of(train: Any, test: Any, partitioner: Any = None) -> Tables:
+    """Copy the tables. Raises UsageError.
 
     - partitioner: one of Flower, which divides `train`; None: there is none
     """
@@ -67,8 +60,8 @@ def class_of(train: Any, test: Any, partitioner: Any = None) -> type[GivenTables
             if partitioner is not None:
                 raise TableError("no argument `partition`, since it has partitioners of its own")
             partitioner, own_test = _federated(train, test is None)
-            shards, test = flower.partitions(partitioner), own_test if test is None else test
-            pieces = _per_node(shards, test)
+            shards = flower.partitions(partitioner)
+            pieces = _per_node(shards, own_test if test is None else test)
         elif partitioner is not None:
             shards, test = _divided(train, test, partitioner)
             pieces = _per_node(shards, test)
@@ -76,7 +69,8 @@ def class_of(train: Any, test: Any, partitioner: Any = None) -> type[GivenTables
             shards = [*map(piece_of, train)]
             pieces = _per_node(shards, test)
         else:
-            shards, pieces = [], custom.pieces_of(train)
+            shards = []
+            pieces = custom.pieces_of(train)
             if test is not None and "" not in pieces:
                 raise TableError("no argument `test`; add the test table to the dictionary")
             if test is not None:
@@ -85,8 +79,7 @@ def class_of(train: Any, test: Any, partitioner: Any = None) -> type[GivenTables
         raise UsageError("train", kind, f"expected {error}") from error
     column = flower.owner_column(partitioner)
     digest = hashlib.sha256(f"{custom.digest_of(pieces)} {column}".encode()).hexdigest()
-    members = {"pieces": pieces, "nodes": len(shards), "kind": kind, "owner_column": column}
-    return type("Data", (GivenTables,), members | {"digest": digest, "__module__": __name__})
+    return Tables(pieces, len(shards), kind, column, digest)
 
 
 def _names(table: Any) -> list[str]:
@@ -96,20 +89,22 @@ def _names(table: Any) -> list[str]:
 def _per_node(shards: list[Piece], test: Any) -> dict[str, Piece]:
     """The tables of the nodes, and one test table or one for each node."""
     if test is None:
-        return {str(node): one for node, one in enumerate(shards)}
-    pieces = {f"{node}-train": one for node, one in enumerate(shards)}
+        return {str(node): shard for node, shard in enumerate(shards)}
+    pieces = {f"{node}-train": shard for node, shard in enumerate(shards)}
     if not isinstance(test, list):
         return pieces | {"test": piece_of(test)}
     if len(test) != len(shards):
         raise TableError(f"one test table, or a list of {len(shards)}; there are {len(test)}")
-    return pieces | {f"{node}-test": piece_of(one) for node, one in enumerate(test)}
+    return pieces | {f"{node}-test": piece_of(table) for node, table in enumerate(test)}
 
 
 def _divided(train: Any, test: Any, partitioner: Any) -> tuple[list[Piece], Any]:
     """The partitions of a table, or of the training split of a DatasetDict, and the test table."""
     libraries.partitioners()
     if isinstance(train, Mapping) and "train" in train:
-        train, test = train["train"], train.get(_test_split(train)) if test is None else test
+        if test is None:
+            test = train.get(_test_split(train))
+        train = train["train"]
     if not partitioner.is_dataset_assigned():
         return flower.divided(partitioner, [piece_of(train)], -1), test
     if partitioner.dataset is not train:
@@ -128,7 +123,7 @@ def _federated(federated: Any, wants_test: bool) -> tuple[Any, Any]:
     if "train" not in partitioners and len(partitioners) != 1:
         raise TableError(f"a partitioner for 'train'; there are {', '.join(partitioners)}")
     split = "train" if "train" in partitioners else next(iter(partitioners))
-    others = {name: one for name, one in federated._dataset.items() if name != split}
+    others = {name: rows for name, rows in federated._dataset.items() if name != split}
     return partitioners[split], others.get(_test_split(others)) if wants_test else None
 
 
@@ -137,7 +132,7 @@ def _test_split(splits: Mapping[str, Any]) -> str:
     for part in ("test", "val"):
         for name in (name for name in splits if part_of(name) == part):
             piece = piece_of(splits[name])
-            typed = [one for one in piece.table.column_names if piece.classes(one)]
-            if not any(piece.table[one].unique().to_pylist() == [-1] for one in typed):
+            typed = filter(piece.classes, piece.table.column_names)
+            if not any(piece.table[column].unique().to_pylist() == [-1] for column in typed):
                 return name
     return ""

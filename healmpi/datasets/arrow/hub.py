@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
-from healmpi.datasets.arrow import formats, libraries
-from healmpi.datasets.arrow.base import ArrowData, ArrowSettings, Named
+from healmpi.datasets.arrow import libraries
+
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.nesting import parse_json
 from healmpi.settings import UsageError, error_text, option
@@ -27,45 +27,26 @@ _NAME = re.compile(r"(?!buckets/)\w[\w.-]*/\w[\w.-]*(?<!\.py)")
 ANSWER_S = 10.0
 """How long the hub may take for its first answer."""
 
+Named = Sequence[tuple[str, Path]]
+"""Files, each with the name of its split."""
 
-class Hub(ArrowData):
-    """A data set of Hugging Face's hub, which `name` names."""
 
-    @dataclass(frozen=True, slots=True)
-    class Settings(ArrowSettings):
-        """Options of 'huggingface'."""
+class Download:
+    """Finds or fetches the files of the data set that these options of 'huggingface' name."""
 
-        unused: ClassVar[tuple[str, ...]] = ("separator", "file", "folder")
-        name: str = option(
-            "",
-            "'huggingface': the data set's name on huggingface.co, such as 'ylecun/mnist', from "
-            "where it is downloaded once.",
-        )
-        subset: str = option("", "'huggingface': its subset (configuration). Empty: the default.")
-        revision: str = option(
-            "",
-            "'huggingface': its branch, tag or commit. Empty: the newest when it is downloaded.",
-        )
-
-    name: ClassVar[str] = "huggingface"
-    reads_locally: ClassVar[bool] = False
-    settings: Settings
-    _trouble: str = ""
-
-    def origin(self) -> str:
-        return self.settings.name
+    def __init__(self, settings: Any):
+        self.settings = settings
+        self._trouble = ""
 
     def refused(self, allowed: str) -> UsageError:
         return self.settings.refusal("name", allowed)
 
-    def piece(self, path: Path) -> Piece:
-        return formats.read(path)
+    def require(self, holds: object, allowed: str) -> None:
+        if not holds:
+            raise self.refused(allowed)
 
-    def samples(self) -> int:
-        """A guess, since the number must not cost a download."""
-        return 10_000
-
-    def named(self) -> tuple[Named, Sequence[str]]:
+    def files(self) -> Named:
+        """The files in the cache. Raises TableError and UsageError."""
         settings = self.settings
         self.require(not Path(settings.name or "/-").is_dir(), "this is a folder; set data.folder")
         self.require(_NAME.fullmatch(settings.name), "expected a name such as 'ylecun/mnist'")
@@ -74,7 +55,7 @@ class Hub(ArrowData):
             key = hashlib.sha256(json.dumps(asked).encode()).hexdigest()[:32]
             record = Path(datasets.config.HF_DATASETS_CACHE, "healmpi", f"{key}.json")
             try:
-                return _recorded(record) or self._downloaded(datasets, record), ()
+                return _recorded(record) or self._downloaded(datasets, record)
             except OSError as error:
                 allowed = f"expected a cache that can be written; set HF_HOME ({error_text(error)})"
                 raise self.refused(allowed) from error
@@ -83,16 +64,18 @@ class Hub(ArrowData):
         from filelock import FileLock
 
         # Ranks that find no hub must not wait for it one after another.
-        commit, trouble = ("", self._trouble) if self._trouble else self._commit(datasets)
-        self._trouble = trouble  # a run asks for its files several times, and waits only once
+        commit = ""
+        if not self._trouble:  # a run asks for its files several times, and waits only once
+            commit, self._trouble = self._commit(datasets)
+        trouble = self._trouble
         record.parent.mkdir(parents=True, exist_ok=True)
         # The wait ends with the download of another process, or with that process.
         with FileLock(record.with_suffix(".lock")):
-            if found := _recorded(record):
-                return found
+            if recorded := _recorded(record):
+                return recorded
             splits = self._splits_of_library(commit, record.parent / commit, trouble)
             files = [
-                (name, one["filename"]) for name, rows in splits.items() for one in rows.cache_files
+                (name, cached["filename"]) for name, rows in splits.items() for cached in rows.cache_files
             ]
             self.require(files, "expected a data set with samples")
             if not trouble:
@@ -104,7 +87,8 @@ class Hub(ArrowData):
         """The commit to download, or why the hub cannot be asked. Raises UsageError."""
         from huggingface_hub import HfApi, errors
 
-        settings, hub = self.settings, datasets.config.HF_ENDPOINT
+        settings = self.settings
+        hub = datasets.config.HF_ENDPOINT
         if datasets.config.HF_HUB_OFFLINE:
             return "", "HF_HUB_OFFLINE forbids a download"
         try:
@@ -115,8 +99,8 @@ class Hub(ArrowData):
             allowed = f"expected a branch, tag or commit of {settings.name}"
             raise settings.refusal("revision", allowed) from error
         except errors.RepositoryNotFoundError as error:
-            how = "for a private or gated one, run 'hf auth login'"
-            raise self.refused(f"expected a data set that {hub} has; {how}") from error
+            advice = "for a private or gated one, run 'hf auth login'"
+            raise self.refused(f"expected a data set that {hub} has; {advice}") from error
         except Exception as error:  # its HTTP library has exceptions of its own
             return "", f"{hub} cannot be reached ({_short(error)})"
         return str(info.sha), ""
@@ -140,23 +124,34 @@ class Hub(ArrowData):
                 )
             except Exception as error:  # the readers of many formats raise many kinds
                 if trouble:
-                    how = "run the same command with --dry-run where the hub can be reached"
-                    allowed = f"it is not in the cache, and {trouble}; to fill the cache, {how}"
+                    advice = "run the same command with --dry-run where the hub can be reached"
+                    allowed = f"it is not in the cache, and {trouble}; to fill the cache, {advice}"
                     raise self.refused(allowed) from error
-                if isinstance(error, ValueError) and "config" in str(error).casefold():
+                if isinstance(error, ValueError) and _is_wrong_subset(datasets, settings, commit):
                     allowed = f"expected a subset of {settings.name} ({_short(error)})"
                     raise settings.refusal("subset", allowed) from error
                 allowed = f"expected a data set that can be downloaded and read ({_short(error)})"
                 raise self.refused(allowed) from error
 
 
+def _is_wrong_subset(datasets: Any, settings: Any, commit: str) -> bool:
+    """Whether the data set lacks the subset, or has several and no default."""
+    try:
+        subsets = datasets.get_dataset_config_names(settings.name, revision=commit)
+        if settings.subset:
+            return settings.subset not in subsets
+        return datasets.get_dataset_default_config_name(settings.name, revision=commit) is None
+    except Exception:  # the error of the download says more
+        return False
+
+
 def _recorded(record: Path) -> Named:
     """The files that a record lists; empty unless all of them still exist."""
     try:
-        found = [(str(name), Path(path)) for name, path in parse_json(record.read_text())]
+        files = [(str(name), Path(path)) for name, path in parse_json(record.read_text())]
     except (FileNotFoundError, ValueError, TypeError):
         return []
-    return found if all(path.is_file() for _, path in found) else []
+    return files if all(path.is_file() for _, path in files) else []
 
 
 def _short(error: Exception) -> str:

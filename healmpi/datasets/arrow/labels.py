@@ -10,9 +10,9 @@ import numpy as np
 
 from healmpi.datasets.arrow import values
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.data import Dataset
+from healmpi.datasets.plan import Classes, Targets
 from healmpi.datasets.tables import roles
-from healmpi.datasets.tables.columns import CsvSettings
+from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.targets import FLAGS
 
 
@@ -22,10 +22,8 @@ def declared(piece: Piece, settings: CsvSettings, wanted: str) -> str:
     Raises UsageError if several columns have the type ClassLabel and nothing decides.
     """
     names = piece.table.column_names
-    if settings.label not in ("", ()):
-        label = settings.label
-        label = label[0] if isinstance(label, tuple) and len(label) == 1 else label
-        return next(iter(chosen(piece, [label])), "")
+    if given := settings.columns("label"):
+        return next(iter(chosen(piece, given)), "") if len(given) == 1 else ""
     others = chosen(piece, [*settings.drop, settings.owner])
     free = [name for name in names if name not in others]
     if called := [name for name in free if name.casefold() in roles.LABEL_NAMES]:
@@ -33,7 +31,7 @@ def declared(piece: Piece, settings: CsvSettings, wanted: str) -> str:
     typed = [name for name in free if piece.classes(name)]
     if wanted == FLAGS:
         columns = zip(names, piece.table.columns, strict=True)
-        lists = [name for name, one in columns if name in free and _lists_texts(one.type)]
+        lists = [name for name, column in columns if name in free and _lists_texts(column.type)]
         typed = [name for name in typed if values.is_list(piece.table[name].type)] or lists
     if len(typed) > 1:
         listed = " and ".join(map(repr, typed))
@@ -51,7 +49,7 @@ def chosen(piece: Piece, given: Sequence[object]) -> list[str]:
     names = piece.table.column_names
     known: dict[object, str] = {name: name for name in names if name}
     known.update((at, name) for at, name in enumerate(names, 1) if name)
-    return [known[one] for one in given if one in known]
+    return [known[column] for column in given if column in known]
 
 
 def are_hidden(test: Piece, train: Piece, label: str) -> bool:
@@ -60,16 +58,16 @@ def are_hidden(test: Piece, train: Piece, label: str) -> bool:
         return label not in test.table.column_names
     if not values.is_single(test.table[label].type):
         return bool(test.table[label].null_count == len(test.table))
-    found = {*values.texts(values.cells(test.table[label].unique()))} - {""}
-    if found != {"-1"} or test.classes(label):
-        return found <= {"-1"}
+    cells = {*values.texts(values.cells(test.table[label].unique()))} - {""}
+    if cells != {"-1"} or test.classes(label):
+        return cells <= {"-1"}
     return "-1" not in values.texts(values.cells(train.table[label].unique()))
 
 
-def with_names(data: Dataset, classes: Sequence[str]) -> Dataset:
-    """The data with the names of a ClassLabel column in place of its numbers."""
-    is_numbered = all(label.isdecimal() and int(label) < len(classes) for label in data.labels)
-    if not (classes and is_numbered and data.train_y.dtype == np.int64):
-        return data
-    named = tuple(classes[int(label)] for label in data.labels)
-    return replace(data, labels=named, has_exact_labels=True)
+def with_names(targets: Targets | None, classes: Sequence[str]) -> Targets | None:
+    """The targets with the names of a ClassLabel column in place of its numbers."""
+    if not isinstance(targets, Classes):
+        return targets
+    if not all(name.isdecimal() and int(name) < len(classes) for name in targets.names):
+        return targets
+    return replace(targets, names=tuple(classes[int(name)] for name in targets.names), are_exact=True)

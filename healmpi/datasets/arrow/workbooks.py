@@ -15,7 +15,7 @@ from xml.etree import ElementTree
 
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.arrow.values import column_of, text_of
-from healmpi.datasets.tables.columns import is_header
+from healmpi.datasets.tables.header import is_header
 from healmpi.datasets.tables.decisions import Question, Undecided
 from healmpi.datasets.tables.table import Table
 from healmpi.settings import UsageError, plural

@@ -1,1 +1,1 @@
-"""Reads data sets from csv files. file.py is the data set."""
+"""Supplies the columns of csv files (blocks.py). healmpi.text_tables detects their dialect."""

@@ -17,14 +17,19 @@ import numpy as np
 from healmpi.datasets.csv import libraries
 from healmpi.datasets.other_formats.advice import what_is
 from healmpi.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
-from healmpi.text_tables import dialect
+from healmpi.text_tables import dialect, packed
 from healmpi.text_tables.dialect import Line
 
-_CHARACTERS, _MOST_CHARACTERS, _CHARACTERS_PER_COLUMN = 2**21, 2**23, 2**12
+_CHARACTERS = 2**21
+_MOST_CHARACTERS = 2**23
+_CHARACTERS_PER_COLUMN = 2**12
 """The size of a block. It is larger for a wide table, where each column takes some time."""
 
 _FEWEST_PARSED = 2**14
 """Python reads a block with fewer characters."""
+
+_COUNTED_BYTES = 2**20
+"""So much is read to estimate the number of lines."""
 
 _AS_NAN = dict.fromkeys(libraries.GAPS, "nan")
 
@@ -33,10 +38,21 @@ def table_of(
     path: Path, decimal: str = "", separator: str = "", dropped: Sequence[str | int] = ()
 ) -> Table:
     """The table in a csv file. The arguments are those of `dialect.opened`. Raises TableError."""
-    with dialect.opened(path, decimal, separator, dropped, what_is) as found:
-        first = found.head[0].number if found.head else 1
-        blocks = functools.partial(_blocks, path, found.separator, found.decimal, first)
-        return Table(found.head, blocks, found.decimal, found.separator, found.has_names)
+    with dialect.opened(path, decimal, separator, dropped, what_is) as text:
+        first = text.head[0].number if text.head else 1
+        blocks = functools.partial(_blocks, path, text.separator, text.decimal, first)
+        return Table(text.head, blocks, text.decimal, text.separator, text.has_names)
+
+
+def estimated_lines(paths: Sequence[Path]) -> int:
+    """The number of lines in files, judged by the start of the first; 0 if it cannot be read."""
+    try:
+        with paths[0].open("rb") as raw, packed.unpacked(raw) as stream:
+            lines = stream.read(_COUNTED_BYTES).count(b"\n")
+            bytes_read = raw.tell()
+        return lines * sum(path.stat().st_size for path in paths) // max(1, bytes_read)
+    except (OSError, packed.ArchiveError):
+        return 0
 
 
 def _blocks(
@@ -77,12 +93,13 @@ def _by_library(
     own = request._replace(
         numbers=[request.numbers[at] for at in plain], texts=[*request.texts, *odd]
     )
-    if (found := libraries.parsed(part, separator, decimal, own)) is None:
+    if (parsed := libraries.parsed(part, separator, decimal, own)) is None:
         return None
-    numbers, texts = found
+    plain_numbers, texts = parsed
+    numbers = plain_numbers
     if odd:
         numbers = np.zeros((len(numbers), len(request.numbers)))
-        numbers[:, plain] = found[0]
+        numbers[:, plain] = plain_numbers
         for at, place in enumerate(request.numbers):
             if place in odd and (values := _floats(texts[place].names, decimal)) is not None:
                 numbers[:, at] = values[texts.pop(place).codes]
@@ -93,12 +110,14 @@ def _by_python(lines: Sequence[Line], decimal: str, request: Request, odd: set[i
     """The block of lines that Python has split. Adds to `odd`. Raises OtherWidth."""
     if not lines:
         return Block.of(request, [], lambda place: np.empty(0))
-    rows, width = [line.cells for line in lines], request.width
+    rows = [line.cells for line in lines]
+    width = request.width
     if set(map(len, rows)) != {width}:
         for line in lines:
             if not dialect.has_width(line, width):
                 raise OtherWidth(line, width)
-    cells, numbers = list(zip(*rows, strict=False)), {*request.numbers}
+    cells = list(zip(*rows, strict=False))
+    numbers = set(request.numbers)
     is_strict = not libraries.suits_arrow(len(rows))
 
     def column(place: int) -> np.ndarray | Coded:

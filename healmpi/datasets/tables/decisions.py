@@ -6,19 +6,23 @@ so the options at the end of the refusal are known to work. If a problem remains
 
 from __future__ import annotations
 
-import copy
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, NamedTuple, TypeVar
 
-from healmpi.datasets.data import PREDICTS, Data
-from healmpi.datasets.targets import CLASSES, NUMBERS
+from healmpi.datasets.reading import Reading
+from healmpi.datasets.targets import NUMBERS
 from healmpi.settings import UsageError, toml_value
 from healmpi.state import record
 
-Reader = TypeVar("Reader", bound=Data)
-Read = TypeVar("Read")
+Result = TypeVar("Result")
+
+SOURCE = "source"
+"""A `Question.option`: whichever option names the table."""
+
+_OF_SOURCES = ("data", "data.file", "data.folder", "data.name")
+"""The options whose refusals are about the table as a whole."""
 
 
 @record
@@ -43,9 +47,18 @@ class Question(NamedTuple):
 class Undecided(UsageError):
     """Questions about a table. The arguments are its file, and a tuple of Question."""
 
+    @property
+    def questions(self) -> tuple[Question, ...]:
+        return self.args[1]
+
+    @property
+    def problem(self) -> str:
+        """The message without the file."""
+        texts = (text for question in self.questions for text in (question.problem, question.ways))
+        return "; ".join(filter(None, texts))
+
     def __str__(self) -> str:
-        file, questions, _ = self.args
-        return f"{file}: " + "; ".join(text for one in questions for text in one[:2] if text)
+        return f"{self.args[0]}: {self.problem}"
 
 
 def undecided(settings: Any, *questions: Question) -> Undecided:
@@ -53,91 +66,79 @@ def undecided(settings: Any, *questions: Question) -> Undecided:
     return Undecided(settings.file or settings.folder, questions)
 
 
-def decided(data: Reader, read: Callable[[Reader], Read]) -> Read:
-    """The result of `read(data)`. If that raises Undecided, a UsageError lists all questions."""
-    trial, asked, rest = data, list[Question](), ""
-    first: UsageError | None = None
-    while True:
-        try:
-            found = read(trial)
-        except UsageError as error:
-            questions = _questions(error, trial)
-            if not questions and first is None:
-                raise
-            first = first or error.with_traceback(None)
-            before, trial = trial, _answered(trial, questions)
-            if (trial.settings, trial.wanted) == (before.settings, before.wanted):
-                rest = _without_file(error, data)
-                break
-            asked += questions
-        else:
-            if first is None:
-                return found
+def for_regression(settings: Any, problem: str) -> Undecided:
+    """The error for labels that are rather numbers to predict."""
+    return undecided(settings, Question(problem, "", {"task": NUMBERS}, "numbers to predict"))
+
+
+def decided(reading: Reading, read: Callable[[Reading], Result]) -> Result:
+    """The result of `read(reading)`. If that raises Undecided, a UsageError lists all questions."""
+    try:
+        return read(reading)
+    except Undecided as error:
+        first = Undecided(*error.args)  # without the frames, which hold all cells
+
+    asked: list[Question] = []
+    trial = reading
+    remaining: UsageError | None = first
+    while isinstance(remaining, Undecided):
+        answered = _answered(trial, remaining.questions)
+        if answered == trial:
             break
-    raise _refusal(data, trial, first, asked, rest)
-
-
-def _questions(error: UsageError, data: Data) -> Sequence[Question]:
-    if isinstance(error, Undecided):
-        return error.args[1]
-    if asked := getattr(error, "asked", ()):
-        return asked  # `decided` was called within `decided`
-    if PREDICTS in str(error) and data.wanted == CLASSES:
-        return [Question(_without_file(error, data), "", {"task": NUMBERS}, "numbers to predict")]
-    return ()
-
-
-def _without_file(error: UsageError, data: Data) -> str:
-    if isinstance(error, Undecided):
-        return str(error).removeprefix(f"{error.args[0]}: ")
-    if error.args[0] in ("data.file", "data.folder"):
-        return str(error.args[2])
-    return str(error).removeprefix(f"{data.settings.file or data.settings.folder}: ")
-
-
-def _answered(data: Reader, questions: Sequence[Question]) -> Reader:
-    """A copy of the data set with the answers in its settings."""
-    found, changed = copy.copy(data), dict[str, Any]()
-    for name, value in (pair for one in questions for pair in one.answer.items()):
-        if name == "task":
-            found.wanted = value
-        elif isinstance(value, tuple):
-            there = changed.get(name, getattr(data.settings, name))
-            changed[name] = tuple(dict.fromkeys((*there, *value)))
-        else:
-            changed.setdefault(name, value)
-    found.settings = replace(data.settings, **changed)
-    return found
-
-
-def _refusal(
-    data: Data, answered: Data, first: UsageError, asked: Sequence[Question], rest: str
-) -> UsageError:
-    """The error that lists the questions, and ends with the options that answer them.
-
-    - first: the error of the first reading
-    - rest: the problem that the answers leave; '' if there is none
-    """
+        asked += remaining.questions
+        trial = answered
+        try:
+            read(trial)
+            remaining = None
+        except UsageError as error:
+            remaining = error.with_traceback(None)
     if not asked:
-        return first
-    options = ["task.name=regression"] if answered.wanted != data.wanted else []
-    for name in (item.name for item in fields(data.settings)):
-        if (value := getattr(answered.settings, name)) != getattr(data.settings, name):
-            is_word = isinstance(value, str) and value.isalpha() and name in ("gaps", "date_order")
-            options.append(f"data.{name}={value if is_word else toml_value(value)}")
-    if len(asked) == 1:
-        lines = [_without_file(first, data)]
-        lead = f"To go on ({asked[0].effect}), add:"
-    else:
-        lines = [f"{len(asked)} decisions are needed:"]
-        lines += [f"  - {one.problem} -> {one.effect}" for one in asked]
-        lead = "To decide as the arrows say, add:"
-    if rest:
+        raise first
+    raise _refusal(reading, asked, first.problem, _ending(reading, trial, asked, remaining))
+
+
+def _answered(reading: Reading, questions: Sequence[Question]) -> Reading:
+    """The reading with the answers in its settings."""
+    changes: dict[str, Any] = {}
+    for question in questions:
+        for name, value in question.answer.items():
+            if isinstance(value, tuple):
+                present = changes.get(name, getattr(reading.settings, name))
+                changes[name] = tuple(dict.fromkeys((*present, *value)))
+            else:
+                changes.setdefault(name, value)
+    wanted = changes.pop("task", reading.wanted)
+    return replace(reading, wanted=wanted, settings=replace(reading.settings, **changes))
+
+
+def _ending(reading: Reading, answered: Reading, asked: Sequence[Question], remaining: UsageError | None) -> str:
+    """The options that answer the questions, or the problem that remains with them."""
+    if remaining is not None:
         answers = f"that ({asked[0].effect})" if len(asked) == 1 else "these answers"
-        lines.append(f"Even with {answers}, a problem remains: {rest}")
-    else:
-        lines += [lead, "  " + " ".join(f"--set {shlex.quote(one)}" for one in options)]
-    text, option = "\n".join(lines), asked[0].option if len(asked) == 1 else ""
-    error = data.settings.refusal(option, text) if option else data.settings.unusable(text)
-    error.asked = tuple(asked)
-    return error
+        return f"Even with {answers}, a problem remains: {_without_file(remaining)}"
+    options = ["task.name=regression"] if answered.wanted != reading.wanted else []
+    for name in (item.name for item in fields(reading.settings)):
+        value = getattr(answered.settings, name)
+        if value != getattr(reading.settings, name):
+            is_word = name in ("gaps", "date_order")
+            options.append(f"data.{name}={value if is_word else toml_value(value)}")
+    purpose = f"To go on ({asked[0].effect})" if len(asked) == 1 else "To decide as the arrows say"
+    return f"{purpose}, add:\n  " + " ".join(f"--set {shlex.quote(option)}" for option in options)
+
+
+def _without_file(error: UsageError) -> str:
+    if isinstance(error, Undecided):
+        return error.problem
+    option, _, allowed = error.args
+    return allowed if option in _OF_SOURCES else str(error)
+
+
+def _refusal(reading: Reading, asked: Sequence[Question], first_problem: str, ending: str) -> UsageError:
+    if len(asked) > 1:
+        lines = [f"  - {question.problem} -> {question.effect}" for question in asked]
+        return reading.settings.unusable("\n".join([f"{len(asked)} decisions are needed:", *lines, ending]))
+    text = f"{first_problem}\n{ending}"
+    option = asked[0].option
+    if option == SOURCE:
+        return reading.refused(text)
+    return reading.settings.refusal(option, text) if option else reading.settings.unusable(text)

@@ -1,4 +1,4 @@
-"""Finds lines of a csv file that are no samples, doubtful texts, and lost classes and owners."""
+"""Finds lines of a table that are no samples, doubtful texts, and lost classes and owners."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
+from healmpi.datasets import uncorrected_data
+from healmpi.datasets.phrases import first_of
 from healmpi.datasets.splits.labels import plain
 from healmpi.datasets.tables.cells import Texts
-from healmpi.datasets.tables.columns import FEWEST_COUNTED, Columns
+from healmpi.datasets.tables.layout import FEWEST_COUNTED
+from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.spread import Spread
 
 _HEADER_LINES = 2
@@ -23,73 +26,80 @@ _RARE = 0.05
 _FEWEST_SUMMED = 10
 """Number of values above 0 that a line of sums must add up."""
 
-_SHOWN = 5
+
+def refuse_others_than_samples(samples: Samples) -> None:
+    """Raise UsageError for a further header, or a line of totals."""
+    header = _further_header(samples)
+    word = samples.table.row_word
+    if header and not uncorrected_data.tolerates(header):
+        way = samples.settings.extended("keep", [samples.layout.label])
+        raise samples.settings.unusable(f"{header}; remove the {word}, or set {way} to use it")
+    if file := _file_with_totals(samples):
+        problem = f"the last {word} of {file} has the sums of the other {word}s"
+        if not uncorrected_data.tolerates(problem):
+            raise samples.settings.unusable(f"{problem}; remove it")
 
 
-def further_header(
-    columns: Columns, values: np.ndarray, texts: Mapping[int, Texts], rows: Sequence[int]
-) -> str:
+def _further_header(samples: Samples) -> str:
     """A sentence about a line that belongs to a header but was read as a sample; '' if none does.
 
     Such a line repeats the name of the label column. Or it follows the names, has no number, and
     has in each column of categories a text that no sample has.
-
-    - values, texts: as `CellReader.read` returns them
-    - rows: number of lines of each file
     """
-    if columns.label not in texts or columns.label in columns.kept:
+    layout = samples.layout
+    if layout.label not in samples.texts or layout.label in layout.kept:
         return ""
-    places, labels = [*columns.features, *columns.labels], texts[columns.label]
-    is_name = np.full(len(values), False)
-    if (name := columns.name(columns.label)) in labels.names:
-        is_name = values[:, -1] == labels.names.index(name)
+    texts = samples.texts[layout.label]
+    labels = samples[layout.label]
+    is_name = np.full(len(labels), False)
+    if (name := layout.name(layout.label)) in texts.names:
+        is_name = labels == texts.names.index(name)
     # Names that occur again further down were taken for a sample.
-    is_first = values[:, -1] == values[0, -1]
-    is_suspect = is_name | (is_first & (not columns.names and is_first.mean() < _RARE))
-    starts = np.cumsum([0, *rows[:-1]])[:, None] + np.arange(_HEADER_LINES)
-    is_suspect[starts[starts < len(values)]] = True
-    suspects = np.flatnonzero(is_suspect & ~np.isnan(values[:, -1]))
-    others, categories = np.count_nonzero(~is_suspect), 0
-    for at, place in enumerate(places):
+    is_like_first = labels == labels[0]
+    is_suspect = is_name | (is_like_first & (not layout.names and is_like_first.mean() < _RARE))
+    first_lines = np.cumsum([0, *samples.spread.rows[:-1]])[:, None] + np.arange(_HEADER_LINES)
+    is_suspect[first_lines[first_lines < len(labels)]] = True
+
+    suspects = np.flatnonzero(is_suspect & ~np.isnan(labels))
+    others = np.count_nonzero(~is_suspect)
+    category_columns = 0
+    for place in layout.places:
         if not len(suspects):
             return ""
-        cells = values[suspects, at]
-        if place not in texts:
-            suspects = suspects[np.isnan(cells)]
-        elif others >= max(FEWEST_COUNTED, _REPEATED * len(texts[place].names)):
-            suspects = suspects[~np.isin(cells, values[~is_suspect, at])]
-            categories += 1
-    if categories < 2:
+        column = samples[place]
+        if place not in samples.texts:
+            suspects = suspects[np.isnan(column[suspects])]
+        elif others >= max(FEWEST_COUNTED, _REPEATED * len(samples.texts[place].names)):
+            suspects = suspects[~np.isin(column[suspects], column[~is_suspect])]
+            category_columns += 1
+    if category_columns < 2:
         suspects = suspects[is_name[suspects]]
     if not len(suspects):
         return ""
-    code = int(values[suspects[0], -1])
-    return (
-        f"line {labels.lines[code]} looks like a further header, not like a sample with the label "
-        f"{labels.names[code]!r}"
-    )
+    code = int(labels[suspects[0]])
+    return f"{texts.lines[code]} looks like a further header, not like a sample with the label {texts.names[code]!r}"
 
 
-def totals(
-    columns: Columns, values: np.ndarray, texts: Mapping[int, Texts], rows: Sequence[int]
-) -> int | None:
-    """The index of a file whose last line has the sums of the others; None if there is none.
-
-    The arguments are those of `further_header`.
-    """
-    places = [*columns.features, *columns.labels]
-    numbers = [at for at, place in enumerate(places) if place not in texts]
-    for file, own in enumerate(np.split(values, np.cumsum(rows[:-1], dtype=np.int64))):
-        filled = [at for at in numbers if len(own) > FEWEST_COUNTED and own[-1, at] > 0]
-        are_sums = (
-            np.isclose(own[-1, at], np.nansum(own[:-1, at]), rtol=1e-3)
-            and (np.abs(own[:-1, at]) * 2 < own[-1, at])[~np.isnan(own[:-1, at])].all()
-            for at in filled
-        )
+def _file_with_totals(samples: Samples) -> str:
+    """The name of a file whose last line has the sums of the others; '' if there is none."""
+    numbers = [samples[place] for place in samples.layout.places if place not in samples.texts]
+    end = 0
+    for file, count in zip(samples.files.files, samples.spread.rows, strict=True):
+        end += count
+        if count <= FEWEST_COUNTED:
+            continue
+        columns = [column[end - count : end] for column in numbers if column[end - 1] > 0]
         # In sparse counts, one value can be the sum of a few others by chance.
-        if filled and all(are_sums) and (own[:-1, filled] > 0).sum() >= _FEWEST_SUMMED:
-            return file
-    return None
+        summands = ((column[:-1] > 0).sum() for column in columns)
+        if all(map(_ends_with_sum, columns)) and sum(summands) >= _FEWEST_SUMMED:
+            return file.path.name
+    return ""
+
+
+def _ends_with_sum(column: np.ndarray) -> bool:
+    last = column[-1]
+    others = column[:-1]
+    return bool(np.isclose(last, np.nansum(others), rtol=1e-3) and not (2 * np.abs(others) >= last).any())
 
 
 def misspelled(title: str, texts: Texts) -> str:
@@ -98,7 +108,7 @@ def misspelled(title: str, texts: Texts) -> str:
     for name, line in zip(texts.names, texts.lines, strict=True):
         if (other := known.setdefault(plain(name), name)) != name and len(name) > 1:
             return (
-                f"line {line}, {title}: {name!r} and {other!r} are different features; if they "
+                f"{line}, {title}: {name!r} and {other!r} are different features; if they "
                 "mean the same, spell them the same way"
             )
     return ""
@@ -113,18 +123,18 @@ def lost(
     - codes: for each sample of the file its index in `names`; NaN or -1: none
     - used: bool, the samples that are not left out
     """
-    before, after = (spread.sizes(one, len(names)) for one in (codes, np.where(used, codes, -1)))
+    before = spread.sizes(codes, len(names))
+    after = spread.sizes(np.where(used, codes, -1), len(names))
     count = spread.size()
-    found = [
-        f"{before[at] - after[at]} of the {before[at]} samples of the {what} {names[at]!r}"
-        if after[at]
-        else f"the whole {what} {names[at]!r} ({before[at]} of {count} samples)"
-        for at in np.flatnonzero(2 * after < before).tolist()
+    losses = [
+        f"{before[code] - after[code]} of the {before[code]} samples of the {what} {names[code]!r}"
+        if after[code]
+        else f"the whole {what} {names[code]!r} ({before[code]} of {count} samples)"
+        for code in np.flatnonzero(2 * after < before).tolist()
     ]
-    if not found:
+    if not losses:
         return ""
-    more = f" and {len(found) - _SHOWN} more" if found[_SHOWN:] else ""
     return (
-        f"empty cells remove {', '.join(found[:_SHOWN])}{more}; fill the cells, or add their "
-        "column to data.drop; data.gaps = 'fill' fills them"
+        f"empty cells remove {first_of(losses)}; fill the cells, or add their column to data.drop; "
+        "data.gaps = 'fill' fills them"
     )

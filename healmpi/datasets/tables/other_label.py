@@ -5,17 +5,32 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterator
+from typing import NamedTuple
 
 import numpy as np
 
 from healmpi.datasets.tables import roles
-from healmpi.datasets.tables.columns import FEWEST_OF_A_CLASS, MANY_CLASSES
+from healmpi.datasets.tables.layout import FEWEST_OF_A_CLASS, MANY_CLASSES
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.text_columns import EMPTY
 from healmpi.datasets.targets import NUMBERS
 
 _TIME = re.compile(r"(?:^|[\W_])(?:date|timestamp)$", re.IGNORECASE)
+
+
+class _Contents(NamedTuple):
+    """A column: how often its values occur in so many rows, and if they are numbers to predict."""
+
+    place: int
+    sizes: np.ndarray
+    rows: int
+    are_numbers: bool = False
+
+    @property
+    def are_classes(self) -> bool:
+        most = min(MANY_CLASSES, self.sizes.sum() / FEWEST_OF_A_CLASS)
+        return bool(1 < np.count_nonzero(self.sizes) <= most)
 
 
 def is_bookkeeping(name: str) -> bool:
@@ -30,38 +45,43 @@ def ask(samples: Samples, problem: str, option: str = "") -> None:
 
     - problem, option: as in Question
     """
-    columns, found = samples.columns, []
-    if columns.has_known_label:
+    layout = samples.layout
+    if layout.has_known_label:
         return
-    for place, sizes, total, are_numbers in _contents(samples):
-        name, filled = columns.name(place), int(sizes.sum())
-        if is_bookkeeping(name) or place in (*columns.kept, columns.owner, columns.part):
-            continue
-        are_classes = 1 < np.count_nonzero(sizes) <= min(MANY_CLASSES, filled / FEWEST_OF_A_CLASS)
-        if are_classes or are_numbers:
-            found.append((2 * filled > total, not are_numbers, roles.like_label(name), place))
-    if found:
-        _, has_classes, _, place = max(found)
-        answer = {"label": columns.named(place)} | ({} if has_classes else {"task": NUMBERS})
-        effect = f"{columns.title(place)} as {'labels' if has_classes else 'numbers to predict'}"
-        raise undecided(samples.settings, Question(problem, "", answer, effect, option))
+    candidates = [
+        column
+        for column in _contents(samples)
+        if (column.are_classes or column.are_numbers)
+        and column.place not in (*layout.kept, layout.owner, layout.part)
+        and not is_bookkeeping(layout.name(column.place))
+    ]
+    if not candidates:
+        return
+
+    def preference(column: _Contents) -> tuple[bool, bool, bool, int]:
+        is_mostly_filled = 2 * column.sizes.sum() > column.rows
+        return is_mostly_filled, not column.are_numbers, roles.like_label(layout.name(column.place)), column.place
+
+    best = max(candidates, key=preference)
+    answer = {"label": layout.named(best.place)} | ({"task": NUMBERS} if best.are_numbers else {})
+    effect = f"{layout.title(best.place)} as {'numbers to predict' if best.are_numbers else 'labels'}"
+    raise undecided(samples.settings, Question(problem, "", answer, effect, option))
 
 
-def _contents(samples: Samples) -> Iterator[tuple[int, np.ndarray, int, bool]]:
-    """For each column: its index, how often its values occur in how many samples, and whether
-    they are numbers to predict. Columns with several spellings of a text are skipped.
-    """
-    columns, total, is_local = samples.columns, samples.spread.size(), samples.peers.is_local
-    for at, place in enumerate(columns.features):
-        column = samples.values[:, at]
+def _contents(samples: Samples) -> Iterator[_Contents]:
+    """Those of each column. Columns with several spellings of a text are skipped."""
+    rows = samples.spread.size()
+    for place in samples.layout.features:
+        column = samples[place]
         if place in samples.texts:
             names = samples.texts[place].names
-            if len({one.casefold() for one in names}) == len(names):
+            if len({name.casefold() for name in names}) == len(names):
                 sizes = samples.spread.sizes(column, len(names))
-                yield place, sizes[[one != EMPTY for one in names]], total, False
-        elif not is_local:  # the numbers of a feature stay on their rank
-            there, sizes = np.unique(column[~np.isnan(column)], return_counts=True)
-            yield place, sizes, total, len(there) > MANY_CLASSES or bool((there % 1).any())
-    for place in () if is_local else columns.unused:  # only their first lines were read
-        counts = Counter(columns.head(samples.table, place))
-        yield place, np.array([*counts.values()]), len(samples.table.head), False
+                yield _Contents(place, sizes[[name != EMPTY for name in names]], rows)
+        elif not samples.peers.is_local:  # the numbers of a feature stay on their rank
+            numbers, sizes = np.unique(column[~np.isnan(column)], return_counts=True)
+            yield _Contents(place, sizes, rows, len(numbers) > MANY_CLASSES or bool((numbers % 1).any()))
+    if not samples.peers.is_local:
+        for place in samples.layout.unused:  # only their first lines were read
+            counts = Counter(samples.layout.head(samples.table, place))
+            yield _Contents(place, np.array(list(counts.values())), len(samples.table.head))

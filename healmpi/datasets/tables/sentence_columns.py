@@ -15,13 +15,14 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.datasets import uncorrected_data
-from healmpi.datasets.data import Data
-from healmpi.datasets.ranks import Peers
+from healmpi.datasets.formats.options import CsvSettings
+from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences.options import refuse_unused
 from healmpi.datasets.sentences.words import WORD
 from healmpi.datasets.tables import roles
-from healmpi.datasets.tables.columns import ColumnFinder, Columns, listed, named, title_of
 from healmpi.datasets.tables.decisions import Question, undecided
+from healmpi.datasets.tables.layout import Layout, named, title_of
+from healmpi.datasets.tables.layout_finder import LayoutFinder
 from healmpi.datasets.tables.table import Request, Table
 from healmpi.datasets.targets import FLAGS, TOKENS
 from healmpi.datasets.user_files import part_of
@@ -30,14 +31,17 @@ _NAMES = re.compile(
     r"(?:\w+[ _])?(?:text|sentence|review|tweet|message|sms|content|document|body)s?", re.IGNORECASE
 )
 
-_FEWEST_WORDS, _START = 3, 200
+_FEWEST_WORDS = 3
+_START = 200
 """A cell is a sentence if it has so many words in its first characters, and more than numbers."""
 
-_FEWEST_TEXTS, _MOST_CATEGORIES, _MOST_DIFFERENT = 10, 100, 0.75
+_FEWEST_TEXTS = 10
+_MOST_CATEGORIES = 100
+_MOST_DIFFERENT = 0.75
 
 
-class _Profile(NamedTuple):
-    """What the first lines of a column contain, on all ranks together.
+class Profile(NamedTuple):
+    """What the first lines of a column contain.
 
     - filled, different: numbers of cells that are not empty, and of different ones among them
     - worded, sentences: numbers of cells with a word, and of sentences
@@ -85,115 +89,106 @@ class _Profile(NamedTuple):
         return self.is_long or self.different >= max(_FEWEST_TEXTS, _MOST_DIFFERENT * self.filled)
 
 
-def columns_of(data: Data, table: Table) -> Columns:
+def layout_of(reading: Reading, table: Table) -> Layout:
     """The roles of all columns. Raises UsageError."""
-    settings, finder = data.settings, ColumnFinder(data.settings, table, data.wanted)
-    names, width = finder.header()
-    places = finder.places(names, width, "text")
-    if len(places) > 2 or len({*places}) < len(places):
+    settings = reading.settings
+    finder = LayoutFinder(settings, table, reading.wanted)
+    sentences = finder.places("text")
+    if len(sentences) > 2 or len(set(sentences)) < len(sentences):
         raise settings.refusal("text", "expected one column, or two different ones")
-    taken = {
-        place
-        for name in ("label", "owner", "split", "drop", "keep", "categories", "dates")
-        for place in finder.places(names, width, name)
-    }
-    for place in taken.intersection(places):
-        allowed = f"{title_of(names, place)} cannot also be in data.label or another option"
+    options = ("label", "owner", "split", "drop", "keep", "categories", "dates")
+    taken = {place for option in options for place in finder.places(option)}
+    if twice := taken.intersection(sentences):
+        allowed = f"{title_of(finder.names, min(twice))} cannot also be in data.label or another option"
         raise settings.refusal("text", allowed)
-    free = _profiles(table, names, [at for at in range(width) if at not in taken], data.peers)
-    if not (places := places or _guessed(data, names, width, free)):
+
+    free = {place: profile_of(finder, place) for place in range(finder.width) if place not in taken}
+    sentences = sentences or _guessed(reading, finder, free)
+    if not sentences:
         refuse_unused(settings, ", since no column of texts is used; data.text names one")
-        return finder.find()
-    columns = finder.find(places)
-    assigning = {columns.owner, columns.part, *(at for at in free if free[at].may_be_part)}
-    unused = [at for at in columns.features if at not in assigning]
-    return columns._replace(
-        features=[at for at in columns.features if at in assigning],
-        left=[*columns.left, *map(columns.title, unused)],
-        unused=tuple(unused),
-    )
+        return finder.layout()
+    if reading.wanted == TOKENS and settings.columns("label"):
+        raise settings.refusal("label", "expected '', since the next token is predicted")
+    layout = finder.layout(sentences, has_labels=reading.wanted != TOKENS)
+    layout = layout.without_features([place for place in free if free[place].may_be_part])
+    return layout._replace(sentences=tuple(sentences))
 
 
-def _guessed(
-    data: Data, names: Sequence[str], width: int, free: Mapping[int, _Profile]
-) -> list[int]:
+def _guessed(reading: Reading, finder: LayoutFinder, free: Mapping[int, Profile]) -> list[int]:
     """The column of sentences that is learnt from, if any. free: the columns that no option names."""
-    settings, is_needed = data.settings, bool(data.pretrained) or data.wanted == TOKENS
-    labels = set[int]()
-    if not listed(settings.label) and data.wanted != TOKENS:
-        labels = {at for at in free if free[at].name.casefold() in roles.LABEL_NAMES}
-    found = [
-        at
-        for at, one in free.items()
-        if one.has_sentences and (is_needed or one.is_varied) and at not in labels
+    settings = reading.settings
+    last = finder.width - 1
+    is_needed = bool(reading.pretrained) or reading.wanted == TOKENS
+    is_label_open = False
+    if not settings.columns("label") and reading.wanted != TOKENS:
+        others = {place: free[place] for place in free if free[place].name.casefold() not in roles.LABEL_NAMES}
+        is_label_open = len(others) == len(free)
+        free = others
+    candidates = [
+        place for place, column in free.items() if column.has_sentences and (is_needed or column.is_varied)
     ]
-    if data.wanted == FLAGS and not (labels or listed(settings.label)):
+    if reading.wanted == FLAGS and is_label_open:
         # The last column may list labels with spaces between them.
-        found = [at for at in found if at < width - 1 or free[at].is_named]
-    called = [at for at in found if free[at].is_named]
-    chosen = called if len(called) == 1 else found
-    if not is_needed:
-        rest = [at for at in free if at not in found and at not in labels]
-        is_open = not (labels or listed(settings.label))  # then one of the rest has the labels
-        others = [at for at in rest if not free[at].is_no_feature or (is_open and at == rest[-1])]
-        has_others = len(others) > is_open or settings.keep or settings.categories or settings.dates
+        candidates = [place for place in candidates if place < last or free[place].is_named]
+    if not candidates and is_needed:
+        needer = "the task" if reading.wanted == TOKENS else "model.pretrained"
+        raise settings.refusal("text", f"{needer} needs texts, but no column of sentences is found; name one")
+
+    called_text = [place for place in candidates if free[place].is_named]
+    chosen = called_text if len(called_text) == 1 else candidates
+    if candidates and not is_needed:
         # The last column would be taken for the labels, which sentences cannot be.
-        is_last = is_open and found == [width - 1]
-        is_clear = (len(called) == 1 or is_last) and free[chosen[0]].is_long
-        if not found or (has_others and not is_clear):
+        stands_out = len(called_text) == 1 or (is_label_open and candidates == [last])
+        rest = [column for place, column in free.items() if place not in candidates]
+        if _has_features(settings, rest, is_label_open) and not (stands_out and free[chosen[0]].is_long):
             return []
-        if uncorrected_data.tolerates(f"{title_of(names, found[0])} is not tokenized"):
+        if uncorrected_data.tolerates(f"{title_of(finder.names, candidates[0])} is not tokenized"):
             return []
-    if not found:
-        who = "the task" if data.wanted == TOKENS else "model.pretrained"
-        allowed = f"{who} needs texts, but no column of sentences is found; name one"
-        raise settings.refusal("text", allowed)
     if len(chosen) > 1:
-        pair = tuple(named(names, at) for at in chosen[:2])
-        problem = f"{' and '.join(title_of(names, at) for at in chosen)} have sentences"
+        pair = tuple(named(finder.names, place) for place in chosen[:2])
+        problem = f"{' and '.join(title_of(finder.names, place) for place in chosen)} have sentences"
         ways = f"set data.text to one of them, or data.text = {json.dumps(pair)} for pairs"
         raise undecided(settings, Question(problem, ways, {"text": pair}, "pairs of sentences"))
     return chosen
 
 
-def _profiles(
-    table: Table, names: Sequence[str], places: Collection[int], peers: Peers
-) -> dict[int, _Profile]:
-    """The profile of each of these columns. names: those of all columns; empty without a header."""
-    body, counts = table.head[bool(names) :], np.zeros((len(places), 5), np.int64)
-    for at, place in enumerate(places):
-        cells = [line.cells[place].strip() for line in body if len(line.cells) > place]
-        cells = [*filter(None, cells)]
-        counts[at, :2] = len(cells), len({*cells})
-        if re.search(r"[^\W\d_eE]", "".join(cells)):
-            sizes = [*map(_words_in, cells)]
-            counts[at, 2:4] = sum(map(bool, sizes)), sum(one >= _FEWEST_WORDS for one in sizes)
-            counts[at, 4] = sum(bool(part_of(re.sub(r"[\W\d_]", "", one[:20]))) for one in cells)
-    totals = peers.total("numbers of cells with words", counts).tolist()
-    return {
-        place: _Profile(names[place] if names else "", *row)
-        for place, row in zip(places, totals, strict=True)
-    }
+def _has_features(settings: CsvSettings, rest: Sequence[Profile], is_label_open: bool) -> bool:
+    """Whether there is more to learn from than sentences. An open label takes the last column."""
+    if settings.keep or settings.categories or settings.dates:
+        return True
+    return not all(column.is_no_feature for column in (rest[:-1] if is_label_open else rest))
+
+
+def profile_of(finder: LayoutFinder, place: int) -> Profile:
+    """That of a column of the finder's table."""
+    cells = [cell for cell in finder.table.first_cells(place, bool(finder.names)) if cell]
+    texts = cells if re.search(r"[^\W\d_eE]", "".join(cells)) else []
+    word_counts = [_words_in(text) for text in texts]
+    return Profile(
+        name=finder.names[place] if finder.names else "",
+        filled=len(cells),
+        different=len(set(cells)),
+        worded=sum(count > 0 for count in word_counts),
+        sentences=sum(count >= _FEWEST_WORDS for count in word_counts),
+        parts=sum(bool(part_of(re.sub(r"[\W\d_]", "", text[:20]))) for text in texts),
+    )
 
 
 def _words_in(cell: str) -> int:
     """The number of words; 0 if there are as many numbers, as in a date."""
-    found = [word for word in WORD.findall(cell[:_START]) if word.isalnum()]
-    words = sum(map(str.isalpha, found))
-    return words if 2 * words > len(found) else 0
+    pieces = [piece for piece in WORD.findall(cell[:_START]) if piece.isalnum()]
+    words = sum(map(str.isalpha, pieces))
+    return words if 2 * words > len(pieces) else 0
 
 
-def read(table: Table, columns: Columns) -> list[np.ndarray]:
-    """All cells of each of `columns.sentences`, as arrays of objects. Raises TableError."""
-    found: list[list[np.ndarray]] = [[np.empty(0, object)] for _ in columns.sentences]
-    request = Request(columns.width, bool(columns.names), [], columns.sentences)
-    for block in table.blocks(request) if found else ():
-        for parts, place in zip(found, columns.sentences, strict=True):
+def read(table: Table, layout: Layout) -> dict[int, np.ndarray]:
+    """All cells of each of `layout.sentences`, as arrays of objects. Raises TableError."""
+    if not layout.sentences:
+        return {}
+    pieces = {place: [np.empty(0, object)] for place in layout.sentences}
+    request = Request(layout.width, bool(layout.names), numbers=[], texts=layout.sentences, verbatim=layout.sentences)
+    for block in table.blocks(request):
+        for place in layout.sentences:
             names, codes = block.texts[place]
-            parts.append(np.array(names, object)[codes])
-    return [*map(np.concatenate, found)]
-
-
-def have_text(cells: Sequence[np.ndarray]) -> np.ndarray:
-    """For each sample, whether none of the cells that `read` returns is blank."""
-    return np.all([[bool(text.strip()) for text in column] for column in cells], axis=0)
+            pieces[place].append(np.array(names, object)[codes])
+    return {place: np.concatenate(pieces[place]) for place in pieces}

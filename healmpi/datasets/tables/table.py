@@ -36,8 +36,8 @@ class Coded(NamedTuple):
     @classmethod
     def of_numbers(cls, values: np.ndarray) -> Coded:
         """Numbers as texts, whole ones without a decimal point. NaN is an empty cell."""
-        found, codes = np.unique(values, return_inverse=True)
-        return cls([repr(one).removesuffix(".0") for one in found.tolist()], codes)
+        numbers, codes = np.unique(values, return_inverse=True)
+        return cls([repr(number).removesuffix(".0") for number in numbers.tolist()], codes)
 
 
 class Request(NamedTuple):
@@ -46,23 +46,26 @@ class Request(NamedTuple):
     - width: the number of columns that every line must have
     - has_header: whether the first line of the head has names, and is no sample
     - numbers, texts: the columns that are wanted as numbers, and as texts
+    - verbatim: those of `texts` in which nothing is a number, so that no decimal mark may change
     """
 
     width: int
     has_header: bool
     numbers: Sequence[int]
     texts: Sequence[int]
+    verbatim: Sequence[int] = ()
 
 
 class Block(NamedTuple):
-    """Consecutive samples of a table. There is at least one, unless it has comments.
+    """Consecutive samples of a table.
 
     - lines: the number of each sample's line
     - numbers: float64 [rows, len(request.numbers)], at most LARGEST in size; NaN: empty cell
     - texts: by column, those of `request.texts`. Also any of `request.numbers` that the format does
       not have as such numbers; the reader then converts or refuses the texts, and ignores this
       column of `numbers`
-    - file: the name of the file, if the table spans several
+    - file, file_index: the name and the index of the file, if the table spans several
+    - row_word: as in Table
     - comments: the number of lines among the samples that were skipped as comments
     """
 
@@ -70,6 +73,8 @@ class Block(NamedTuple):
     numbers: np.ndarray
     texts: Mapping[int, Coded]
     file: str = ""
+    file_index: int = 0
+    row_word: str = "line"
     comments: int = 0
 
     @classmethod
@@ -80,20 +85,27 @@ class Block(NamedTuple):
 
         - column: returns a column as it is stored: numbers [rows] with NaN for empty cells, or texts
         """
-        numbers, texts = np.zeros((len(lines), len(request.numbers))), dict[int, Coded]()
-        for at, place in enumerate([*request.numbers, *request.texts]):
-            found = column(place)
-            if isinstance(found, Coded):
-                texts[place] = found
-            elif at >= len(request.numbers) or (np.abs(found) > LARGEST).any():
-                texts[place] = Coded.of_numbers(found)
+        numbers = np.zeros((len(lines), len(request.numbers)))
+        texts = {}
+        for index, place in enumerate([*request.numbers, *request.texts]):
+            cells = column(place)
+            if isinstance(cells, Coded):
+                texts[place] = cells
+            elif index >= len(request.numbers) or (np.abs(cells) > LARGEST).any():
+                texts[place] = Coded.of_numbers(cells)
             else:
-                numbers[:, at] = found
+                numbers[:, index] = cells
         return cls(lines, numbers, texts)
 
-    def line(self, row: int) -> int | str:
-        """The number of a row's line, for messages."""
-        return f"{self.lines[row]} of {self.file}" if self.file else self.lines[row]
+    def line(self, row: int) -> str:
+        """Where a row is, for messages: 'line 5 of Ulm.csv'."""
+        line = f"{self.row_word} {self.lines[row]}"
+        return f"{line} of {self.file}" if self.file else line
+
+    def without_first(self) -> Block:
+        """The block from its second sample on."""
+        texts = {place: Coded(names, codes[1:]) for place, (names, codes) in self.texts.items()}
+        return self._replace(lines=self.lines[1:], numbers=self.numbers[1:], texts=texts)
 
 
 class Table(NamedTuple):
@@ -104,6 +116,7 @@ class Table(NamedTuple):
     - decimal: the decimal mark of numbers in texts; '' if the head has none
     - separator: what separates the columns of a text file; '' for other formats
     - has_names: whether the format says that the first line of the head has the names
+    - notes: sentences for the user about what was skipped
     """
 
     head: tuple[Line, ...]
@@ -111,6 +124,25 @@ class Table(NamedTuple):
     decimal: str = "."
     separator: str = ""
     has_names: bool = False
+    notes: tuple[str, ...] = ()
+
+    @property
+    def row_word(self) -> str:
+        """What messages call a sample's place in this format."""
+        return "line" if self.separator else "row"
+
+    def first_line(self) -> list[str]:
+        """The cells that may be the names of the columns."""
+        return [cell.strip() for cell in self.head[0].cells]
+
+    def first_cells(self, place: int, has_header: bool = True) -> list[str]:
+        """The cells of a column in the head, without its name."""
+        body = self.head[1:] if has_header else self.head
+        return [line.cells[place].strip() for line in body if len(line.cells) > place]
+
+    def is_number(self, cell: str) -> bool:
+        """Whether a cell contains a number."""
+        return dialect.is_number(cell, self.decimal)
 
     def number(self, cell: str, unit: str = "") -> float:
         """The number in a cell; NaN if the cell is empty.
@@ -127,4 +159,5 @@ class OtherWidth(TableError):
 
     def __init__(self, line: Line, width: int):
         super().__init__(f"{width} columns in line {line.number}; it has {len(line.cells)}")
-        self.line, self.width = line, width
+        self.line = line
+        self.width = width

@@ -1,4 +1,4 @@
-"""Converts the label columns of a table to classes, numbers or flags."""
+"""Plans the label columns of a table as classes, numbers or flags. All functions raise UsageError."""
 
 from __future__ import annotations
 
@@ -8,22 +8,16 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets.data import (
-    MOST_CLASSES,
-    PREDICTS,
-    imprecision,
-    numbered,
-)
+from healmpi.datasets.classes import PREDICTS, Measurements, NoClasses, classes_of
+from healmpi.datasets.data import MOST_CLASSES
+from healmpi.datasets.plan import Classes, Coding, ListedLabels, Numbers, OneHot, Targets
+from healmpi.datasets.scaling import imprecision
 from healmpi.datasets.tables import other_label
-from healmpi.datasets.tables.columns import (
-    FEWEST_COUNTED,
-    FEWEST_OF_A_CLASS,
-    MANY_CLASSES,
-)
-from healmpi.datasets.tables.decisions import Question, undecided
+from healmpi.datasets.tables.decisions import SOURCE, Question, for_regression, undecided
+from healmpi.datasets.tables.layout import FEWEST_COUNTED, FEWEST_OF_A_CLASS, MANY_CLASSES
 from healmpi.datasets.tables.samples import Samples
-from healmpi.datasets.targets import FLAGS
-from healmpi.text_tables import dialect
+from healmpi.datasets.targets import FLAGS, NUMBERS
+from healmpi.settings import UsageError
 
 _FIRST_ROWS = 50
 
@@ -33,204 +27,230 @@ _RARE = 10
 _ANSWERS = frozenset({"ny", "jn", "ft", "fm", "mw"})
 """Pairs of letters that stand for words: no and yes, false and true, female and male."""
 
-
 _JOINTS = "|;, "
 """Possible separators between labels in a cell. The first of them that occurs is used."""
 
 
-def numbers_or_flags(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
-    """The numbers or flags of each sample, float32 [samples, targets], and their names."""
-    columns = samples.columns
-    if columns.label in samples.texts:
-        return _joined(samples)
-    numbers = samples.values[:, len(columns.features) :]
-    y, reason = (
-        numbers.astype(np.float32),
-        imprecision(numbers, samples.peers, samples.spread.files),
-    )
-    samples.settings.require(not reason, reason)
-    for at, place in enumerate(columns.labels):
-        wrong = y[~np.isin(y[:, at], (0, 1)), at]
-        if samples.wanted == FLAGS and len(wrong):
+def planned(samples: Samples, features: Sequence[int]) -> Targets | None:
+    """What is predicted. One-hot labels can include the last of the features."""
+    if not samples.layout.labels:
+        return None
+    if samples.reading.wanted not in (NUMBERS, FLAGS):
+        return _one_hot(samples, features) or _classes(samples)
+    return _listed(samples) if samples.layout.label in samples.texts else _numbers(samples)
+
+
+def _numbers(samples: Samples) -> Numbers:
+    layout = samples.layout
+    numbers = np.column_stack([samples[place] for place in layout.labels])
+    if problem := imprecision(numbers, samples.peers, samples.spread.file_of_rows):
+        raise samples.settings.unusable(problem)
+    for place, column in zip(layout.labels, numbers.astype(np.float32).T, strict=True):
+        if samples.reading.wanted == FLAGS and len(wrong := column[~np.isin(column, (0, 1))]):
             raise samples.settings.unusable(
-                f"{columns.title(place)} contains {wrong[0]:g}; with task.name = "
+                f"{layout.title(place)} contains {wrong[0]:g}; with task.name = "
                 "'multi-label', each column of data.label must contain only 0 and 1"
             )
-    return y, tuple(columns.names[place] for place in columns.labels if columns.names)
+    return Numbers(tuple(layout.labels), tuple(map(layout.name, layout.labels)) if layout.names else ())
 
 
-def _joined(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
-    """Convert a column with lists of labels, such as `rain|wind`, to flags and their names."""
-    title, texts = (
-        samples.columns.title(samples.columns.label),
-        samples.texts[samples.columns.label],
-    )
-    codes = samples.values[:, -1].astype(np.int64)
-    found = (mark for mark in _JOINTS if any(mark in name for name in texts.names))
-    if not (separator := next(found, "")):
+def _listed(samples: Samples) -> ListedLabels:
+    """A column with lists of labels, such as `rain|wind`."""
+    place = samples.layout.label
+    title = samples.layout.title(place)
+    texts = samples.texts[place].names
+    joint = next((mark for mark in _JOINTS if any(mark in text for text in texts)), "")
+    if not joint:
         raise samples.settings.refusal(
             "label",
-            "task.name = 'multi-label' needs a list of columns with 0 and 1, or one column that lists "
-            f"all labels of a sample, as in 'rain|wind'; {title} contains "
-            f"{texts.names[0]!r}",
+            "task.name = 'multi-label' needs a list of columns with 0 and 1, or one column that "
+            f"lists all labels of a sample, as in 'rain|wind'; {title} contains {texts[0]!r}",
         )
     # pandas writes a list as ['rain', 'wind'].
-    parts = [
-        {part.strip(" []'\"") for part in name.split(separator)} - {""} for name in texts.names
-    ]
-    used = np.flatnonzero(samples.spread.sizes(codes, len(parts)))
-    names = sorted({part for code in used for part in parts[code]})
-    folded = dict[str, str]()
-    for name in names:
-        other = folded.setdefault(name.casefold(), name)
-        both = f"{title}: the labels {other!r} and {name!r} differ only in their spelling"
-        samples.settings.require(other == name, f"{both}; spell them the same way")
-    allowed = f"{title} has more than {MOST_CLASSES} different labels"
-    samples.settings.require(len(names) <= MOST_CLASSES, allowed)
-    flags = np.array([[name in part for name in names] for part in parts], np.float32)
-    if separator == " ":
-        first = dict[bytes, str]()
-        for name, column in zip(names, flags[used].T, strict=True):
-            other = first.setdefault(column.tobytes(), name)
-            samples.settings.require(
-                other == name,
-                f"{title} seems to separate labels with spaces, but {other!r} and {name!r} "
-                "always occur together and may be one label; write | between labels",
+    lists = [{label.strip(" []'\"") for label in text.split(joint)} - {""} for text in texts]
+    used = [lists[code] for code in np.flatnonzero(samples.spread.sizes(samples[place], len(texts)))]
+    names = sorted(set().union(*used))
+
+    if twins := _first_alike(names, [name.casefold() for name in names]):
+        raise samples.settings.unusable(f"{title}: the labels {twins} differ only in their spelling; spell them the same way")
+    samples.settings.require(len(names) <= MOST_CLASSES, f"{title} has more than {MOST_CLASSES} different labels")
+    if joint == " ":
+        occurrences = [bytes(name in labels for labels in used) for name in names]
+        if twins := _first_alike(names, occurrences):
+            raise samples.settings.unusable(
+                f"{title} seems to separate labels with spaces, but {twins} always occur together "
+                "and may be one label; write | between labels"
             )
-    return flags[codes], tuple(names)
+    numbers = {name: number for number, name in enumerate(names)}
+    numbered = (tuple(sorted(numbers[name] for name in labels if name in numbers)) for labels in lists)
+    return ListedLabels(place, tuple(numbered), tuple(names))
 
 
-def one_hot(samples: Samples, taken: Sequence[int]) -> list[int]:
-    """The features that, together with the last column, form a one-hot encoding of the labels.
+def _first_alike(names: Sequence[str], keys: Sequence[object]) -> str:
+    """The first two names with equal keys, for a message; '' if all keys differ."""
+    first_with: dict[object, str] = {}
+    for name, key in zip(names, keys, strict=True):
+        if first_with.setdefault(key, name) != name:
+            return f"{first_with[key]!r} and {name!r}"
+    return ""
 
-    They are given by their index in `values`. In each line exactly one of these columns is 1,
-    and the others are 0.
-    """
-    columns, texts, peers = samples.columns, samples.texts[samples.columns.label], samples.peers
-    others = {*range(columns.width)} - {columns.owner, columns.part}
-    if columns.has_known_label or columns.label != max(others) or {*texts.names} != {"0", "1"}:
-        return []
-    ones, found = samples.values[:, -1] == texts.names.index("1"), list[int]()
-    for at in reversed(taken):
-        column = samples.values[:, at]
-        if columns.features[at] != columns.label - 1 - len(found):
-            break
-        fits = np.isin(column, (0, 1)).all() and not (ones & (column == 1)).any()
+
+def _one_hot(samples: Samples, features: Sequence[int]) -> OneHot | None:
+    """The last columns, if in each line exactly one of them is 1 and the others are 0."""
+    layout = samples.layout
+    peers = samples.peers
+    texts = samples.texts[layout.label].names
+    last = max(set(range(layout.width)).difference([layout.owner, layout.part]))
+    if layout.has_known_label or layout.label != last or set(texts) != {"0", "1"}:
+        return None
+    has_class = samples[layout.label] == texts.index("1")
+    places: list[int] = []
+    for place in reversed(features):
         # The number of a category depends on the order of the lines.
-        if not peers.all("checks", fits) or (
-            peers.is_local and columns.features[at] in samples.texts
-        ):
-            break
-        ones |= column == 1
-        found.insert(0, at)
-        if peers.all("checks", ones.all()):
-            are_used = peers.any("checks", samples.values[:, found].any(axis=0)).all()
-            return found if len(found) < len(taken) and are_used else []
-    return []
+        if place != layout.label - 1 - len(places) or (peers.is_local and place in samples.texts):
+            return None
+        column = samples[place]
+        if not peers.all("checks", np.isin(column, (0, 1)).all() and not column[has_class].any()):
+            return None
+        has_class |= column == 1
+        places.insert(0, place)
+        if peers.all("checks", has_class.all()):
+            are_used = peers.any("checks", [bool(samples[mark].any()) for mark in places]).all()
+            if len(places) == len(features) or not are_used:
+                return None
+            return OneHot(tuple(places), tuple(layout.names[place : layout.label + 1]))
+    return None
 
 
-def repeated(samples: Samples, taken: Sequence[int], y: np.ndarray) -> list[int]:
-    """Features, by their index in `values`, whose values correspond exactly to the classes."""
+def copies(samples: Samples, features: Sequence[int], classes: Classes) -> list[int]:
+    """The features whose values correspond exactly to the classes, unless all do."""
+    peers = samples.peers
     if samples.spread.size() < 5 * FEWEST_COUNTED:
         return []
-    there, first, codes = np.unique(y, return_index=True, return_inverse=True)
-    found, peers = [], samples.peers
+    y = classes.coding.numbers_in(samples.columns)
     # The first rows rule out most columns.
-    fits = (samples.values[:_FIRST_ROWS] == samples.values[first[codes[:_FIRST_ROWS]]]).all(axis=0)
-    for at in taken:
-        column, of_class = samples.values[:, at], samples.values[first, at]
-        if samples.columns.features[at] in samples.columns.kept or not peers.all(
-            "checks",
-            fits[at]
-            and len(np.unique(of_class)) == len(first)
-            and (column == of_class[codes]).all(),
-        ):
+    may_be_copy = _follow_classes(samples.columns.block(slice(_FIRST_ROWS)), y[:_FIRST_ROWS])
+    copied = []
+    for place in features:
+        if place in samples.layout.kept:
             continue
-        own = zip(there.tolist(), of_class.tolist(), strict=True)
-        pairs = peers.union("categories and classes", own)
-        if all(len({*side}) == len(pairs) for side in zip(*pairs, strict=True)):
-            found.append(at)
-    return found if len(found) < len(taken) else []
+        own = []
+        fits = may_be_copy[samples.columns.in_matrix[place]] and _follow_classes(samples[place], y)
+        if fits:
+            present, first_rows = np.unique(y, return_index=True)
+            own = list(zip(present.tolist(), samples[place][first_rows].tolist(), strict=True))
+        if peers.all("checks", fits and _is_one_to_one(own)) and _is_one_to_one(peers.union("categories and classes", own)):
+            copied.append(place)
+    return copied if len(copied) < len(features) else []
 
 
-def classes(samples: Samples) -> tuple[np.ndarray, tuple[str, ...]]:
-    """The class of each sample, int64 [samples], and the names of the classes."""
-    columns, texts = samples.columns, samples.texts[samples.columns.label]
-    names, title, codes = texts.names, columns.title(columns.label), samples.values[:, -1]
-    numeric = [
-        dialect.is_number(name, samples.table.decimal) and name.casefold() not in ("true", "false")
-        for name in names
-    ]
-    count, sizes = samples.spread.size(), samples.spread.sizes(codes, len(names))
+def _follow_classes(cells: np.ndarray, y: np.ndarray) -> np.ndarray:
+    """For each column, whether all samples of a class have the same cell."""
+    of_class = np.empty((y.max(initial=0) + 1, *cells.shape[1:]))
+    of_class[y] = cells
+    return (cells == of_class[y]).all(axis=0)
+
+
+def _is_one_to_one(pairs: Sequence[tuple[int, float]]) -> bool:
+    return all(len(set(side)) == len(pairs) for side in zip(*pairs, strict=True))
+
+
+def _classes(samples: Samples) -> Classes:
+    layout = samples.layout
+    place = layout.label
+    texts = samples.texts[place].names
+    is_number = [samples.table.is_number(text) and text.casefold() not in ("true", "false") for text in texts]
+    sizes = samples.spread.sizes(samples[place], len(texts))
+    _check_labels(samples, sizes, is_number)
+
+    labels = np.array([*map(samples.table.number, texts)] if all(is_number) else texts)
+    try:
+        names = classes_of(labels[sizes > 0], count=int(sizes.sum()))
+    except NoClasses as error:
+        problem = f"{error} (the labels come from {layout.title(place)}; set data.label to use another column)"
+        if isinstance(error, Measurements):
+            raise for_regression(samples.settings, problem) from error
+        if not all(is_number):
+            other_label.ask(samples, problem, SOURCE)
+        raise samples.reading.refused(problem) from error
+    numbers = {label: number for number, label in enumerate(names)}
+    by_code = {code: numbers[label] for code, label in enumerate(labels.tolist()) if label in numbers}
+    return Classes(Coding.of(place, by_code), len(names), tuple(names.values()), are_exact=place in layout.kept)
+
+
+def _check_labels(samples: Samples, sizes: np.ndarray, is_number: Sequence[bool]) -> None:
+    """Refuse labels that are ids or counts, or that have slips. The arguments are by text."""
+    layout = samples.layout
+    title = layout.title(layout.label)
+    count = sizes.sum()
     different = np.count_nonzero(sizes)
-    are_few = not MANY_CLASSES < different > count / FEWEST_OF_A_CLASS
-    are_texts = not all(numeric) and (any(numeric) or 2 * different > count)
-    if not are_few and (are_texts or other_label.is_bookkeeping(columns.name(columns.label))):
+    are_many = different > max(MANY_CLASSES, count / FEWEST_OF_A_CLASS)
+    are_names = not all(is_number) and (any(is_number) or 2 * different > count)
+    if are_many and (are_names or other_label.is_bookkeeping(layout.name(layout.label))):
         problem = f"{title} was taken for the labels, but has {different} different values"
         other_label.ask(samples, f"{problem} in {count} samples; data.label chooses the labels")
-    if any(numeric) and not all(numeric) and columns.label not in columns.kept:
-        other = numeric.index(not numeric[0])
-        problem = (
-            f"line {texts.lines[other]}, {title}: the label {names[other]!r} is "
-            f"{'a number' if numeric[other] else 'text'}, but the first label, {names[0]!r}, is not"
+    if not all(is_number) and layout.label not in layout.kept:
+        if any(is_number):
+            raise _numbers_and_texts(samples, sizes, is_number, bool(are_many))
+        check_spelling(samples, layout.label)
+    if are_many and all(is_number) and not layout.has_known_label:
+        raise for_regression(
+            samples.settings,
+            f"{title} is used as the label column, but has {different} different numbers in "
+            f"{count} samples; {PREDICTS}, set data.label to another column, or set "
+            f"data.label = {layout.label + 1} to confirm this one",
         )
-        ways = "correct it, or empty the cell to leave out the sample"
-        samples.settings.require(
-            are_few and min(sizes[0], sizes[other]) >= FEWEST_OF_A_CLASS, f"{problem}; {ways}"
-        )
-        ways += f", or set {samples.settings.extended('keep', [columns.label])} if both are classes"
-        answer = {"keep": (columns.named(columns.label),)}
-        raise undecided(samples.settings, Question(problem, ways, answer, "both are classes"))
-    if not all(numeric) and columns.label not in columns.kept:
-        check_spelling(samples, columns.label, codes)
-    samples.settings.require(
-        are_few or columns.has_known_label or not all(numeric),
-        f"{title} is used as the label column, but has {different} "
-        f"different numbers in {count} samples; {PREDICTS}, set data.label to "
-        f"another column, or set data.label = {columns.label + 1} to confirm this one",
+
+
+def _numbers_and_texts(samples: Samples, sizes: np.ndarray, is_number: Sequence[bool], are_many: bool) -> UsageError:
+    place = samples.layout.label
+    texts = samples.texts[place]
+    odd = is_number.index(not is_number[0])
+    problem = (
+        f"{texts.lines[odd]}, {samples.layout.title(place)}: the label {texts.names[odd]!r} is "
+        f"{'a number' if is_number[odd] else 'text'}, but the first label, {texts.names[0]!r}, is not"
     )
-    known = np.array([*map(samples.table.number, names)] if all(numeric) else names)
-    try:
-        return numbered(known[codes.astype(np.int64)], samples.peers, count)
-    except ValueError as error:
-        problem = f"{error} (the labels come from {title}; set data.label to use another column)"
-        if not all(numeric):
-            other_label.ask(samples, problem, "file")
-        raise samples.settings.refusal("file", problem) from error
+    ways = "correct it, or empty the cell to leave out the sample"
+    if are_many or min(sizes[0], sizes[odd]) < FEWEST_OF_A_CLASS:
+        return samples.settings.unusable(f"{problem}; {ways}")
+    ways += f", or set {samples.settings.extended('keep', [place])} if both are classes"
+    answer = {"keep": (samples.layout.named(place),)}
+    return undecided(samples.settings, Question(problem, ways, answer, "both are classes"))
 
 
-def check_spelling(samples: Samples, place: int, codes: np.ndarray) -> None:
-    """Raise UsageError if two labels or owners in a column are probably the same word.
+def check_spelling(samples: Samples, place: int) -> None:
+    """Refuse two labels or owners in a column that are probably the same word.
 
     This is assumed if they differ only in case or spaces. If they also differ in punctuation,
     one of them must be rare.
     """
-    names, lines = samples.texts[place].names, samples.texts[place].lines
-    sizes = samples.spread.sizes(codes, len(names))
-    known, folded = dict[str, int](), dict[str, int]()
-    # Single letters such as a and A can be distinct classes, unless they are answers such as y,
-    # Y and n.
-    letters = (
-        all(len(name) == 1 for name in names)
-        and "".join(sorted({*map(str.casefold, names)})) not in _ANSWERS
+    names = samples.texts[place].names
+    sizes = samples.spread.sizes(samples[place], len(names))
+    # Single letters such as a and A can be distinct classes, unless they are answers: y, Y and n.
+    are_answers = "".join(sorted({name.casefold() for name in names})) in _ANSWERS
+    are_letters = all(len(name) == 1 for name in names) and not are_answers
+    first_bare: dict[str, int] = {}
+    first_folded: dict[str, int] = {}
+    for code in np.argsort(-sizes, kind="stable")[: np.count_nonzero(sizes)].tolist():
+        same = first_folded.setdefault("".join(names[code].casefold().split()), code)
+        if same != code and not are_letters:
+            raise _two_spellings(samples, place, code, same)
+        similar = first_bare.setdefault(_bare(names[code]), code)
+        if _RARE * sizes[code] < sizes[similar]:
+            raise _two_spellings(samples, place, code, similar)
+
+
+def _two_spellings(samples: Samples, place: int, rare: int, usual: int) -> UsageError:
+    texts = samples.texts[place]
+    is_owner = place == samples.layout.owner
+    both = f"{'owners' if is_owner else 'labels'} {texts.names[rare]!r} and {texts.names[usual]!r}"
+    if samples.peers.is_local:
+        both += f" ({texts.lines[usual]})"
+    return samples.settings.unusable(
+        f"{texts.lines[rare]}, {samples.layout.title(place)}: the {both} differ only in their "
+        f"spelling; spell them the same way, or set {samples.settings.extended('keep', [place])} "
+        f"to treat them as different {'owners' if is_owner else 'classes'}"
     )
-    for code in np.argsort(-sizes, kind="stable").tolist():
-        if not sizes[code]:
-            continue
-        usual = known.setdefault(_bare(names[code]), code)
-        same = folded.setdefault("".join(names[code].casefold().split()), code)
-        if same != code and not letters:
-            usual = same
-        elif usual == code or _RARE * sizes[code] >= sizes[usual]:
-            continue
-        other = f" (line {lines[usual]})" if samples.peers.is_local else ""
-        is_owner = place == samples.columns.owner
-        what, different = ("owners", "owners") if is_owner else ("labels", "classes")
-        raise samples.settings.unusable(
-            f"line {lines[code]}, {samples.columns.title(place)}: the {what} {names[code]!r} and "
-            f"{names[usual]!r}{other} differ only in their spelling; spell them the same way, or set "
-            f"{samples.settings.extended('keep', [place])} to treat them as different {different}"
-        )
 
 
 def _bare(name: str) -> str:

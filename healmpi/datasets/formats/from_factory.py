@@ -8,22 +8,25 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from healmpi.datasets.data import Data
-from healmpi.datasets.in_python import InPython, Parts
-from healmpi.datasets.npz_file import Npz
-from healmpi.datasets.python_shards import is_dataset, is_per_node
+from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.formats.arrays import InPython
+from healmpi.datasets.formats.options import ArraySettings
+from healmpi.datasets.reading import Reading
 from healmpi.plugins import global_generators
 from healmpi.plugins.finding import importable_here
 from healmpi.settings import NoSettings, Section, UsageError, error_text
 
+if TYPE_CHECKING:
+    from healmpi.datasets.arrays.in_python import Parts
 
-def is_plain(found: Any) -> bool:
+
+def is_plain(factory: Any) -> bool:
     """Whether a callable is a function or the class of a Dataset."""
-    if not inspect.isclass(found):
+    if not inspect.isclass(factory):
         return True
-    return hasattr(found, "__getitem__") and not issubclass(found, Data)
+    return hasattr(factory, "__getitem__") and not issubclass(factory, Data)
 
 
 def data_class(text: str, factory: Callable[..., Any], settings: Section) -> type[InPython]:
@@ -36,15 +39,17 @@ def data_class(text: str, factory: Callable[..., Any], settings: Section) -> typ
     class FromFactory(InPython):
         @functools.cached_property
         def parts(self) -> Parts:  # type: ignore[override]
+            from healmpi.datasets.arrays.in_python import Parts
+
             arguments = () if isinstance(settings, NoSettings) else (settings,)
             try:
                 # All ranks must get the same samples, also from `random_split`.
                 with importable_here(), global_generators.while_imported():
-                    found = factory(*arguments)
+                    returned = factory(*arguments)
             except (Exception, SystemExit) as error:
                 allowed = f"it failed when called ({error_text(error)})"
                 raise UsageError("data.factory", text, allowed) from error
-            return _parts(found)
+            return Parts.returned(returned)
 
         def samples(self) -> int:
             return Data.samples(self)
@@ -52,17 +57,14 @@ def data_class(text: str, factory: Callable[..., Any], settings: Section) -> typ
     return FromFactory
 
 
-def converted(found: Any, data: Data, seed: int) -> Any:
-    """What `data.load(seed)` has returned; torch Datasets become a `datasets.data.Dataset`."""
-    if not all(map(is_dataset, found if isinstance(found, tuple) and found else [found])):
-        return found
-    reader = InPython(Npz.Settings())
-    reader.parts, reader.wanted = _parts(found), data.wanted
-    reader.unscaled, reader.keeps_tokens = data.unscaled, data.keeps_tokens
-    return reader.load(seed)
+def converted(loaded: Any, data: Data, seed: int) -> Any:
+    """What `data.load(seed)` has returned; Datasets of torch become a `Dataset`."""
+    if isinstance(loaded, Dataset):
+        return loaded
+    from healmpi.datasets.arrays import in_python
+    from healmpi.datasets.python_shards import is_dataset
 
-
-def _parts(found: Any) -> Parts:
-    is_two = isinstance(found, tuple) and len(found) == 2
-    has_test = is_two and (is_per_node(found) or is_per_node(found[0]))
-    return Parts.of(*found) if has_test else Parts.of(found, None)
+    if not all(map(is_dataset, loaded if isinstance(loaded, tuple) and loaded else [loaded])):
+        return loaded
+    parts = in_python.Parts.returned(loaded)
+    return in_python.load(Reading.of(data, "python", ArraySettings(), parts.refused), parts, seed)

@@ -9,26 +9,16 @@ from pathlib import Path
 from healmpi.datasets.arrow import json_lines, workbooks
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.other_formats.advice import what_is
+from healmpi.datasets.formats.options import TableSettings
 from healmpi.settings import UsageError, error_text
 from healmpi.text_tables.dialect import TableError
 from healmpi.text_tables.recognition import format_of
 
-BINARY = ".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc"
-LINES = ".jsonl", ".ndjson"
-WORKBOOKS = ".xlsx", ".xlsm", ".xlsb", ".xls", ".ods"
-ENDINGS = (*BINARY, *LINES, *WORKBOOKS)
-"""Endings of the files, in the order of preference in a folder."""
-
 _WORKBOOK_MARKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
 
 
-def read(
-    path: Path, sheet: str | int = "", named: Collection[str | int] = (), decimal: str = ""
-) -> Piece:
-    """The table in a file. Raises TableError and UsageError.
-
-    - sheet, named, decimal: see `workbooks.read`
-    """
+def read(path: Path, settings: TableSettings) -> Piece:
+    """The table in a file. Raises TableError and UsageError."""
     with from_extra():
         import pyarrow as pa
         import pyarrow.parquet as pq
@@ -36,9 +26,7 @@ def read(
         with path.open("rb") as file:
             begin = file.read(64)
         if begin.startswith(_WORKBOOK_MARKS):
-            return workbooks.read(path, sheet, named, decimal)
-        if sheet != "":
-            raise UsageError("data.sheet", sheet, f"expected '', since {path.name} is no workbook")
+            return workbooks.read(path, settings.sheet, settings.named_columns(), settings.decimal)
         if begin.startswith(b"PAR1"):
             with pq.ParquetFile(pa.OSFile(str(path))) as file:
                 table = file.read(use_threads=False)

@@ -1,0 +1,125 @@
+"""Picks the data set that reads `data.file` or `data.folder`, if `data.dataset` is 'auto'.
+
+A file goes to the data set with the longest of `Data.suffixes` that its name has. A folder goes to
+the first of `_LAYOUTS` that it has, else to the reader of its files. Only names are looked at,
+and the start of a file whose ending can stand for several kinds of data.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from healmpi.datasets import npy_files
+from healmpi.datasets.arrow import folders, json_lines
+from healmpi.datasets.data import Data
+from healmpi.datasets.formats import endings
+from healmpi.datasets.images.cifar import is_cifar_folder
+from healmpi.datasets.images.layout import is_image_folder
+from healmpi.datasets.user_files import folder_of, in_parts, listing_of, names_in
+from healmpi.plugins.finding import path_of
+from healmpi.settings import UsageError
+
+_CSV = "csv"
+_TYPED = "table"
+_TEXT = "text"
+_TOKENS = "tokens"
+_LEAF = "leaf"
+
+_LEAF_START = re.compile(rb'\s*\{\s*"(?:users|num_samples|user_data|hierarchies)"')
+
+_PLAIN_LINES = re.compile(rb"[\t\r -~]*\n[\t\n\r -~]*")
+
+
+def _has_typed_tables(folder: Path) -> bool:
+    """Whether a folder has a layout of typed tables, and no csv or npz files of its own."""
+    has_own = any(path.suffix.lower() in (".npz", ".csv", ".tsv") for path in folder.iterdir())
+    return not has_own and folders.is_layout(folder)
+
+
+_LAYOUTS: dict[str, Callable[[Path], bool]] = {
+    "cifar": is_cifar_folder,
+    _TYPED: _has_typed_tables,
+    "images": is_image_folder,  # last, since other data can come with images
+}
+"""Data sets that are whole folders, each with a function that says whether a folder is one."""
+
+_ENDINGS = (
+    ".npz",
+    ".csv",
+    ".tsv",
+    *endings.BINARY,
+    ".txt",
+    *endings.LINES,
+    ".json",
+    ".npy",
+    ".bin",
+    *endings.WORKBOOKS,
+)
+"""Endings of the files in other folders. The first one that occurs decides."""
+
+
+def format_of(section: Any, formats: Mapping[str, type[Data]], wants_tokens: bool) -> str:
+    """The name of the data set for a section `data` that has a file or a folder.
+
+    - formats: the shipped data sets by name
+    - wants_tokens: whether the task predicts tokens, so that a text is no table
+    """
+    by_suffix = {suffix: name for name, kind in formats.items() for suffix in kind.suffixes}
+    if section.file:
+        is_misnamed = not section.token_type and _is_misnamed_text(path_of(section.file))
+        name = _CSV if is_misnamed else _of_file(section.file, by_suffix)
+    else:
+        name = _of_folder(section, by_suffix)
+        # nanoGPT keeps the text beside its tokens.
+        folder = path_of(section.folder)
+        is_beside = name == _CSV and not wants_tokens and any(folder.glob("*.txt"))
+        if is_beside and (folder / "train.bin").is_file():
+            return _TOKENS
+    return _TEXT if wants_tokens and name == _CSV and section.text == "" else name
+
+
+def _is_misnamed_text(path: Path) -> bool:
+    """Whether a file with the ending of a binary format begins with lines of plain text."""
+    if path.suffix.lower() in (".bin", *endings.BINARY):
+        with contextlib.suppress(OSError), path.open("rb") as file:
+            return bool(_PLAIN_LINES.fullmatch(file.read(4096)))
+    return False
+
+
+def _of_file(file: str, by_suffix: Mapping[str, str]) -> str:
+    with contextlib.suppress(OSError):
+        if npy_files.is_text(path_of(file)):
+            return _TOKENS
+    if file.lower().endswith((".json", ".json.gz")) and json_lines.has_records(path_of(file)):
+        return _TYPED
+    return by_suffix[max(filter(file.lower().endswith, by_suffix), key=len)]
+
+
+def _of_folder(section: Any, by_suffix: Mapping[str, str]) -> str:
+    folder = path_of(section.folder)
+    for name, has_layout in _LAYOUTS.items():
+        with contextlib.suppress(OSError):  # the reader reports what it cannot open
+            if folder.is_dir() and has_layout(folder):
+                return name
+    try:
+        listing = listing_of(section, folder_of(section), names_in(folder), _ENDINGS)
+    except UsageError:
+        return _CSV  # it takes any ending, and reports a missing or empty folder
+    used, left, _ = in_parts(listing.named, folder, listing.left)
+    first = used[0].path
+    name = _of_file(str(first), by_suffix)
+    if name == _TYPED and any(_is_leaf(folder / other) for other in left):
+        return _LEAF
+    if name == _TYPED and sum(other.lower().endswith(".txt") for other in left) > len(used):
+        return _CSV  # more than a README
+    return _TEXT if name == _CSV and not left and ".txt" in first.name.lower() else name
+
+
+def _is_leaf(path: Path) -> bool:
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        return path.suffix.lower() == ".json" and bool(_LEAF_START.match(file.read(256)))
+    return False
