@@ -33,14 +33,14 @@ FROM_LEARNING_DATASETS = """
 array_files array_names arrow.arrays arrow.base arrow.custom arrow.file arrow.flat arrow.flower
 arrow.folders arrow.formats arrow.given arrow.hub arrow.json_lines arrow.labels arrow.libraries
 arrow.piece arrow.values arrow.workbooks csv.blocks csv.file csv.libraries custom_files from_factory
-images.base images.cifar images.decoding images.image_folder images.layout in_python leaf
-local_files local_loading mnist npy_files npz_file npz_texts other_formats.advice python_items
+images.decoding images.layout in_python
+local_files local_loading npy_files npz_file npz_texts other_formats.advice python_items
 python_shards python_values sentences.encoding sentences.options sentences.tokenizer sentences.words
-spambase synthetic tables.agreement tables.cells tables.columns tables.dates tables.decisions
+tables.agreement tables.cells tables.columns tables.dates tables.decisions
 tables.description tables.features tables.file tables.joined tables.kinds tables.lost_lines
 tables.other_label tables.reader tables.roles tables.samples tables.selection
 tables.sentence_columns tables.slips tables.spread tables.table tables.targets tables.text_columns
-text token_file user_files
+user_files
 """
 
 DATA_PACKAGES = """
@@ -122,8 +122,17 @@ MODULES = {
     "learning.datasets.csv_folder": "datasets.tables.joined",
     "learning.datasets.csv_losses": "datasets.tables.lost_lines",
     "learning.datasets.csv_roles": "datasets.tables.roles",
-    "learning.datasets.idx": "datasets.mnist",
-    "learning.datasets.mnist10k": "datasets.mnist",
+    "learning.datasets.idx": "datasets.formats.mnist datasets.images.idx",
+    "learning.datasets.images.base": "datasets.formats.images",
+    "learning.datasets.images.cifar": "datasets.formats.images datasets.images.cifar",
+    "learning.datasets.images.image_folder": "datasets.formats.images",
+    "learning.datasets.leaf": "datasets.formats.leaf",
+    "learning.datasets.mnist": "datasets.formats.mnist datasets.images.idx",
+    "learning.datasets.mnist10k": "datasets.formats.mnist",
+    "learning.datasets.spambase": "datasets.formats.spambase",
+    "learning.datasets.synthetic": "datasets.formats.synthetic",
+    "learning.datasets.text": "datasets.formats.texts",
+    "learning.datasets.token_file": "datasets.formats.texts",
     "learning.device": "learning.learners.device",
     "learning.learner": "learning.learners.learner",
     "learning.learner_kinds": "learning.learners.kinds",

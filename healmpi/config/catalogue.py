@@ -32,7 +32,7 @@ from healmpi.algorithms import ask_for_model, averages
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.datasets.data import Data
-from healmpi.datasets.images.image_folder import ImageFolder
+from healmpi.datasets.formats.images import ImageFolder
 from healmpi.datasets.local_files import LocalFiles
 from healmpi.datasets.partition import PARTITIONS as PARTITIONS
 from healmpi.datasets.partition import Partition

@@ -7,7 +7,7 @@ import pytest
 from fake_ranks import Folder
 
 from healmpi.datasets.csv.file import Csv
-from healmpi.datasets.text import Text
+from healmpi.datasets.formats.texts import Text
 from healmpi.learning.tasks.next_token import NextToken
 from healmpi.settings import NoSettings
 

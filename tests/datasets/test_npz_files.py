@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from data_files import LABELS, load, npz, ones
 
-from healmpi.datasets.mnist import Mnist10k
+from healmpi.datasets.formats.mnist import Mnist10k
 from healmpi.datasets.npz_file import Npz
 from healmpi.settings import UsageError
 

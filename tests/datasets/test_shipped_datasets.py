@@ -11,9 +11,10 @@ import pytest
 
 import healmpi.datasets
 from healmpi.datasets.data import Data, Dataset, dataset
-from healmpi.datasets.mnist import IDX_NAMES, FashionMnist, Mnist, Mnist10k
-from healmpi.datasets.spambase import Spambase
-from healmpi.datasets.synthetic import Synthetic
+from healmpi.datasets.formats.mnist import FashionMnist, Mnist, Mnist10k
+from healmpi.datasets.formats.spambase import Spambase
+from healmpi.datasets.formats.synthetic import Synthetic
+from healmpi.datasets.images.idx import IDX_NAMES
 from healmpi.plugins.finding import discover
 from healmpi.settings import UsageError
 

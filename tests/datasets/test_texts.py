@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 from healmpi.datasets.data import Dataset
+from healmpi.datasets.formats.texts import Shakespeare, Text
 from healmpi.datasets.partition import Natural
-from healmpi.datasets.text import Shakespeare, Text
 from healmpi.settings import NoSettings, UsageError
 
 TEXT = "".join(f"Zeile {n}: süße Grüße, {n * n} €\n" for n in range(60))
@@ -162,3 +162,16 @@ def test_a_tokenizer_splits_the_text_without_a_limit(tmp_path):
         tokens = np.concatenate([found.train_x, found.test_x]).ravel()
         assert np.array_equal(tokens, numbers[:60_000])
         assert data.files() == (tmp_path / "a.txt", tmp_path / "tokenizer.json")
+
+
+def test_an_owner_whose_file_is_too_short_or_no_text_gets_a_note(tmp_path):
+    for owner in ("Bonn", "Ulm"):
+        (tmp_path / f"{owner}.txt").write_text(TEXT, encoding="utf-8")
+    assert load(folder=str(tmp_path), context=5).notes == ()
+    (tmp_path / "Kiel.txt").write_text("Moin!")
+    (tmp_path / "Jena.rtf").write_text(TEXT, encoding="utf-8")
+    assert load(folder=str(tmp_path), context=5).notes == (
+        "Jena.rtf is left out, since only files like Bonn.txt are read",
+        "Kiel.txt is left out, since a sample needs more than data.context = 5 tokens",
+        "owners without a training sample get no node: Kiel",
+    )

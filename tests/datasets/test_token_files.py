@@ -138,3 +138,17 @@ def test_counting_the_labels_of_a_node_does_not_read_its_tokens(monkeypatch):
         assert tracemalloc.get_traced_memory()[1] < 8 * 64 * found.samples_of(0)
     finally:
         tracemalloc.stop()
+
+
+def test_an_owner_whose_file_is_too_short_or_of_another_format_gets_a_note():
+    TEXT[:400].astype("uint16").tofile("Bonn.bin")
+    TEXT[400:].astype("uint16").tofile("Ulm.bin")
+    TEXT[:8].astype("uint16").tofile("Kiel.bin")
+    np.save("Jena.npy", TEXT)
+    data = data_of("data.dataset=tokens", "data.folder=.")
+    assert data.owner_names == ("Bonn", "Ulm")
+    assert data.notes == (
+        "Jena.npy is left out, since only files like Bonn.bin are read",
+        "Kiel.bin is left out, since a sample needs more than data.context = 8 tokens",
+        "owners without a training sample get no node: Kiel",
+    )

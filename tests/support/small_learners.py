@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.datasets.partition import Iid
-from healmpi.datasets.synthetic import Synthetic
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob
 from healmpi.learning.model import CustomModel, Model

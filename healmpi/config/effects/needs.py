@@ -37,8 +37,8 @@ from healmpi.config.effects.conditions import (
 )
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import LOG, REALTIME, SECTIONS, TIMED, VIRTUAL
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.datasets.in_python import Parts
-from healmpi.datasets.synthetic import Synthetic
 from healmpi.faults import plan
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import OPTIONS as OPTIONS_OF_BEHAVIOURS

@@ -27,8 +27,8 @@ from healmpi.datasets.arrow.base import ArrowSettings
 from healmpi.datasets.arrow.custom import CustomTable
 from healmpi.datasets.csv.file import Csv
 from healmpi.datasets.data import Data, located
+from healmpi.datasets.formats.leaf import Leaf
 from healmpi.datasets.in_python import InPython
-from healmpi.datasets.leaf import Leaf
 from healmpi.datasets.npz_file import Npz
 from healmpi.datasets.partition import Natural, Partition
 from healmpi.datasets.tables.file import TableData

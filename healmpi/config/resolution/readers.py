@@ -18,9 +18,9 @@ from healmpi.config.sections import DEFAULT_DATASET
 from healmpi.datasets import npy_files
 from healmpi.datasets.arrow import folders, formats, json_lines
 from healmpi.datasets.arrow.file import Tables
+from healmpi.datasets.formats.leaf import Leaf
 from healmpi.datasets.images.cifar import is_cifar_folder
 from healmpi.datasets.images.layout import is_image_folder
-from healmpi.datasets.leaf import Leaf
 from healmpi.datasets.user_files import folder_of, in_parts, listing_of, names_in
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError

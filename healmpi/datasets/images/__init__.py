@@ -1,1 +1,1 @@
-"""Images in files: folders of classes, and the binary files of CIFAR."""
+"""Images in files: folders of classes, and the binary files of CIFAR and MNIST."""

@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import healmpi
-from healmpi.datasets.spambase import Spambase
+from healmpi.datasets.formats.spambase import Spambase
 from healmpi.settings import UsageError
 
 PLAIN = [(-1.0, 1e3, 2), (0.5, 2.0, 1), (1.5, -2.0, 0)]

@@ -8,7 +8,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from healmpi.datasets.synthetic import Synthetic
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.learners.batched import BatchedLearner
 from healmpi.learning.learners.kinds import Auto, Batched, Serial
 from healmpi.learning.learners.learner import TrainJob

@@ -12,8 +12,8 @@ from small_learners import NETS, Task, blobs, chosen, cycles, last_accuracy, mak
 from torch import nn
 
 from healmpi import streams
-from healmpi.datasets.mnist import Mnist10k
-from healmpi.datasets.spambase import Spambase
+from healmpi.datasets.formats.mnist import Mnist10k
+from healmpi.datasets.formats.spambase import Spambase
 from healmpi.learning.learners import device
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob

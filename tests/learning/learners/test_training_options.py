@@ -313,7 +313,7 @@ def run_of(*options: str) -> list[str]:
 OWN = """
 import numpy as np
 import torch
-from healmpi.datasets.synthetic import Synthetic
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.tasks.classification import Classification
 
 class Own(Classification):

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from cells import session
 
-from healmpi.datasets.synthetic import Synthetic
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob
 from healmpi.learning.model import CustomModel

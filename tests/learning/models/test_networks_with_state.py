@@ -15,7 +15,7 @@ from launch import healmpi, healmpi_mpi, sets
 from torch import nn
 
 from healmpi import streams
-from healmpi.datasets.synthetic import Synthetic
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob
 from healmpi.learning.learners.model_checks import _attributes, batches, parts_of

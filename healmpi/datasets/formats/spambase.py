@@ -32,8 +32,11 @@ class Spambase(Data):
         stored = importlib.resources.files("healmpi").joinpath("data", "spambase.csv.gz")
         with stored.open("rb") as packed, gzip.open(packed, "rt", encoding="ascii") as lines:
             table = np.loadtxt(lines, delimiter=",", dtype=np.float32)
-        x, y = table[:, :-1], table[:, -1].astype(np.int64)
-        return split(self.name, x, y, 2, self.settings.test_fraction, seed)
+        x = table[:, :-1]
+        y = table[:, -1].astype(np.int64)
+        return split(
+            self.name, x, y, classes=2, test_fraction=self.settings.test_fraction, seed=seed
+        )
 
     def samples(self) -> int:
         """The number of training samples with the default test set."""

@@ -43,20 +43,23 @@ class Synthetic(Data):
 
     def load(self, seed: int) -> Dataset:
         """Generate the samples: float32 features."""
-        given = self.settings
+        settings = self.settings
         rng = streams.generator(seed, "synthetic")
-        centres = rng.standard_normal((given.classes, given.features), dtype=np.float32)
-        labels = np.arange(given.samples, dtype=np.int64) % given.classes
-        samples = rng.standard_normal((given.samples, given.features), dtype=np.float32)
-        samples *= np.float32(given.noise)
+        centres = rng.standard_normal((settings.classes, settings.features), dtype=np.float32)
+        labels = np.arange(settings.samples, dtype=np.int64) % settings.classes
+        samples = rng.standard_normal((settings.samples, settings.features), dtype=np.float32)
+        samples *= np.float32(settings.noise)
         samples += centres[labels]
-        return split(self.name, samples, labels, given.classes, given.test_fraction, seed)
+        return split(self.name, samples, labels, settings.classes, settings.test_fraction, seed)
 
     def summary(self) -> str:
         """Describe the data set without generating it, since it can be larger than the memory."""
-        given = self.settings
-        sizes = [len(range(label, given.samples, given.classes)) for label in range(given.classes)]
-        return summary(self.name, sizes, (given.features,))
+        settings = self.settings
+        sizes = [
+            len(range(label, settings.samples, settings.classes))
+            for label in range(settings.classes)
+        ]
+        return summary(self.name, sizes, (settings.features,))
 
     def samples(self) -> int:
         """All samples, including the test set."""

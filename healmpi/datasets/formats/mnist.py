@@ -1,0 +1,134 @@
+"""MNIST and Fashion-MNIST: four files in MNIST's format, and the digits shipped with healmpi."""
+
+from __future__ import annotations
+
+import importlib.resources
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import ClassVar
+
+import numpy as np
+
+from healmpi.datasets.data import Data, Dataset, split, test_fraction_option
+from healmpi.datasets.reading import Reading
+from healmpi.datasets.user_files import folder_option
+from healmpi.plugins.finding import path_of
+from healmpi.settings import Section, option
+
+_DIGITS = 10
+
+
+class Mnist10k(Data):
+    """10,000 of MNIST's handwritten digits, shipped with healmpi."""
+
+    @dataclass(frozen=True, slots=True)
+    class Settings(Section):
+        """Options of 'mnist10k'."""
+
+        title: ClassVar[str] = "data"
+        test_fraction: float = test_fraction_option()
+
+    name: ClassVar[str] = "mnist10k"
+    images: ClassVar[bool] = True
+    model: ClassVar[str] = "lenet5"
+    settings: Settings
+
+    def load(self, seed: int) -> Dataset:
+        """Load the first images of the training set (data/README.md) as uint8."""
+        stored = importlib.resources.files("healmpi").joinpath("data", "mnist10k.npz")
+        with stored.open("rb") as packed, np.load(packed) as arrays:
+            images = arrays["images"]
+            labels = arrays["labels"].astype(np.int64)
+        return split(self.name, images, labels, _DIGITS, self.settings.test_fraction, seed)
+
+    def samples(self) -> int:
+        """The number of training samples with the default test set."""
+        return 9_000
+
+
+class _IdxFolder(Data):
+    """A data set in four idx files, plain or gzipped. It has a test set, so the seed is unused.
+
+    - debian_folder: folder of Debian's package
+    - advice: what the user can do if that folder does not exist
+    - torchvision_folder: name of the folder that torchvision creates
+    """
+
+    @dataclass(frozen=True, slots=True)
+    class Settings(Section):
+        """Options of 'mnist' and 'fashion-mnist'."""
+
+        title: ClassVar[str] = "data"
+        folder: str = folder_option()
+        train_samples: int = option(
+            0,
+            "'mnist', 'fashion-mnist': use only this number of training samples, from the "
+            "start of the file. 0: all.",
+            low=0,
+            high=10_000_000,
+        )
+
+    images: ClassVar[bool] = True
+    model: ClassVar[str] = "lenet5"
+    debian_folder: ClassVar[str]
+    advice: ClassVar[str]
+    torchvision_folder: ClassVar[str]
+    settings: Settings
+
+    def load(self, seed: int) -> Dataset:
+        """Load the images as uint8."""
+        from healmpi.datasets.images import idx
+
+        files = idx.files_in(self.settings, self._folder(), self.torchvision_folder)
+        refused = partial(self.settings.refusal, "folder")
+        return idx.load(Reading.of(self, self.name, self.settings, refused), files, seed)
+
+    def files(self) -> tuple[Path, ...]:
+        """The four files."""
+        from healmpi.datasets.images import idx
+
+        return idx.files_in(self.settings, self._folder(), self.torchvision_folder)
+
+    def samples(self) -> int:
+        """The number of training samples; both data sets have 60,000."""
+        return self.settings.train_samples or 60_000
+
+    def _folder(self) -> Path:
+        if self.settings.folder:
+            folder = path_of(self.settings.folder)
+            if not folder.is_dir():
+                raise self.settings.refusal(
+                    "folder", "expected an existing folder with the four idx files"
+                )
+            return folder
+        folder = Path(self.debian_folder)
+        if not folder.is_dir():
+            raise self.settings.refusal(
+                "folder",
+                f"the default folder {folder} does not exist; {self.advice}",
+            )
+        return folder
+
+
+class Mnist(_IdxFolder):
+    """MNIST, handwritten digits, from its own four files in `folder`."""
+
+    name: ClassVar[str] = "mnist"
+    debian_folder: ClassVar[str] = "/usr/share/datasets/mnist"
+    torchvision_folder: ClassVar[str] = "MNIST"
+    advice: ClassVar[str] = (
+        "set data.folder to the folder with the four idx files of MNIST, or use the built-in 'mnist10k' "
+        "or 'fashion-mnist' (from Debian's package dataset-fashion-mnist)"
+    )
+
+
+class FashionMnist(_IdxFolder):
+    """Fashion-MNIST, pieces of clothing, from its four files in `folder`."""
+
+    name: ClassVar[str] = "fashion-mnist"
+    debian_folder: ClassVar[str] = "/usr/share/datasets/fashion-mnist"
+    torchvision_folder: ClassVar[str] = "FashionMNIST"
+    advice: ClassVar[str] = (
+        "install Debian's package dataset-fashion-mnist, or set data.folder to the folder with the four idx files"
+    )

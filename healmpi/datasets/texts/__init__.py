@@ -1,0 +1,1 @@
+"""Running texts for language models: plain texts, and files of tokens."""
