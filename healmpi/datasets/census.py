@@ -81,37 +81,68 @@ def take(
     - classes: number of classes; 0 if a sample has not one class
     - train, test: this rank's targets, and their owners; -1 for those of a public test file
     """
-    parts, count = (train, test), len(names)
-    totals = [sizes(peers, owners, count) for _, owners in parts]
-    if empty := [names[at] for at in np.flatnonzero(totals[0] == 0).tolist()]:
+    train_y, train_owners = train
+    test_y, test_owners = test
+    count = len(names)
+    train_sizes = sizes(peers, train_owners, count)
+    test_sizes = sizes(peers, test_owners, count)
+    public, public_classes = _public_sizes(peers, test_y, test_owners, classes)
+    _require_samples(names, train_sizes, test_samples=public + test_sizes.sum())
+    train_classes = _class_sizes(peers, train_y, train_owners, count, classes)
+    test_classes = _class_sizes(peers, test_y, test_owners, count, classes)
+
+    mean = variance = test_variance = np.zeros(0)
+    are_flags = False
+    if train_y.dtype == np.float32:
+        are_flags_here = all(np.isin(y, (0, 1)).all() for y in (train_y, test_y))
+        are_flags = bool(peers.all("checks", are_flags_here))
+        mean, variance = moments(peers, "sums of targets", train_y, train_owners)
+        if test_sizes.any():
+            _, test_variance = moments(peers, "sums of targets", test_y, test_owners)
+        else:
+            test_variance = test_y.astype(np.float64).var(axis=0)
+    return Census(
+        train=train_sizes,
+        test=test_sizes,
+        train_classes=train_classes,
+        test_classes=test_classes,
+        public=public,
+        classes=train_classes.sum(axis=0) + test_classes.sum(axis=0) + public_classes,
+        are_flags=are_flags,
+        target_mean=mean,
+        target_std=np.sqrt(variance),
+        test_variance=test_variance,
+    )
+
+
+def _require_samples(names: Sequence[str], train_sizes: np.ndarray, test_samples: int) -> None:
+    if empty := [name for name, size in zip(names, train_sizes, strict=True) if not size]:
         allowed = f"each owner is a node, but no training sample is left of {', '.join(empty)}"
         raise UsageError("data.local", True, f"{allowed}; remove these files, or mend them")
-    # A rank without files has not read the public test file.
-    public = max(peers.gather("numbers of samples", int((test[1] < 0).sum())))
-    own = np.bincount(test[0][test[1] < 0], minlength=classes) if classes else np.zeros(0, np.int64)
-    of_public = np.max(peers.gather("numbers of samples", own), axis=0)
-    if not (public or totals[1].any()):
+    if not test_samples:
         allowed = "no owner has a test sample; give the owners more samples, or set data.test_file"
         raise UsageError("data.local", True, allowed)
-    by_class = [
-        sizes(peers, np.where(owners < 0, -1, owners * classes + y), count * classes)
-        if classes
-        else np.zeros(0, np.int64)
-        for y, owners in parts
-    ]
-    mean = variance = tested = np.zeros(0)
-    are_flags = False
-    if train[0].dtype == np.float32:
-        are_flags = bool(peers.all("checks", all(np.isin(y, (0, 1)).all() for y, _ in parts)))
-        mean, variance = moments(peers, "sums of targets", *train)
-        if totals[1].any():
-            tested = moments(peers, "sums of targets", *test)[1]
-        elif public:
-            tested = test[0].astype(np.float64).var(axis=0)
-    train_classes, test_classes = (one.reshape(count, classes) for one in by_class)
-    every = train_classes.sum(axis=0) + test_classes.sum(axis=0) + of_public
-    rest = public, every, are_flags, mean, np.sqrt(variance), tested
-    return Census(totals[0], totals[1], train_classes, test_classes, *rest)
+
+
+def _public_sizes(
+    peers: Peers, y: np.ndarray, owners: np.ndarray, classes: int
+) -> tuple[int, np.ndarray]:
+    """The number of samples in the public test file, and that of each class in it."""
+    is_public = owners < 0
+    # A rank without files has not read that file.
+    samples = max(peers.gather("numbers of samples", int(is_public.sum())))
+    by_class = np.bincount(y[is_public], minlength=classes) if classes else np.zeros(0, np.int64)
+    return samples, np.max(peers.gather("numbers of samples", by_class), axis=0)
+
+
+def _class_sizes(
+    peers: Peers, y: np.ndarray, owners: np.ndarray, count: int, classes: int
+) -> np.ndarray:
+    """The number of samples of each of `count` owners in each class: int64 [owners, classes]."""
+    if not classes:
+        return np.zeros((count, 0), np.int64)
+    cells = np.where(owners < 0, -1, owners * classes + y)
+    return sizes(peers, cells, count * classes).reshape(count, classes)
 
 
 def moments(
@@ -123,9 +154,10 @@ def moments(
     """
     if x.dtype == np.uint8 and not per_feature:
         # These sums are exact, so one pass suffices.
-        both = _sums(peers, topic, x, owners, lambda rows: [rows.sum(), np.vdot(rows, rows)])
-        size = sum(count for count, _ in both) * math.prod(x.shape[1:])
-        total, squares = (sum(int(one[at]) for _, one in both) for at in range(2))
+        sums = _sums(peers, topic, x, owners, lambda rows: [rows.sum(), np.vdot(rows, rows)])
+        size = sum(count for count, _ in sums) * math.prod(x.shape[1:])
+        total = sum(int(of_values) for _, (of_values, _) in sums)
+        squares = sum(int(of_squares) for _, (_, of_squares) in sums)
         # The root of this square is the deviation, to the last bit.
         deviation = math.sqrt(size * squares - total**2) / size
         return np.asarray(total / size), np.asarray(deviation**2)
@@ -176,8 +208,9 @@ def _sums(
     step = max(1, min(_ROWS_AT_ONCE, BLOCK_VALUES // math.prod(x.shape[1:])))
     own = {}
     for owner, rows in rows_by_owner(owners):
-        found = (x[rows[first : first + step]] for first in range(0, len(rows), step))
-        own[owner] = len(rows), np.sum([term(one.astype(np.float64)) for one in found], axis=0)
+        blocks = (x[rows[first : first + step]] for first in range(0, len(rows), step))
+        terms = [term(block.astype(np.float64)) for block in blocks]
+        own[owner] = (len(rows), np.sum(terms, axis=0))
     return [*peers.merged(topic, own).values()]
 
 

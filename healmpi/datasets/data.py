@@ -6,6 +6,7 @@ also be read only when they are needed (lazy_rows.py), as may targets that are t
 
 from __future__ import annotations
 
+import functools
 import math
 import os.path
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.datasets import census, gaps, lazy_rows, uncorrected_data
+from healmpi.datasets import census, gaps, lazy_rows, summaries, uncorrected_data
 from healmpi.datasets.census import Census, Sites
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, may_vary, selected
 from healmpi.datasets.ranks import ALONE, Peers
@@ -24,22 +25,22 @@ from healmpi.datasets.scaling import for_scaling, moments
 from healmpi.datasets.scaling import imprecision as imprecision
 from healmpi.datasets.scaling import origins as origins
 from healmpi.datasets.splits.windows import Parts, refuse_windows, split_windows
+from healmpi.datasets.summaries import summary
 from healmpi.datasets.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, Section, SectionType, UsageError, option, plural
+from healmpi.settings import NoSettings, Section, SectionType, UsageError, option
 from healmpi.state import record
 
 if TYPE_CHECKING:
     import torch
 
-EXTRAS = MASK, TYPES, POSITIONS = "attention_mask", "token_type_ids", "position_ids"
+MASK = "attention_mask"
+TYPES = "token_type_ids"
+POSITIONS = "position_ids"
+EXTRAS = (MASK, TYPES, POSITIONS)
 """Arrays that can come with tokens. A network gets them as arguments with these names."""
 
 MOST_CLASSES = 10_000
-
-_SHOWN_CLASSES = 10
-
-_LONGEST_LABEL = 40
 
 FEW_CLASSES = 20
 """Up to this number of classes, labels are accepted even with only one or two samples per class.
@@ -68,7 +69,7 @@ class Data:
     - reads_locally: whether `load` can work with `data.local` (docs/local.md)
     - peers: the ranks with which `load` must then agree; set before `load`
 
-    Shipped data sets are in `datasets/`.
+    Shipped data sets are in `datasets/formats/`.
     """
 
     name: ClassVar[str] = ""
@@ -130,6 +131,22 @@ class Data:
     def test_samples(self) -> int:
         """The most test samples that are scored unless `data.test_samples` is set; 0: all."""
         return 0
+
+
+_KEPT_WITH_VALIDATION = (
+    "input_shape",
+    "mean",
+    "std",
+    "augment",
+    "features",
+    "origin",
+    "is_running_text",
+    "may_lack_channel",
+    "digest",
+    "encoding",
+    "notes",
+)
+"""Fields of a Dataset that `split` does not know, and that stay when a validation set is split off."""
 
 
 @record
@@ -207,54 +224,56 @@ class Dataset:
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
-        train, test = (self.train_x, self.train_y), (self.test_x, self.test_y)
-        for part, (x, y) in (("train", train), ("test", test)):
-            is_like = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
-            is_filled = x.size or self.census is not None
-            if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like and is_filled):
-                raise ValueError(
-                    f"{part}_x is {x.dtype} {x.shape}; it must be a non-empty uint8 or float32 array (int64 for "
-                    "tokens), with the same type and sample shape in the training and test parts"
-                )
-            wanted = x.shape[:1] + self.train_y.shape[1:]
-            if y.dtype not in (np.int64, np.float32) or y.shape != wanted:
-                raise ValueError(
-                    f"{part}_y must be int64 for classes or float32 for numbers, with an entry for "
-                    f"each of {len(x)} samples; it is {y.dtype} {y.shape}"
-                )
-            if y.dtype == np.float32 or not len(y):
-                if not np.isfinite(y).all():
-                    raise ValueError(f"all values of {part}_y must be finite numbers")
-                continue
-            if isinstance(y, FixedRows) and y.known is not None:
-                continue  # a share of targets that were checked
-            if y.ndim == 2 and y.min() == IGNORED and not len(y := _counting_extremes(y)):
-                raise ValueError(f"{part}_y must have a target that is not {IGNORED}")
-            if y.min() < 0 or y.max() >= self.classes:
-                allowed = (
-                    f"labels must be whole numbers below {self.classes}, the number of classes"
-                )
-                raise ValueError(f"{allowed}; {part}_y contains {y.min()} to {y.max()}")
-        named = self.classes or math.prod(self.train_y.shape[1:])
-        if self.labels and len(self.labels) != named:
-            what = f"{named} {'classes' if self.classes else 'targets'}"
-            has = f"it has {len(self.labels)} entries"
-            raise ValueError(f"labels must contain a name for each of the {what}; {has}")
+        self._check_samples("train", self.train_x)
+        self._check_targets("train", self.train_y, len(self.train_x))
+        self._check_samples("test", self.test_x)
+        self._check_targets("test", self.test_y, len(self.test_x))
+        self._check_labels()
         if not (np.isfinite(self.mean).all() and np.isfinite(self.std).all()):
             raise ValueError("all values of train_x must be finite numbers")
-        self._check_extras()
-
-    def _check_extras(self) -> None:
-        parts = ("train", self.train_x, self.train_extras), ("test", self.test_x, self.test_extras)
         for name in (*self.train_extras, *self.test_extras):
             if name not in EXTRAS or not self.has_tokens:
                 raise ValueError(f"only tokens have extras, and only {EXTRAS}; there is {name!r}")
-            for part, x, extras in parts:
-                one: Any = extras.get(name, ())
-                one = one if isinstance(one, FixedRows) else np.asarray(one)
-                if one.shape != x.shape or one.dtype.kind not in "biu" or one.min(initial=0) < 0:
-                    allowed = f"whole numbers from 0 in the shape of {part}_x, {x.shape}"
-                    raise ValueError(f"{part}_extras must have {name!r}: {allowed}")
+            _check_extra("train", name, self.train_extras, self.train_x.shape)
+            _check_extra("test", name, self.test_extras, self.test_x.shape)
+
+    def _check_samples(self, part: str, x: Samples) -> None:
+        is_like_training = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
+        is_filled = x.size or self.census is not None
+        if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like_training and is_filled):
+            raise ValueError(
+                f"{part}_x is {x.dtype} {x.shape}; it must be a non-empty uint8 or float32 array "
+                "(int64 for tokens), with the same type and sample shape in the training and test "
+                "parts"
+            )
+
+    def _check_targets(self, part: str, y: np.ndarray, samples: int) -> None:
+        if y.dtype not in (np.int64, np.float32) or y.shape != (samples, *self.train_y.shape[1:]):
+            raise ValueError(
+                f"{part}_y must be int64 for classes or float32 for numbers, with an entry for "
+                f"each of {samples} samples; it is {y.dtype} {y.shape}"
+            )
+        if y.dtype == np.float32 or not len(y):
+            if not np.isfinite(y).all():
+                raise ValueError(f"all values of {part}_y must be finite numbers")
+            return
+        if isinstance(y, FixedRows) and y.known is not None:
+            return  # a share of targets that were checked
+        if y.ndim == 2 and y.min() == IGNORED:
+            y = _counting_extremes(y)
+            if not len(y):
+                raise ValueError(f"{part}_y must have a target that is not {IGNORED}")
+        if y.min() < 0 or y.max() >= self.classes:
+            allowed = f"labels must be whole numbers below {self.classes}, the number of classes"
+            raise ValueError(f"{allowed}; {part}_y contains {y.min()} to {y.max()}")
+
+    def _check_labels(self) -> None:
+        count = self.classes or math.prod(self.train_y.shape[1:])
+        if self.labels and len(self.labels) != count:
+            raise ValueError(
+                f"labels must contain a name for each of the {count} "
+                f"{'classes' if self.classes else 'targets'}; it has {len(self.labels)} entries"
+            )
 
     @property
     def peers(self) -> Peers:
@@ -286,8 +305,8 @@ class Dataset:
     @property
     def has_position_targets(self) -> bool:
         """Whether each token of a sample has a token or a class as its target."""
-        is_like = self.train_y.shape[1:] == self.input_shape
-        return self.has_tokens and self.train_y.dtype == np.int64 and is_like
+        has_same_shape = self.train_y.shape[1:] == self.input_shape
+        return self.has_tokens and self.train_y.dtype == np.int64 and has_same_shape
 
     @property
     def has_ignored(self) -> bool:
@@ -327,7 +346,7 @@ class Dataset:
             self,
             owners=numbers[owners],
             test_owners=None if test_owners is None else numbers[test_owners],
-            owner_names=tuple(names[one] for one in known),
+            owner_names=tuple(names[owner] for owner in known),
         )
 
     def with_validation(self, fraction: float, seed: int) -> Dataset:
@@ -342,23 +361,34 @@ class Dataset:
         x = self.train_x
         if self.train_gaps is not None:
             x = np.where(self.train_gaps, np.float32("nan"), x[:])
-        seed = streams.whole(seed, "validation")
-        owners, more = (self.owners, self.owner_names), (self.train_extras, self.letters)
-        how = self.classes, fraction, seed, self.labels, "", *owners, None, *more
         with self.peers.together():
-            found = split(self.name, x, self.train_y, *how, self.sites, measures=False)
+            divided = split(
+                self.name,
+                x,
+                self.train_y,
+                self.classes,
+                test_fraction=fraction,
+                seed=streams.whole(seed, "validation"),
+                labels=self.labels,
+                owners=self.owners,
+                owner_names=self.owner_names,
+                extras=self.train_extras,
+                letters=self.letters,
+                sites=self.sites,
+                measures=False,
+            )
             if self.train_gaps is not None:
-                found = found.with_gaps_filled()
-        what = (
-            f"scores are computed on {found.sizes[1]} validation samples; the test part with "
-            f"{self.sizes[1]} samples is not used"
+                divided = divided.with_gaps_filled()
+
+        _, validation_samples = divided.sizes
+        _, test_samples = self.sizes
+        remark = (
+            f"scores are computed on {validation_samples} validation samples; the test part with "
+            f"{test_samples} samples is not used"
         )
-        kept = "input_shape", "mean", "std", "augment", "features", "origin", "is_running_text"
-        same = {
-            name: getattr(self, name) for name in (*kept, "may_lack_channel", "digest", "encoding")
-        }
-        source = f"{self.source}; {what}" if self.source else what
-        return replace(found, **same, source=source, notes=self.notes).noting(*found.notes)
+        source = f"{self.source}; {remark}" if self.source else remark
+        kept = {name: getattr(self, name) for name in _KEPT_WITH_VALIDATION}
+        return replace(divided, **kept, source=source).noting(*divided.notes)
 
     def tested_on(self, rows: np.ndarray) -> Dataset:
         """A copy with only these test samples."""
@@ -367,7 +397,7 @@ class Dataset:
             test_x=selected(self.test_x, rows),
             test_y=selected(self.test_y, rows),
             test_owners=None if self.test_owners is None else self.test_owners[rows],
-            test_extras={name: selected(one, rows) for name, one in self.test_extras.items()},
+            test_extras=_selected_extras(self.test_extras, rows),
             census=self.census and self.census.tested_on(self.test_y[rows]),
         )
 
@@ -385,8 +415,9 @@ class Dataset:
         if self.sites is None or self.owners is None:
             mean, std = moments(self.train_x, per_feature)
         else:
-            how = self.train_x, self.owners, per_feature
-            mean, variance = census.moments(self.peers, "sums of features", *how)
+            mean, variance = census.moments(
+                self.peers, "sums of features", self.train_x, self.owners, per_feature
+            )
             mean, std = for_scaling(mean, np.sqrt(variance))
         return replace(self, mean=mean, std=std)
 
@@ -412,68 +443,46 @@ class Dataset:
             if self.census is not None:
                 sizes = self.census.classes
             return summary(self.name, sizes.tolist(), self.input_shape, self.labels, source)
-        count = sum(self.sizes)
+        return summaries.line(self.name, sum(self.sizes), self._contents(), source)
+
+    def _contents(self) -> str:
+        """Describe a sample whose target is not one class."""
         if self.train_x.dtype == self.train_y.dtype == np.int64:
-            what = f"{self.input_shape[0]} tokens, {self.classes} different tokens"
-        elif self.train_y.dtype == np.int64:
-            targets = math.prod(self.train_y.shape[1:])
-            what = f"{_shape_text(self.input_shape)}, {targets} labels of {self.classes} classes"
-        else:
-            targets = math.prod(self.train_y.shape[1:])
-            flags = all(np.isin(y, (0, 1)).all() for y in (self.train_y, self.test_y))
-            flags = flags if self.census is None else self.census.are_flags
-            kind, rest = ("binary label", "to predict") if flags else ("number", "to predict")
-            what = f"{_shape_text(self.input_shape)}, {plural(targets, kind)} {rest}"
-            if self.labels:
-                what += f": {_listed([label[:_LONGEST_LABEL] for label in self.labels])}"
-        return _line(f"{self.name}: {count} samples of {what}", source)
+            return f"{self.input_shape[0]} tokens, {self.classes} different tokens"
+        inputs = summaries.shape_text(self.input_shape)
+        targets = math.prod(self.train_y.shape[1:])
+        if self.train_y.dtype == np.int64:
+            return f"{inputs}, {targets} labels of {self.classes} classes"
+        return f"{inputs}, {summaries.numbers_text(targets, self._has_flags(), self.labels)}"
+
+    def _has_flags(self) -> bool:
+        """Whether the targets of all ranks are 0 or 1."""
+        if self.census is not None:
+            return self.census.are_flags
+        return all(np.isin(y, (0, 1)).all() for y in (self.train_y, self.test_y))
+
+
+def _check_extra(part: str, name: str, extras: Mapping[str, Any], shape: tuple[int, ...]) -> None:
+    extra = extras.get(name, ())
+    if not isinstance(extra, FixedRows):
+        extra = np.asarray(extra)
+    if extra.shape != shape or extra.dtype.kind not in "biu" or extra.min(initial=0) < 0:
+        allowed = f"whole numbers from 0 in the shape of {part}_x, {shape}"
+        raise ValueError(f"{part}_extras must have {name!r}: {allowed}")
+
+
+def _selected_extras(extras: Mapping[str, np.ndarray], rows: np.ndarray) -> dict[str, np.ndarray]:
+    return {name: selected(extra, rows) for name, extra in extras.items()}
 
 
 def _counting_extremes(y: np.ndarray) -> np.ndarray:
     """Some of the targets other than IGNORED, among them the least and the largest."""
 
     def of_block(block: np.ndarray) -> np.ndarray:
-        found = block[block != IGNORED]
-        return np.array([found.min(), found.max()]) if len(found) else found
+        counting = block[block != IGNORED]
+        return np.array([counting.min(), counting.max()]) if len(counting) else counting
 
     return lazy_rows.gathered(of_block, y)
-
-
-def summary(
-    name: str,
-    sizes: Sequence[int],
-    shape: Sequence[int],
-    labels: Sequence[str] = (),
-    source: str = "",
-) -> str:
-    """One line that describes a data set.
-
-    - name, labels, source: as in Dataset
-    - sizes: number of samples of each class
-    - shape: shape of a sample
-    """
-    classes = []
-    for number, size in enumerate(sizes):
-        label = str(labels[number] if labels else number)
-        known = f" = {label[:_LONGEST_LABEL]}" if label != str(number) else ""
-        classes.append(f"{number}{known} ({size})")
-    what = f"{_shape_text(shape)}, {len(sizes)} classes: {_listed(classes)}"
-    return _line(f"{name}: {sum(sizes)} samples of {what}", source)
-
-
-def _shape_text(shape: Sequence[int]) -> str:
-    several = f"{' x '.join(map(str, shape))} values"
-    return plural(shape[0], "feature") if len(shape) == 1 else several
-
-
-def _listed(items: Sequence[str]) -> str:
-    more = f" and {len(items) - _SHOWN_CLASSES} more" if len(items) > _SHOWN_CLASSES else ""
-    return ", ".join(items[:_SHOWN_CLASSES]) + more
-
-
-def _line(text: str, source: str) -> str:
-    line = f"{text}{'; ' if source else ''}{source}"
-    return "".join(letter if letter.isprintable() else " " for letter in line)
 
 
 def split(
@@ -509,44 +518,53 @@ def split(
     """
     note = ""
     if is_test is not None:
-        test, train = np.flatnonzero(is_test), np.flatnonzero(~is_test)
+        train = np.flatnonzero(~is_test)
+        test = np.flatnonzero(is_test)
     elif sites and sites.peers.is_local:
         assert owners is not None
         refuse_windows(sites.peers, as_written(x, letters), owners, owner_names)
         train, test = _own_at_random(sites, owners, len(owner_names), test_fraction, seed)
     else:
         order = streams.generator(seed, "split").permutation(len(y))
-        rows = as_written(x, letters)
-        try:
-            parts = split_windows(name, rows, owners, lambda n: tested(n, test_fraction), order)
-        except UsageError:
-            if not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
-                raise
-            parts = Parts()
-        note = parts.note
-        if (
-            parts.train is None
-            or parts.test is None
-            or uncorrected_data.tolerates(uncorrected_data.OVERLAPS)
-        ):
-            train, test = _at_random(order, test_fraction, owners)
-        else:
-            train, test = parts.train, parts.test
-    samples = selected(x, train), selected(y, train), selected(x, test), selected(y, test)
-    owned = None if owners is None else Owned(owner_names, owners[train], owners[test], sites)
-    found = dataset(name, *samples, classes, labels, source, owned, measures)
-    more = [
-        {name: selected(one, rows) for name, one in (extras or {}).items()}
-        for rows in (train, test)
-    ]
+        train, test, note = _drawn(name, as_written(x, letters), owners, test_fraction, order)
+
+    data = dataset(
+        name,
+        train_x=selected(x, train),
+        train_y=selected(y, train),
+        test_x=selected(x, test),
+        test_y=selected(y, test),
+        classes=classes,
+        labels=labels,
+        source=source,
+        owned=None if owners is None else Owned(owner_names, owners[train], owners[test], sites),
+        measures=measures,
+    )
     return replace(
-        found,
-        train_extras=more[0],
-        test_extras=more[1],
+        data,
+        train_extras=_selected_extras(extras or {}, train),
+        test_extras=_selected_extras(extras or {}, test),
         notes=(note,) if note else (),
         is_drawn=is_test is None,
         letters=letters,
     )
+
+
+def _drawn(
+    name: str, x: Samples, owners: np.ndarray | None, test_fraction: float, order: np.ndarray
+) -> tuple[np.ndarray, np.ndarray, str]:
+    """Training samples, test samples, and a note if they are windows of a text."""
+    try:
+        parts = split_windows(name, x, owners, lambda count: tested(count, test_fraction), order)
+    except UsageError:
+        if not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
+            raise
+        parts = Parts()
+    train = parts.train
+    test = parts.test
+    if train is None or test is None or uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
+        train, test = _at_random(order, test_fraction, owners)
+    return train, test, parts.note
 
 
 def as_written(x: Samples, letters: np.ndarray | None) -> Samples:
@@ -567,12 +585,14 @@ def _at_random(
     counts = np.array([tested(size, test_fraction) for size in sizes])
     if not counts.any():
         # No owner has a sample to spare, so some owners give up their only one.
-        there = np.flatnonzero(sizes)
-        counts[there[: tested(len(there), test_fraction)]] = 1
-    order = order[np.argsort(owners[order], kind="stable")]
-    rank = np.arange(len(order)) - np.repeat(np.cumsum(sizes) - sizes, sizes)
-    first = rank < np.repeat(counts, sizes)
-    return order[~first], order[first]
+        with_sample = np.flatnonzero(sizes)
+        giving_up = with_sample[: tested(len(with_sample), test_fraction)]
+        counts[giving_up] = 1
+    by_owner = order[np.argsort(owners[order], kind="stable")]
+    starts = np.cumsum(sizes) - sizes
+    place_in_owner = np.arange(len(order)) - np.repeat(starts, sizes)
+    is_test = place_in_owner < np.repeat(counts, sizes)
+    return by_owner[~is_test], by_owner[is_test]
 
 
 def _own_at_random(
@@ -580,12 +600,12 @@ def _own_at_random(
 ) -> tuple[np.ndarray, np.ndarray]:
     """This rank's training and test samples in the split of all, which needs only their numbers."""
     order = np.array(sites.order or range(count))
-    everyone = np.repeat(order, census.sizes(sites.peers, owners, count)[order])
-    is_here = np.isin(everyone, owners)
-    if not np.array_equal(everyone[is_here], owners):
+    all_owners = np.repeat(order, census.sizes(sites.peers, owners, count)[order])
+    is_here = np.isin(all_owners, owners)
+    if not np.array_equal(all_owners[is_here], owners):
         raise ValueError("the samples must be in the order of their owners")
-    drawn = streams.generator(seed, "split").permutation(len(everyone))
-    train, test = _at_random(drawn, test_fraction, everyone)
+    drawn = streams.generator(seed, "split").permutation(len(all_owners))
+    train, test = _at_random(drawn, test_fraction, all_owners)
     places = np.cumsum(is_here) - 1
     return places[train[is_here[train]]], places[test[is_here[test]]]
 
@@ -624,22 +644,41 @@ def dataset(
 
     Lazy samples that may vary are not read, so they are scaled only after `Dataset.with_scaling`.
     """
-    shape = (1, *train_x.shape[1:]) if train_x.ndim == 3 else train_x.shape[1:]
-    parts = train_x, train_y, test_x, test_y
-    unscaled = np.zeros((), np.float32), np.ones((), np.float32)
-    known = name, *parts, classes, shape, *unscaled, tuple(labels), source
+    unscaled = functools.partial(
+        Dataset,
+        name=name,
+        train_x=train_x,
+        train_y=train_y,
+        test_x=test_x,
+        test_y=test_y,
+        classes=classes,
+        input_shape=(1, *train_x.shape[1:]) if train_x.ndim == 3 else train_x.shape[1:],
+        mean=np.zeros((), np.float32),
+        std=np.ones((), np.float32),
+        labels=tuple(labels),
+        source=source,
+    )
     if owned is None:
-        data = Dataset(*known)
+        data = unscaled()
     elif owned.sites is None or not owned.sites.peers.is_local:
-        data = Dataset(*known, sites=owned.sites).owned_by(*owned[:3])
+        data = unscaled(sites=owned.sites).owned_by(owned.names, owned.train, owned.test)
     else:
-        names, owners, peers = tuple(owned.names), owned.train, owned.sites.peers
-        others = np.full(len(test_y), -1) if owned.test is None else owned.test
+        test_owners = np.full(len(test_y), -1) if owned.test is None else owned.test
         has_classes = train_y.ndim == 1 and train_y.dtype == np.int64
         counts = census.take(
-            peers, names, classes * has_classes, (train_y, owners), (test_y, others)
+            owned.sites.peers,
+            owned.names,
+            classes=classes if has_classes else 0,
+            train=(train_y, owned.train),
+            test=(test_y, test_owners),
         )
-        data = Dataset(*known, owners, names, others, sites=owned.sites, census=counts)
+        data = unscaled(
+            owners=owned.train,
+            owner_names=tuple(owned.names),
+            test_owners=test_owners,
+            sites=owned.sites,
+            census=counts,
+        )
     is_read = train_x.dtype != np.int64 and not may_vary(train_x)
     return data.with_scaling() if is_read and measures else data
 
@@ -705,12 +744,15 @@ def located(settings: SectionType) -> SectionType:
 
     Paths that exist in the current folder do not change.
     """
-    found = {}
-    for item in fields(settings):
-        text = getattr(settings, item.name)
-        if item.metadata.get("path") and (path := path_of(text)) != Path(os.path.expanduser(text)):
-            found[item.name] = str(path)
-    return replace(settings, **found) if found else settings
+    resolved = {}
+    for declared in fields(settings):
+        if not declared.metadata.get("path"):
+            continue
+        text = getattr(settings, declared.name)
+        path = path_of(text)
+        if path != Path(os.path.expanduser(text)):
+            resolved[declared.name] = str(path)
+    return replace(settings, **resolved) if resolved else settings
 
 
 def existing_file(settings: Section, name: str = "file") -> Path:

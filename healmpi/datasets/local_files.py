@@ -25,7 +25,7 @@ class LocalFiles(NamedTuple):
     is_preview: bool = False
 
 
-NO_FILES = LocalFiles(".", UserFiles(()), {}, ((),), is_preview=True)
+NO_FILES = LocalFiles(".", UserFiles(()), digests={}, hosted=((),), is_preview=True)
 """What a process knows that only builds the network of a finished run."""
 
 
@@ -35,14 +35,18 @@ def shared_out(finders: Sequence[tuple[int, ...]], ranks: int) -> tuple[tuple[in
     - finders: for each node, the ranks that have found its files
     """
     hosted: list[list[int]] = [[] for _ in range(ranks)]
-    groups: dict[tuple[int, ...], list[int]] = {}
-    for node, some in enumerate(finders):
-        groups.setdefault(some, []).append(node)
-    for some, nodes in sorted(groups.items(), key=lambda group: len(group[0])):
-        loads, chosen = {rank: len(hosted[rank]) for rank in some}, []
+    nodes_by_group: dict[tuple[int, ...], list[int]] = {}
+    for node, group in enumerate(finders):
+        nodes_by_group.setdefault(group, []).append(node)
+    # The smallest groups come first, since their nodes have the least choice.
+    for group in sorted(nodes_by_group, key=len):
+        nodes = nodes_by_group[group]
+        loads = {rank: len(hosted[rank]) for rank in group}
+        chosen = []
         for _ in nodes:
-            chosen.append(min(loads, key=loads.__getitem__))
-            loads[chosen[-1]] += 1
+            least_loaded = min(loads, key=loads.__getitem__)
+            chosen.append(least_loaded)
+            loads[least_loaded] += 1
         for node, rank in zip(nodes, sorted(chosen), strict=True):
             hosted[rank].append(node)
     return tuple(tuple(sorted(nodes)) for nodes in hosted)

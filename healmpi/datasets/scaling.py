@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator
 
 import numpy as np
 
@@ -21,6 +21,7 @@ _ROUNDED_SHARE = 0.01
 """Largest rounding error of a target, relative to the standard deviation of the targets."""
 
 _ROWS_AT_ONCE = 4096  # rows that `moments` converts to float64 at a time
+_IMAGES_AT_ONCE = 256  # the same for images of bytes
 
 
 def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
@@ -31,9 +32,10 @@ def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
     if x.dtype == np.uint8 and not per_feature:
         # These sums are exact, so one pass over all bytes suffices.
         total = squares = 0
-        for rows in blocks(x, 256):
+        for rows in blocks(x, _IMAGES_AT_ONCE):
             block = rows.ravel().astype(np.float64)
-            total, squares = total + int(block.sum()), squares + int(block @ block)
+            total += int(block.sum())
+            squares += int(block @ block)
         mean = np.asarray(total / x.size)
         std = np.asarray(math.sqrt(x.size * squares - total**2) / x.size)
     else:
@@ -43,6 +45,7 @@ def moments(x: Samples, per_feature: bool) -> tuple[np.ndarray, np.ndarray]:
 
 
 def for_scaling(mean: np.ndarray, std: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Mean and standard deviation as float32, and so that one can divide by the latter."""
     # A constant feature carries no information. Dividing by 1 makes it 0 instead of NaN.
     std = np.where(std.astype(np.float32) > 0, std, 1.0)
     return mean.astype(np.float32), std.astype(np.float32)
@@ -53,12 +56,7 @@ def _row_mean(
 ) -> np.ndarray:
     total = np.zeros(math.prod(x.shape[1:]))
     step = max(1, lazy_rows.BLOCK_VALUES // len(total))
-    groups: Iterable[Samples] = (
-        blocks(x, _ROWS_AT_ONCE)
-        if may_vary(x)
-        else (selected(x, slice(at, at + _ROWS_AT_ONCE)) for at in range(0, len(x), _ROWS_AT_ONCE))
-    )
-    for group in groups:
+    for group in _groups(x):
         part = np.zeros(len(total))
         for rows in blocks(group, step):
             terms = term(rows.reshape(len(rows), -1).astype(np.float64))
@@ -68,6 +66,14 @@ def _row_mean(
         total += part
     total /= len(x)
     return total if per_feature else np.asarray(total.mean())
+
+
+def _groups(x: Samples) -> Iterator[Samples]:
+    """The samples in groups that are summed one by one. Fixed lazy ones are not read yet."""
+    if may_vary(x):
+        return blocks(x, _ROWS_AT_ONCE)
+    starts = range(0, len(x), _ROWS_AT_ONCE)
+    return (selected(x, slice(start, start + _ROWS_AT_ONCE)) for start in starts)
 
 
 # Checks for files from users.
@@ -81,19 +87,23 @@ def origins(x: np.ndarray, peers: Peers = ALONE) -> np.ndarray:
     Returns float64 [features], with 0 where float32 is precise enough. A typical case is a time in
     seconds since 1970: float32 would round it to two minutes.
     """
-    low, high = x.min(axis=0, initial=np.inf), x.max(axis=0, initial=-np.inf)
+    low = x.min(axis=0, initial=np.inf)
+    high = x.max(axis=0, initial=-np.inf)
     # If all values are crowded, so are those of each rank. Only then are extremes revealed.
     is_wide = np.maximum(np.abs(low), np.abs(high)) <= (_FLOAT32_ROOM - 1) * (high - low)
-    rounded = ~peers.any("checks", is_wide)
-    for feature in np.flatnonzero(rounded):
-        rounded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
-    rounded = peers.any("checks", rounded)
-    if not rounded.any():
+    is_rounded = ~peers.any("checks", is_wide)
+    for feature in np.flatnonzero(is_rounded):
+        is_rounded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
+    is_rounded = peers.any("checks", is_rounded)
+    if not is_rounded.any():
         return np.zeros(x.shape[1])
-    found = np.array(peers.gather("extremes", np.where(rounded, [low, high], 0.0)))
-    low, high = found[:, 0].min(axis=0), found[:, 1].max(axis=0)
-    crowded = (high > low) & (np.maximum(np.abs(low), np.abs(high)) > _FLOAT32_ROOM * (high - low))
-    return np.where(crowded, low, 0.0)
+    own_extremes = np.where(is_rounded, [low, high], 0.0)
+    lows, highs = zip(*peers.gather("extremes", own_extremes), strict=True)
+    low = np.min(lows, axis=0)
+    high = np.max(highs, axis=0)
+    magnitude = np.maximum(np.abs(low), np.abs(high))
+    is_crowded = (high > low) & (magnitude > _FLOAT32_ROOM * (high - low))
+    return np.where(is_crowded, low, 0.0)
 
 
 def imprecision(y: np.ndarray, peers: Peers = ALONE, files: np.ndarray | None = None) -> str:
@@ -104,12 +114,13 @@ def imprecision(y: np.ndarray, peers: Peers = ALONE, files: np.ndarray | None = 
     rows = y.reshape(len(y), math.prod(y.shape[1:])).astype(np.float64)
     files = np.zeros(len(y), np.int64) if files is None else files
     for column in rows.T[origins(rows, peers) != 0]:
-        deviation = np.sqrt(census.moments(peers, "sums of targets", column, files)[1])
+        _, variance = census.moments(peers, "sums of targets", column, files)
         error = np.abs(column.astype(np.float32) - column)
-        if peers.any("checks", (error > _ROUNDED_SHARE * deviation).any()):
-            own = column.min(initial=np.inf), column.max(initial=-np.inf)
-            lows, highs = zip(*peers.gather("extremes", own), strict=True)
-            low, high = min(lows), max(highs)
+        if peers.any("checks", (error > _ROUNDED_SHARE * np.sqrt(variance)).any()):
+            own_extremes = column.min(initial=np.inf), column.max(initial=-np.inf)
+            lows, highs = zip(*peers.gather("extremes", own_extremes), strict=True)
+            low = min(lows)
+            high = max(highs)
             return (
                 f"the numbers to predict, {low:.12g} to {high:.12g}, are too close to each other for "
                 f"float32; subtract {low:.12g} from them"

@@ -8,7 +8,8 @@ from typing import ClassVar
 import numpy as np
 
 from healmpi import streams
-from healmpi.datasets.data import MOST_CLASSES, Data, Dataset, split, summary, test_fraction_option
+from healmpi.datasets.data import MOST_CLASSES, Data, Dataset, split, test_fraction_option
+from healmpi.datasets.summaries import summary
 from healmpi.settings import Section, option
 
 

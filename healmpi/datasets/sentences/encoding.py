@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -36,7 +36,8 @@ def tokenizer_of(reading: Reading) -> Tokenizer | None:
 
 def tokenizer_files(reading: Reading) -> tuple[Path, ...]:
     """`Data.tokenizer_files`."""
-    return named.files() if (named := tokenizer_of(reading)) else ()
+    tokenizer = tokenizer_of(reading)
+    return tokenizer.files() if tokenizer else ()
 
 
 def dataset_of_texts(
@@ -50,154 +51,230 @@ def dataset_of_texts(
     named = tokenizer_of(reading)
     tokenizer = named.load() if named else None
     if reading.wanted == TOKENS:
-        found, how = _documents(reading, texts, tokenizer, split)
+        data, text_count = _documents(reading, texts, tokenizer, split)
+        detail = f", from {plural(text_count, 'text')}"
     elif reading.keeps_tokens:
-        found, how = _padded(reading, texts, tokenizer, split, is_public)
+        data = _padded(reading, texts, tokenizer, split, is_public)
+        detail = ""
     else:
-        found, how = _bags(texts, tokenizer, split)
+        data = _bags(texts, tokenizer, split)
+        detail = ", each a feature of 0 or 1"
         if reading.settings.context != CONTEXT:
-            found = found.noting("data.context has no effect, since this model gets all words")
+            data = data.noting("data.context has no effect, since this model gets all words")
+
     facts: dict[str, Any] = {"context": reading.settings.context} if reading.keeps_tokens else {}
     if named:
-        facts["tokenizer"], by = named.place, f"by {named.place}"
+        facts["tokenizer"] = named.place
+        method = f"by {named.place}"
     elif reading.wanted == TOKENS:
-        by = "into characters"
+        method = "into characters"
     else:
         facts |= {"words": words.WORD.pattern, "word_number": words.RULE}
-        by = "into hashed words"
-    source = "; ".join(filter(None, (found.source, f"tokenized {by}{how}")))
-    return replace(found, source=source, encoding=facts)
+        method = "into hashed words"
+    source = "; ".join(filter(None, (data.source, f"tokenized {method}{detail}")))
+    return replace(data, source=source, encoding=facts)
 
 
-def _bags(texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, str]:
-    """For models that read numbers: whether each word occurs. Long texts are not truncated."""
-    x = words.bags(
-        [
-            _ids(tokenizer, [column]) if tokenizer is not None else map(words.numbers_of, column)
-            for column in texts
-        ]
-    )
-    found = split(np.arange(len(x))[:, None], {})
-    train, test = (selected(x, rows[:, 0]) for rows in (found.train_x[:], found.test_x[:]))
-    if x.size <= MOST_HELD_VALUES:
-        train, test = train[:], test[:]
-    found = replace(found, train_x=train, test_x=test, input_shape=x.sample_shape)
-    return found, ", each a feature of 0 or 1"
-
-
-def _padded(
-    reading: Reading, texts: Texts, tokenizer: Any, split: Split, is_public: np.ndarray | bool
-) -> tuple[Dataset, str]:
-    """A row of `data.context` tokens for each sample."""
-    context = reading.settings.context
-    if tokenizer is None:
-        x, extras, lengths = _padded_words(texts, context)
-        full = [*range(len(x))]
-    else:
-        least = tokenizer.num_special_tokens_to_add(pair=len(texts) > 1) + len(texts)
-        if context < least:
-            why = "since the tokenizer adds special tokens"
-            raise reading.settings.refusal("context", f"expected at least {least}, {why}")
-        x, extras = _padded_tokens(texts, context, tokenizer)
-        full = np.flatnonzero(extras[MASK].all(axis=1)).tolist()
-        lengths = [*map(len, _ids(tokenizer, [[one[at] for at in full] for one in texts]))]
-    if (is_empty := ~extras[MASK].any(axis=1)).any():
-        there = plural(int(is_empty.sum()), "text")
-        raise reading.settings.refusal("tokenizer", f"it finds no token in {there}; remove these")
-    found, cut = split(x, extras), np.zeros(len(x), bool)
-    cut[full] = np.array(lengths, np.int64) > context
-    return found.noting(_truncated(reading, cut, is_public)), ""
-
-
-def _truncated(reading: Reading, cut: np.ndarray, is_public: np.ndarray | bool) -> str:
-    """A note that counts the truncated texts of all ranks; '' if there are none."""
-    marks = np.stack([cut, np.ones_like(cut)])
-    public = (marks & is_public).sum(axis=1)
-    own = marks.sum(axis=1) - public
-    count, texts = (reading.peers.total("numbers of truncated texts", own) + public).tolist()
-    return bool(count) * (
-        f"{count} of {plural(texts, 'text')} {'is' if count == 1 else 'are'} truncated to "
-        f"data.context = {reading.settings.context} tokens"
-    )
-
-
-def _padded_tokens(
-    texts: Texts, context: int, tokenizer: Any
-) -> tuple[np.ndarray, dict[str, np.ndarray]]:
-    """The tokens, int64 [samples, context], and the extras that the tokenizer returns."""
-    shape = len(texts[0]), context
-    found = {"input_ids": np.empty(shape, np.int64), MASK: np.empty(shape, bool)}
-    if TYPES in tokenizer.model_input_names:
-        found[TYPES] = np.empty(shape, np.int32)
-    how = {"padding": "max_length", "truncation": True, "max_length": context}
-    for first in range(0, shape[0], _AT_ONCE):
-        rows = slice(first, first + _AT_ONCE)
-        block = tokenizer(*(list(one[rows]) for one in texts), return_attention_mask=True, **how)
-        for name, array in found.items():
-            array[rows] = block[name]
-    return found.pop("input_ids"), found
-
-
-def _padded_words(
-    texts: Texts, context: int
-) -> tuple[np.ndarray, dict[str, np.ndarray], list[int]]:
-    """Like `_padded_tokens`, and the whole length of each sample. A pair shares the room."""
-    x, lengths = np.zeros((len(texts[0]), context), np.int64), []
-    types = np.zeros(x.shape, np.int32)
-    for at, sample in enumerate(zip(*texts, strict=True)):
-        first, second = *map(words.numbers_of, sample), *[list[int]()] * (2 - len(sample))
-        lengths.append(len(first) + len(second))
-        first = first[: max(context - len(second), (context + 1) // 2)]
-        row = (first + second)[:context]
-        x[at, : len(row)], types[at, len(first) : len(row)] = row, 1
-    return x, {MASK: x > 0} | ({TYPES: types} if len(texts) > 1 else {}), lengths
+def _split_indices(split: Split, count: int) -> tuple[Dataset, np.ndarray, np.ndarray]:
+    """A data set in which indices stand for the texts, and its training and test indices."""
+    data = split(np.arange(count)[:, None], {})
+    return data, data.train_x[:].ravel(), data.test_x[:].ravel()
 
 
 def _ids(tokenizer: Any, texts: Texts) -> Iterator[list[int]]:
     """All tokens of each sample."""
     for first in range(0, len(texts[0]), _AT_ONCE):
-        block = (list(one[first : first + _AT_ONCE]) for one in texts)
+        block = (list(column[first : first + _AT_ONCE]) for column in texts)
         yield from tokenizer(*block, verbose=False)["input_ids"]
+
+
+def _bags(texts: Texts, tokenizer: Any, split: Split) -> Dataset:
+    """For models that read numbers: whether each word occurs. Long texts are not truncated."""
+    if tokenizer is None:
+        x = words.bags([map(words.numbers_of, column) for column in texts])
+    else:
+        x = words.bags([_ids(tokenizer, [column]) for column in texts])
+    data, train_rows, test_rows = _split_indices(split, len(x))
+    train_x = selected(x, train_rows)
+    test_x = selected(x, test_rows)
+    if x.size <= MOST_HELD_VALUES:
+        train_x = train_x[:]
+        test_x = test_x[:]
+    return replace(data, train_x=train_x, test_x=test_x, input_shape=x.sample_shape)
+
+
+# Texts that are one row of tokens each.
+
+
+class _Rows(NamedTuple):
+    """Tokens, int64 [samples, context]; their extras; and bool [samples], which texts were longer."""
+
+    x: np.ndarray
+    extras: dict[str, np.ndarray]
+    is_truncated: np.ndarray
+
+
+def _padded(
+    reading: Reading, texts: Texts, tokenizer: Any, split: Split, is_public: np.ndarray | bool
+) -> Dataset:
+    """A row of `data.context` tokens for each sample."""
+    context = reading.settings.context
+    if tokenizer is None:
+        rows = _padded_words(texts, context)
+    else:
+        least = tokenizer.num_special_tokens_to_add(pair=len(texts) > 1) + len(texts)
+        if context < least:
+            allowed = f"expected at least {least}, since the tokenizer adds special tokens"
+            raise reading.settings.refusal("context", allowed)
+        rows = _padded_tokens(texts, context, tokenizer)
+    is_empty = ~rows.extras[MASK].any(axis=1)
+    if is_empty.any():
+        problem = f"it finds no token in {plural(int(is_empty.sum()), 'text')}; remove these"
+        raise reading.settings.refusal("tokenizer", problem)
+    data = split(rows.x, rows.extras)
+    return data.noting(_truncated(reading, rows.is_truncated, is_public))
+
+
+def _truncated(reading: Reading, is_truncated: np.ndarray, is_public: np.ndarray | bool) -> str:
+    """A note that counts the truncated texts of all ranks; '' if there are none."""
+    truncated_and_all = np.stack([is_truncated, np.ones_like(is_truncated)])
+    public = (truncated_and_all & is_public).sum(axis=1)
+    own = truncated_and_all.sum(axis=1) - public
+    truncated, texts = (reading.peers.total("numbers of truncated texts", own) + public).tolist()
+    if not truncated:
+        return ""
+    return (
+        f"{truncated} of {plural(texts, 'text')} {'is' if truncated == 1 else 'are'} truncated to "
+        f"data.context = {reading.settings.context} tokens"
+    )
+
+
+def _padded_tokens(texts: Texts, context: int, tokenizer: Any) -> _Rows:
+    """The tokens and the extras that a tokenizer returns."""
+    samples = len(texts[0])
+    x = np.empty((samples, context), np.int64)
+    extras = {MASK: np.empty(x.shape, bool)}
+    if TYPES in tokenizer.model_input_names:
+        extras[TYPES] = np.empty(x.shape, np.int32)
+    for first in range(0, samples, _AT_ONCE):
+        rows = slice(first, first + _AT_ONCE)
+        block = tokenizer(
+            *(list(column[rows]) for column in texts),
+            return_attention_mask=True,
+            padding="max_length",
+            truncation=True,
+            max_length=context,
+        )
+        x[rows] = block["input_ids"]
+        for name, extra in extras.items():
+            extra[rows] = block[name]
+
+    # Only a text that fills its row can be longer.
+    full_rows = np.flatnonzero(extras[MASK].all(axis=1)).tolist()
+    full_texts = [[column[row] for row in full_rows] for column in texts]
+    is_truncated = np.zeros(samples, bool)
+    is_truncated[full_rows] = [len(tokens) > context for tokens in _ids(tokenizer, full_texts)]
+    return _Rows(x, extras, is_truncated)
+
+
+def _padded_words(texts: Texts, context: int) -> _Rows:
+    """Each word is a token. A pair of sentences shares the room."""
+    are_pairs = len(texts) > 1
+    x = np.zeros((len(texts[0]), context), np.int64)
+    types = np.zeros(x.shape, np.int32)
+    is_truncated = np.zeros(len(x), bool)
+    for row, sentences in enumerate(zip(*texts, strict=True)):
+        first = words.numbers_of(sentences[0])
+        second = words.numbers_of(sentences[1]) if are_pairs else []
+        is_truncated[row] = len(first) + len(second) > context
+        room_for_first = max(context - len(second), (context + 1) // 2)
+        first = first[:room_for_first]
+        tokens = (first + second)[:context]
+        x[row, : len(tokens)] = tokens
+        types[row, len(first) : len(tokens)] = 1
+    extras: dict[str, np.ndarray] = {MASK: x > 0}
+    if are_pairs:
+        extras[TYPES] = types
+    return _Rows(x, extras, is_truncated)
 
 
 # Texts whose own tokens are the targets.
 
 
-def _documents(reading: Reading, texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, str]:
-    """Each text is cut into samples, which all lie in the same part."""
+class _Vocabulary(NamedTuple):
+    """The number of different tokens, the one that pads, and the characters if these are the tokens."""
+
+    size: int
+    pad: int
     letters: tuple[str, ...] = ()
-    if tokenizer is None:
-        whole = ["\n".join(sample) for sample in zip(*texts, strict=True)]
-        letters = tuple(reading.peers.union("characters", set[str]().union(*whole)))
-        numbers = {letter: number for number, letter in enumerate(letters)}
-        tokens = [np.fromiter(map(numbers.__getitem__, text), np.int32) for text in whole]
-        size, pad = len(letters), 0
-    else:
-        tokens = [np.array(one, np.int32) for one in _ids(tokenizer, texts)]
-        size, pad = len(tokenizer), tokenizer.pad_token_id
-    found, context = split(np.arange(len(tokens))[:, None], {}), reading.settings.context
-    parts = [[tokens[row] for row in x[:][:, 0]] for x in (found.train_x, found.test_x)]
-    (x, y, counts), (test_x, test_y, test_counts) = (_pieces(one, context, pad) for one in parts)
-    if not reading.peers.any("checks", [len(x) > 0, len(test_x) > 0]).all():
+
+
+class _Pieces(NamedTuple):
+    """Tokens and next tokens, int64 [samples, context], and the number of samples of each text."""
+
+    x: np.ndarray
+    y: np.ndarray
+    counts: np.ndarray
+
+
+def _documents(reading: Reading, texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, int]:
+    """Cut each text into samples, which all lie in the same part. Also counts the texts."""
+    context = reading.settings.context
+    tokens, vocabulary = _all_tokens(reading, texts, tokenizer)
+    uncut, train_rows, test_rows = _split_indices(split, len(tokens))
+    train = _pieces([tokens[row] for row in train_rows], context, vocabulary.pad)
+    test = _pieces([tokens[row] for row in test_rows], context, vocabulary.pad)
+    if not reading.peers.any("checks", [len(train.x) > 0, len(test.x) > 0]).all():
         allowed = "expected training texts and test texts of at least two tokens"
         raise reading.settings.refusal("text", allowed)
+
     owned = None
-    if found.owners is not None and found.test_owners is not None:
-        owners = np.repeat(found.owners, counts), np.repeat(found.test_owners, test_counts)
-        owned = Owned(found.owner_names, *owners, found.sites)
-    cut = dataset(found.name, x, y, test_x, test_y, size, letters, found.source, owned)
-    masks = {MASK: y != IGNORED}, {MASK: test_y != IGNORED}
-    cut = replace(cut, train_extras=masks[0], test_extras=masks[1], is_drawn=found.is_drawn)
-    return cut, f", from {plural(sum(found.sizes), 'text')}"
+    if uncut.owners is not None and uncut.test_owners is not None:
+        train_owners = np.repeat(uncut.owners, train.counts)
+        test_owners = np.repeat(uncut.test_owners, test.counts)
+        owned = Owned(uncut.owner_names, train_owners, test_owners, uncut.sites)
+    data = dataset(
+        uncut.name,
+        train.x,
+        train.y,
+        test.x,
+        test.y,
+        classes=vocabulary.size,
+        labels=vocabulary.letters,
+        source=uncut.source,
+        owned=owned,
+    )
+    data = replace(
+        data,
+        train_extras={MASK: train.y != IGNORED},
+        test_extras={MASK: test.y != IGNORED},
+        is_drawn=uncut.is_drawn,
+    )
+    return data, sum(uncut.sizes)
 
 
-def _pieces(
-    texts: Sequence[np.ndarray], context: int, pad: int
-) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Tokens and next tokens, int64 [samples, context], and the number of samples of each text."""
-    counts = np.array([-(-max(0, len(text) - 1) // context) for text in texts], np.int64)
-    x, y = (np.full(counts.sum() * context, one, np.int64) for one in (pad, IGNORED))
-    for text, first in zip(texts, (np.cumsum(counts) - counts) * context, strict=True):
-        there = slice(first, first + len(text[1:]))
-        x[there], y[there] = text[:-1], text[1:]
-    return x.reshape(-1, context), y.reshape(-1, context), counts
+def _all_tokens(
+    reading: Reading, texts: Texts, tokenizer: Any
+) -> tuple[list[np.ndarray], _Vocabulary]:
+    """The tokens of each sample as int32; without a tokenizer, its characters."""
+    if tokenizer is not None:
+        tokens = [np.array(ids, np.int32) for ids in _ids(tokenizer, texts)]
+        return tokens, _Vocabulary(len(tokenizer), pad=tokenizer.pad_token_id)
+    documents = ["\n".join(sentences) for sentences in zip(*texts, strict=True)]
+    letters = tuple(reading.peers.union("characters", set[str]().union(*documents)))
+    numbers = {letter: number for number, letter in enumerate(letters)}
+    tokens = [np.fromiter(map(numbers.__getitem__, text), np.int32) for text in documents]
+    return tokens, _Vocabulary(len(letters), pad=0, letters=letters)
+
+
+def _pieces(texts: Sequence[np.ndarray], context: int, pad: int) -> _Pieces:
+    # The first token of a text is no target.
+    lengths = np.array([max(0, len(text) - 1) for text in texts], np.int64)
+    counts = (lengths + context - 1) // context
+    starts = (np.cumsum(counts) - counts) * context
+    x = np.full(counts.sum() * context, pad, np.int64)
+    y = np.full(len(x), IGNORED, np.int64)
+    for text, start, length in zip(texts, starts, lengths, strict=True):
+        x[start : start + length] = text[:-1]
+        y[start : start + length] = text[1:]
+    return _Pieces(x.reshape(-1, context), y.reshape(-1, context), counts)
