@@ -9,8 +9,7 @@ from compare import assert_same
 from simulate import bits, simulate
 
 from healmpi.config.configuration import Config
-from healmpi.datasets import data as data_module
-from healmpi.datasets import lazy_rows
+from healmpi.datasets import lazy_rows, scaling
 from healmpi.datasets.lazy_rows import FixedRows
 from healmpi.learning.learners import learner
 from healmpi.runs.preparation import load, without_clock
@@ -100,7 +99,7 @@ def test_moments_by_small_blocks_have_the_bits_of_large_ones(monkeypatch):
     x = np.random.default_rng(1).normal(size=(5000, 3)) * 1e6
     whole = sum(part.sum(axis=0) for part in (x[:4096], x[4096:])) / 5000
     monkeypatch.setattr(lazy_rows, "BLOCK_VALUES", 300)
-    found = data_module._row_mean(lazy_rows.fixed(x), lambda block: block, per_feature=True)
+    found = scaling._row_mean(lazy_rows.fixed(x), lambda block: block, per_feature=True)
     assert found.tobytes() == whole.tobytes()
 
 
