@@ -30,17 +30,13 @@ splits.scored splits.soundness splits.windows
 """
 
 FROM_LEARNING_DATASETS = """
-array_files array_names arrow.arrays arrow.base arrow.custom arrow.file arrow.flat arrow.flower
-arrow.folders arrow.formats arrow.given arrow.hub arrow.json_lines arrow.labels arrow.libraries
-arrow.piece arrow.values arrow.workbooks csv.blocks csv.file csv.libraries custom_files from_factory
-images.base images.cifar images.decoding images.image_folder images.layout in_python leaf
-local_files local_loading mnist npy_files npz_file npz_texts other_formats.advice python_items
-python_shards python_values sentences.encoding sentences.options sentences.tokenizer sentences.words
-spambase synthetic tables.agreement tables.cells tables.columns tables.dates tables.decisions
-tables.description tables.features tables.file tables.joined tables.kinds tables.lost_lines
-tables.other_label tables.reader tables.roles tables.samples tables.selection
-tables.sentence_columns tables.slips tables.spread tables.table tables.targets tables.text_columns
-text token_file user_files
+arrow.arrays arrow.flat arrow.flower arrow.folders arrow.given arrow.json_lines arrow.labels
+arrow.libraries arrow.piece arrow.values arrow.workbooks csv.blocks csv.libraries images.decoding
+images.layout local_files local_loading other_formats.advice sentences.encoding sentences.options
+sentences.tokenizer sentences.words tables.agreement tables.cells tables.dates tables.decisions
+tables.description tables.joined tables.kinds tables.lost_lines tables.other_label tables.roles
+tables.samples tables.selection tables.sentence_columns tables.slips tables.spread tables.table
+tables.targets tables.text_columns user_files
 """
 
 DATA_PACKAGES = """
@@ -65,7 +61,11 @@ MODULES = {
     "cli": "cli.dispatch",
     "clocks.realtime.hub_groups": "transport.realtime_groups",
     "clocks.timeouts": "transport.hub_groups",
-    "config": "config.configuration config.catalogue config.sections config.resolution.steps config.resolution.averages",
+    "config": "config.configuration config.catalogue config.sections config.resolution.steps "
+    "config.resolution.averages config.protocol.sections",
+    "config.effects.conditions": "config.effects.run",
+    "config.effects.needs": "config.protocol.needs",
+    "config.sections": "config.protocol.sections",
     "cores": "machine.cores",
     "extension": "plugins.finding",
     "faults.behaviours": "faults.behaviours.behaviour",
@@ -112,18 +112,49 @@ MODULES = {
     "launch.trackers": "runs.trackers",
     "learning.batched": "learning.learners.batched",
     "learning.borrowed": "peer.model.borrowed",
+    "datasets.data": "datasets.scaling datasets.classes",
+    "learning.datasets.array_files": "datasets.array_files",
+    "learning.datasets.array_names": "datasets.array_names",
+    "learning.datasets.arrow.base": "datasets.formats.options",
+    "learning.datasets.arrow.custom": "datasets.formats.tables datasets.arrow.custom",
+    "learning.datasets.arrow.file": "datasets.formats.tables",
+    "learning.datasets.arrow.formats": "datasets.arrow.files",
+    "learning.datasets.arrow.hub": "datasets.formats.tables datasets.arrow.hub",
     "learning.datasets.csv.arff": "text_tables.arff",
     "learning.datasets.csv.dialect": "text_tables.dialect",
+    "learning.datasets.csv.file": "datasets.formats.tables",
     "learning.datasets.csv.packed": "text_tables.packed",
-    "learning.datasets.other_formats.recognition": "text_tables.recognition",
     "learning.datasets.csv_cells": "datasets.tables.cells",
-    "learning.datasets.csv_columns": "datasets.tables.columns",
-    "learning.datasets.csv_file": "datasets.csv.file",
+    "learning.datasets.csv_columns": "datasets.formats.options datasets.tables.layout",
+    "learning.datasets.csv_file": "datasets.formats.tables",
     "learning.datasets.csv_folder": "datasets.tables.joined",
     "learning.datasets.csv_losses": "datasets.tables.lost_lines",
     "learning.datasets.csv_roles": "datasets.tables.roles",
-    "learning.datasets.idx": "datasets.mnist",
-    "learning.datasets.mnist10k": "datasets.mnist",
+    "learning.datasets.custom_files": "datasets.formats.arrays",
+    "learning.datasets.from_factory": "datasets.formats.from_factory",
+    "learning.datasets.idx": "datasets.formats.mnist datasets.images.idx",
+    "learning.datasets.images.base": "datasets.formats.images",
+    "learning.datasets.images.cifar": "datasets.formats.images datasets.images.cifar",
+    "learning.datasets.images.image_folder": "datasets.formats.images",
+    "learning.datasets.in_python": "datasets.formats.in_python datasets.arrays.in_python",
+    "learning.datasets.leaf": "datasets.formats.leaf",
+    "learning.datasets.mnist": "datasets.formats.mnist datasets.images.idx",
+    "learning.datasets.mnist10k": "datasets.formats.mnist",
+    "learning.datasets.npy_files": "datasets.npy_files",
+    "learning.datasets.npz_file": "datasets.formats.arrays",
+    "learning.datasets.npz_texts": "datasets.arrays.tokens",
+    "learning.datasets.other_formats.recognition": "text_tables.recognition",
+    "learning.datasets.python_items": "datasets.python_items",
+    "learning.datasets.python_shards": "datasets.python_shards",
+    "learning.datasets.python_values": "datasets.python_values",
+    "learning.datasets.spambase": "datasets.formats.spambase",
+    "learning.datasets.synthetic": "datasets.formats.synthetic",
+    "learning.datasets.tables.columns": "datasets.formats.options datasets.tables.layout datasets.tables.header",
+    "learning.datasets.tables.features": "datasets.features",
+    "learning.datasets.tables.file": "datasets.formats.tables",
+    "learning.datasets.tables.reader": "datasets.tables.planning",
+    "learning.datasets.text": "datasets.formats.texts",
+    "learning.datasets.token_file": "datasets.formats.texts",
     "learning.device": "learning.learners.device",
     "learning.learner": "learning.learners.learner",
     "learning.learner_kinds": "learning.learners.kinds",
@@ -156,6 +187,7 @@ MODULES = {
     "realtime.round_trips": "clocks.realtime.round_trips",
     "realtime.training": "clocks.realtime.training",
     "realtime.transport": "clocks.realtime.transport",
+    "results.folder": "results.whole_files",
     "run": "runs.run_one runs.ranks",
     "sections": "config.sections",
     "simulated": "",

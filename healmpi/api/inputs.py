@@ -10,8 +10,8 @@ from typing import Any
 from healmpi.api.option_tables import OPTIONS, CodeOffering, Table, flat, merged, nested
 from healmpi.api.option_tables import plain as plain
 from healmpi.api.option_tables import read as read
-from healmpi.datasets.arrow.flower import is_from_flower
-from healmpi.datasets.in_python import Given, InPython, data_of
+from healmpi.datasets.formats.arrays import InPython
+from healmpi.datasets.formats.in_python import Given, data_of, is_partitioner
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError
 
@@ -66,7 +66,7 @@ class Offering(CodeOffering):
     def with_objects(self, table: Table) -> Table:
         """The tables, with the options that name the objects and those that the data imply."""
         partitioner = self._objects.code.get("partition")
-        if not is_from_flower(partitioner, "Partitioner"):
+        if not is_partitioner(partitioner):
             partitioner = None
         table = merged(table, self.table(self._options_of_code(partitioner)))
         if self._objects.train is not None:

@@ -2,7 +2,7 @@
 
 Shipped classes are collected from the files that declare them:
 
-    DATASETS    healmpi/datasets/*.py
+    DATASETS    healmpi/datasets/formats/*.py
     MODELS      healmpi/learning/models/*.py
     TASKS       healmpi/learning/tasks/*.py
     LEARNERS    healmpi/learning/learners/kinds.py
@@ -19,7 +19,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from healmpi import datasets
 from healmpi.config.protocol.catalogue import ALGORITHMS as ALGORITHMS
 from healmpi.config.protocol.catalogue import AUTO as AUTO
 from healmpi.config.protocol.catalogue import AVERAGES as AVERAGES
@@ -33,8 +32,9 @@ from healmpi.config.protocol.catalogue import NamedFile as NamedFile
 from healmpi.config.protocol.catalogue import name_of as name_of
 from healmpi.config.protocol.catalogue import naming_options as naming_options
 from healmpi.config.protocol.catalogue import own as own
+from healmpi.datasets import formats
 from healmpi.datasets.data import Data
-from healmpi.datasets.images.image_folder import ImageFolder
+from healmpi.datasets.formats.images import ImageFolder
 from healmpi.datasets.local_files import LocalFiles
 from healmpi.datasets.partition import PARTITIONS as PARTITIONS
 from healmpi.datasets.partition import Partition
@@ -53,7 +53,7 @@ from healmpi.settings import UsageError
 DIGEST = "_sha256"
 """Suffix of the names under which the SHA-256 of a custom file is recorded."""
 
-DATASETS = discover(datasets, Data)
+DATASETS = discover(formats, Data)
 MODELS = discover(models, Model)
 TASKS = discover(tasks, Task)
 

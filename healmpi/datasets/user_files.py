@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
-from healmpi.datasets.census import Sites
 from healmpi.datasets.data import Data, existing_file
 from healmpi.datasets.phrases import first_of
 from healmpi.datasets.ranks import ALONE, Peers
@@ -288,10 +287,6 @@ class UserData(Data):
 
     def files(self) -> tuple[Path, ...]:
         return tuple(file.path for file in self.files_to_read().here.values())
-
-    def sites(self, files: UserFiles) -> Sites | None:
-        """`Dataset.sites` for these files; None unless they have owners. Raises UsageError."""
-        return Sites(self.peers, files.file_order(self.reading())) if files.owners else None
 
     def reading(self) -> Reading:
         """What its reader must know."""

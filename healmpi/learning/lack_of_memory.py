@@ -6,9 +6,9 @@ import contextlib
 import math
 from collections.abc import Iterator
 
-from healmpi.datasets.csv.file import Csv
 from healmpi.datasets.data import Data, Dataset
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import ArrayFiles, InPython
+from healmpi.datasets.formats.tables import Csv
 from healmpi.datasets.user_files import UserData
 from healmpi.learning.task import Task
 from healmpi.machine import memory
@@ -106,7 +106,7 @@ def _vocabulary(data: Data, found: Dataset, error: BaseException) -> UsageError:
 def _way_out(data: Data) -> str:
     if not isinstance(data, UserData):
         return "use fewer samples" if data.name else _OF_CUSTOM
-    if isinstance(data, Npz) and not data.name:
+    if isinstance(data, ArrayFiles | InPython) and not data.name:
         return "pass views of numpy.load(FILE, mmap_mode='r') or a torch Dataset"
     return _WAYS_OUT.get(data.name, _TO_ARRAYS)
 

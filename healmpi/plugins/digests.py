@@ -229,7 +229,7 @@ def _parts_of_class(kind: type) -> Iterator[Any]:
     # In a namespace without a name, Python gives classes the module "builtins".
     is_nameless = kind.__module__ == "builtins" and FunctionType in map(type, vars(kind).values())
     if is_installed(kind.__module__) and "<locals>" not in kind.__qualname__ and not is_nameless:
-        yield released_homes.home_of(kind.__module__, kind.__qualname__), kind.__qualname__
+        yield released_homes.of_class(kind)
         return
     yield kind.__name__, kind.__bases__
     for name, member in sorted(vars(kind).items()):

@@ -15,7 +15,7 @@ _CONTENTS = {
     "census": "Census Sites rows_by_owner",
     "data": "Data Dataset Owned as_written dataset existing_file imprecision located origins split "
     "summary test_fraction_option tested",
-    "datasets.arrow.base": "ArrowData ArrowSettings",
+    "datasets.arrow.base": "ArrowSettings",
     "datasets.arrow.custom": "CustomTable",
     "datasets.arrow.file": "Tables",
     "datasets.arrow.hub": "Hub",
@@ -35,7 +35,7 @@ _CONTENTS = {
     "datasets.text": "Shakespeare Text",
     "datasets.token_file": "Tokens",
     "datasets.user_files": "UserData UserFile UserFiles drop_option file_option folder_option "
-    "owner_option test_file_option user_files",
+    "owner_option test_file_option",
     "lazy_rows": "FixedRows LazyRows",
     "partition": "Dirichlet Iid LabelGroups Natural Partition Shards",
 }
@@ -68,6 +68,14 @@ def home_of(module: str, qualified_name: str) -> str:
     inner = module.removeprefix(_DATASETS)
     was_at_the_top = inner.partition(".")[0] in _AT_THE_TOP
     return f"{_LEARNING}{inner}" if was_at_the_top else f"{_LEARNING}datasets.{inner}"
+
+
+def of_class(kind: type) -> tuple[str, str]:
+    """The released module and qualified name of a class."""
+    name = kind.__qualname__
+    if (kind.__module__, name) == ("healmpi.datasets.formats.options", "ArraySettings"):
+        name = "Npz.Settings"
+    return home_of(kind.__module__, name), name
 
 
 def name_of(module: ModuleType) -> str:

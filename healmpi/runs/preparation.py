@@ -26,9 +26,10 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.resolution import privacy
 from healmpi.config.sections import REALTIME, split_seed_of
-from healmpi.datasets import from_factory, lazy_rows, local_loading, uncorrected_data
+from healmpi.datasets import lazy_rows, local_loading, uncorrected_data
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Data, Dataset
+from healmpi.datasets.formats import from_factory
 from healmpi.datasets.partition import checked, label_counts
 from healmpi.datasets.ranks import Peers
 from healmpi.datasets.splits import scored, soundness

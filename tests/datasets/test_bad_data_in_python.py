@@ -10,7 +10,7 @@ from simulate import simulate
 from torch import nn
 from torch.utils.data import ChainDataset, DataLoader, Subset, TensorDataset
 
-from healmpi.datasets.in_python import data_of
+from healmpi.datasets.formats.in_python import data_of
 from healmpi.engine.guard import RunFailed
 from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError

@@ -7,8 +7,8 @@ from python_data import Plain, given
 from simulate import bits, simulate
 from torch.utils.data import ConcatDataset, Dataset, Subset
 
-from healmpi.datasets.in_python import data_of
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import Npz
+from healmpi.datasets.formats.in_python import data_of
 from healmpi.settings import UsageError
 
 ANIMALS = ["cat", "dog", "fox", "owl"]

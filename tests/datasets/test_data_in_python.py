@@ -9,7 +9,7 @@ from simulate import bits, simulate
 from torch import nn
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
-from healmpi.datasets.in_python import data_of
+from healmpi.datasets.formats.in_python import data_of
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError
 

@@ -17,7 +17,7 @@ from torch.utils.data import ConcatDataset, Subset
 
 from healmpi.config.configuration import Config
 from healmpi.datasets import lazy_rows
-from healmpi.datasets.in_python import data_of
+from healmpi.datasets.formats.in_python import data_of
 from healmpi.runs.preparation import load
 from healmpi.runs.ranks import Refused
 

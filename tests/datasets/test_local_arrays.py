@@ -7,8 +7,7 @@ import pytest
 from fake_ranks import Folder
 
 from healmpi.config import Config
-from healmpi.datasets.custom_files import FileReader
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import FileReader, Npz
 from healmpi.learning.tasks.regression import Regression
 from healmpi.runs import preparation
 from healmpi.settings import UsageError

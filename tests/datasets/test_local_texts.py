@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 from fake_ranks import Folder
 
-from healmpi.datasets.csv.file import Csv
-from healmpi.datasets.text import Text
+from healmpi.datasets.formats.tables import Csv
+from healmpi.datasets.formats.texts import Text
 from healmpi.learning.tasks.next_token import NextToken
 from healmpi.settings import NoSettings
 

@@ -17,7 +17,7 @@ from torch.nn.functional import cross_entropy
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import dataset
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import Npz
 from healmpi.learning import poisoning
 from healmpi.learning.learners.kinds import LEARNERS
 from healmpi.learning.learners.learner import TrainJob

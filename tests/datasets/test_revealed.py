@@ -12,8 +12,8 @@ import pytest
 from fake_ranks import Folder, on_ranks
 
 import healmpi
-from healmpi.datasets.csv.file import Csv
 from healmpi.datasets.data import Dataset
+from healmpi.datasets.formats.tables import Csv
 from healmpi.learning.tasks.regression import Regression
 from healmpi.settings import Misuse
 
@@ -26,7 +26,7 @@ TOPICS = {
 
 def test_the_ranks_exchange_only_the_listed_topics():
     found = set()
-    for path in (Path(healmpi.__file__).parent / "learning").rglob("*.py"):
+    for path in (Path(healmpi.__file__).parent / "datasets").rglob("*.py"):
         text = path.read_text(encoding="utf-8")
         for call in ast.walk(ast.parse(text)) if "peers" in text else ():
             if not (isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute)):
@@ -34,6 +34,7 @@ def test_the_ranks_exchange_only_the_listed_topics():
             if ast.unparse(call.func.value).endswith("peers") or call.func.attr in (
                 "by_file",
                 "moments",
+                "owner_moments",
             ):
                 found |= {one.value for one in call.args[:2] if isinstance(one, ast.Constant)}
     assert {one for one in found if isinstance(one, str)} == TOPICS

@@ -11,8 +11,8 @@ from data_files import LABELS, csv, load, npz, ones
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
-from healmpi.datasets.csv.file import Csv
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import Npz
+from healmpi.datasets.formats.tables import Csv
 from healmpi.settings import UsageError
 
 IRISES = "width,species\n" + "1.5,setosa\n4.5,virginica\n5.5,virginica\n" * 8

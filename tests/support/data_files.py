@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets.csv.file import Csv
 from healmpi.datasets.data import Data, Dataset
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import Npz
+from healmpi.datasets.formats.tables import Csv
 
 
 def load(kind: type[Data], seed: int, **options: object) -> Dataset:

@@ -35,8 +35,8 @@ from healmpi.config.protocol.needs import (
     PROTOCOL_NEEDS,
 )
 from healmpi.config.sections import LOG, REALTIME, SECTIONS, TIMED
-from healmpi.datasets.in_python import Parts
-from healmpi.datasets.synthetic import Synthetic
+from healmpi.datasets.formats.arrays import InPython
+from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.faults import plan
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import OPTIONS as OPTIONS_OF_BEHAVIOURS
@@ -100,8 +100,9 @@ def _has_newcomers(run: Run) -> bool:
 
 def _may_lack_test_part(run: Run) -> bool:
     """What files contain shows only when they are read."""
-    parts = getattr(type(run.chosen.data), "parts", None)
-    is_given_in_python = isinstance(parts, Parts) and bool(parts.test)
+    data = run.chosen.data
+    # A factory is not called for this: its class has a property in place of the parts.
+    is_given_in_python = isinstance(data, InPython) and getattr(type(data).parts, "test", None)
     return not (run["data.test_file"] or is_given_in_python)
 
 

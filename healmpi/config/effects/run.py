@@ -7,10 +7,8 @@ from typing import Any
 
 from healmpi.config.catalogue import Chosen
 from healmpi.config.effects.conditions import ProtocolRun
-from healmpi.datasets.arrow.custom import CustomTable
-from healmpi.datasets.arrow.file import Tables
-from healmpi.datasets.in_python import InPython
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats.arrays import InPython, Npz
+from healmpi.datasets.formats.tables import TableFormat, Tables, TablesInMemory
 
 
 @dataclass(frozen=True)
@@ -23,6 +21,6 @@ class Run(ProtocolRun):
         """The value of 'section.field'. Data given in Python count as the files that they resemble."""
         if option == "data.dataset" and isinstance(self.chosen.data, InPython):
             return Npz.name
-        if option == "data.dataset" and isinstance(self.chosen.data, CustomTable):
+        if option == "data.dataset" and isinstance(self.chosen.data, TablesInMemory | TableFormat):
             return Tables.name
         return super().__getitem__(option)

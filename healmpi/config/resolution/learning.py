@@ -22,16 +22,13 @@ from healmpi.config.catalogue import (
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.resolution.readers import reader_of
 from healmpi.config.sections import UNSCALED
-from healmpi.datasets import from_factory
-from healmpi.datasets.arrow.base import ArrowSettings
-from healmpi.datasets.arrow.custom import CustomTable
-from healmpi.datasets.csv.file import Csv
 from healmpi.datasets.data import Data, located
-from healmpi.datasets.in_python import InPython
-from healmpi.datasets.leaf import Leaf
-from healmpi.datasets.npz_file import Npz
+from healmpi.datasets.formats import from_factory
+from healmpi.datasets.formats.arrays import ArrayFiles, InPython
+from healmpi.datasets.formats.leaf import Leaf
+from healmpi.datasets.formats.options import ArraySettings, ArrowSettings
+from healmpi.datasets.formats.tables import Csv, TableData, TableFormat, TablesInMemory
 from healmpi.datasets.partition import Natural, Partition
-from healmpi.datasets.tables.file import TableData
 from healmpi.datasets.targets import KINDS, TOKENS
 from healmpi.datasets.user_files import UserData
 from healmpi.learning.model import CustomModel, Model
@@ -59,14 +56,23 @@ def resolve_data(draft: Draft) -> Data:
     if issubclass(kind, InPython):
         for option in ("file", "folder", "test_file", "owner", "drop"):
             refuse_changed(section, option, ", since the data are given in Python")
-        settings = pick(Npz.Settings, draft.sections)
+        settings = pick(ArraySettings, draft.sections)
+    if issubclass(kind, TableFormat):
+        if not isinstance(settings, NoSettings):
+            raise choice.refusal(
+                "expected no Settings, since a TableFormat has the options of tables"
+            )
+        refuse_changed(section, "sheet", ", since a TableFormat has no sheets")
+        for option in ("train_split", "test_split"):
+            refuse_changed(section, option, ", since the names of its files give the parts")
+        settings = located(pick(ArrowSettings, draft.sections))
     if draft.local is not None:
         settings = replace(settings, file="", folder=draft.local.folder)
     with choice.called(f"{kind.__name__}(settings)"):
         data: Data = kind(settings)
     if draft.local is not None and isinstance(data, UserData):
         data.of_all_ranks = draft.local.found
-    if isinstance(data, CustomTable):
+    if isinstance(data, TablesInMemory):
         for option in ("file", "folder", "sheet"):
             refuse_changed(section, option, ", since the table is given in Python")
         data.table_settings = pick(ArrowSettings, draft.sections)
@@ -91,7 +97,7 @@ def resolve_task(draft: Draft, data: Data) -> Task:
     draft.settle("task", choice, choice.settings)
     with choice.called(f"{choice.chosen.__name__}(settings)"):
         task = choice.chosen(choice.settings)
-    if not task.targets and isinstance(data, (TableData, CustomTable, Npz)):
+    if not task.targets and isinstance(data, (TableData, TablesInMemory, ArrayFiles, InPython)):
         how = (
             "how to read the targets in the data file; expected one of "
             f"{', '.join(map(repr, KINDS))}"
@@ -112,7 +118,7 @@ def resolve_model(draft: Draft, data: Data, task: Task) -> Model:
 
 def _usual_model(draft: Draft, data: Data, task: Task) -> str:
     """The model that 'auto' stands for."""
-    if not isinstance(data, (TableData, CustomTable, Leaf)):
+    if not isinstance(data, (TableData, TablesInMemory, Leaf)):
         return data.model
     if draft.sections["model"].pretrained:
         # Configurations with numbers in these formats have always run without the pretrained model.

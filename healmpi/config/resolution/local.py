@@ -14,10 +14,11 @@ from typing import Any, NamedTuple
 from healmpi.config.catalogue import AUTO, DATASETS, TASKS, Chosen
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.resolution.readers import reader_of
-from healmpi.datasets import npy_files
+from healmpi.datasets.formats.arrays import Npz
+from healmpi.datasets.formats.tables import Csv, TableFormat, Tables
 from healmpi.datasets.local_files import LocalFiles, shared_out
-from healmpi.datasets.npz_file import Npz
 from healmpi.datasets.partition import Natural
+from healmpi.datasets.ranks import Peers
 from healmpi.datasets.targets import TOKENS
 from healmpi.datasets.user_files import UserFiles, names_in
 from healmpi.faults import plan
@@ -64,7 +65,10 @@ def survey(
         own = Draft(sections).custom("data", None) if sections["data"].factory else None
         if own is not None and not getattr(own.chosen, "reads_locally", False):
             raise _not_local(own.label)
-        folder, mine = _finds(sections, own.settings if own else sections["data"], rank)
+        has_own_options = own is not None and not issubclass(own.chosen, TableFormat)
+        folder, mine = _finds(
+            sections, own.settings if own and has_own_options else sections["data"], rank
+        )
         finds = allgather(mine)
     except UsageError as error:
         finds = allgather(error)
@@ -79,12 +83,11 @@ def survey(
         raise _refusal(section, "expected files with samples, but no rank finds any there")
     if own is None:
         section = dataclasses.replace(section, dataset=_reader(section, finds))
+    if not has_own_options:
         sections = {**sections, "data": section}
     kind: Any = own.chosen if own else DATASETS[section.dataset]
     names = {Path(name) for one in finds for name in one.names}
-    found = kind.among(section, folder, names, None)
-    if npy_files.is_npy(found.files[0].path) and issubclass(kind, Npz):
-        found = npy_files.with_owners(folder, found)
+    found = kind.among(section, folder, names, Peers(allgather))
     _check_owners(section, found)
 
     used = {one.path.relative_to(folder).as_posix(): one for one in found.files}
@@ -121,9 +124,8 @@ def _finds(sections: Mapping[str, Any], given: Any, rank: int) -> tuple[Path, _F
     path, names = path_of(file or folder), []
     try:
         if file:
-            path, names = path.parent, [Path(path.name)] * path.is_file()
-            if names and npy_files.is_npy(names[0]):
-                names = [Path(one.name) for one in npy_files.beside(path / names[0]).values()]
+            names = [Path(member.name) for member in Npz.belonging_to(path)]
+            path = path.parent
         else:
             names = names_in(path)
         if public := getattr(given, "test_file", ""):
@@ -148,6 +150,8 @@ def _refusal(section: Any, allowed: str) -> UsageError:
 def _reader(section: Any, finds: Sequence[_Finds]) -> str:
     """The name of the data set that reads the files of all ranks."""
     readers = {one.reader: one.place for one in reversed(finds) if one.names}
+    if readers.keys() == {Csv.name, Tables.name}:
+        return Csv.name  # it reads the other owners' tables too
     if len(readers) > 1:
         there = ", ".join(f"{place} has {name}" for name, place in sorted(readers.items()))
         raise _refusal(section, f"expected files of one format, or data.dataset; {there}")

@@ -16,7 +16,7 @@ from healmpi.config.protocol.checks import check_privacy, divided_by_steps
 from healmpi.config.resolution.draft import Draft
 from healmpi.config.sections import LOCKSTEP, UNSCALED
 from healmpi.datasets.data import Dataset
-from healmpi.datasets.tables.file import TableData
+from healmpi.datasets.formats.tables import TableData
 from healmpi.learning.privacy.accounting import noise_for, require_opacus
 from healmpi.learning.privacy.options import NODE, NONE, SAMPLE
 from healmpi.learning.tasks.regression import Regression

@@ -23,7 +23,11 @@ Titles = dict[str, str]
 
 
 def chosen(
-    reading: Reading, names: Sequence[str], axes_of: Callable[[str], int], are_files: bool, is_public: bool
+    reading: Reading,
+    names: Sequence[str],
+    axes_of: Callable[[str], int],
+    are_files: bool,
+    is_public: bool,
 ) -> list[Titles]:
     """The arrays of each part of a file. Raises UsageError.
 
@@ -43,7 +47,9 @@ def chosen(
     return parts
 
 
-def _samples_and_labels(reading: Reading, names: Sequence[str], are_files: bool, is_public: bool) -> list[Titles]:
+def _samples_and_labels(
+    reading: Reading, names: Sequence[str], are_files: bool, is_public: bool
+) -> list[Titles]:
     samples = by_part(names, SAMPLES) or by_part(names, TOKEN_IDS)
     labels = by_part(names, LABELS)
     if reading.wanted == TOKENS and not labels:
@@ -84,7 +90,9 @@ def _add_owners(reading: Reading, parts: list[Titles], names: Sequence[str]) -> 
     of_test = [f"{owner}_test", f"test_{owner}"]
     if set(of_training).isdisjoint(names):
         others = ", ".join(sorted(set(names).difference(*(titles.values() for titles in parts))))
-        raise reading.settings.refusal("owner", f"expected one of the other arrays: {others or 'none'}")
+        raise reading.settings.refusal(
+            "owner", f"expected one of the other arrays: {others or 'none'}"
+        )
     for titles, spellings in zip(parts, (of_training, of_test), strict=False):
         if present := [name for name in spellings if name in names]:
             titles[OWNER] = present[0]

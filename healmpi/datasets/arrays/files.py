@@ -153,7 +153,9 @@ def _large(reading: Reading, files: UserFiles) -> set[int]:
 
 
 @contextlib.contextmanager
-def _opened(reading: Reading, file: UserFile, opener: Opener) -> Iterator[tuple[Arrays, list[Titles]]]:
+def _opened(
+    reading: Reading, file: UserFile, opener: Opener
+) -> Iterator[tuple[Arrays, list[Titles]]]:
     """Context manager: the arrays of a file, and which are used. Raises only UsageError."""
     try:
         with opener(reading, file.path) as stored:
@@ -171,7 +173,9 @@ def _opened(reading: Reading, file: UserFile, opener: Opener) -> Iterator[tuple[
         raise reading.refused(f"expected a readable, complete file ({error})") from error
 
 
-def _arrays_of_file(reading: Reading, file: UserFile, opener: Opener, is_mapped: bool) -> NamedArrays:
+def _arrays_of_file(
+    reading: Reading, file: UserFile, opener: Opener, is_mapped: bool
+) -> NamedArrays:
     """is_mapped: whether samples, and tokens to predict, stay on disk if they can."""
     large = {X, *EXTRAS, Y} if reading.wanted == TOKENS else {X, *EXTRAS}
     arrays: dict[str, Any] = {}
@@ -182,8 +186,12 @@ def _arrays_of_file(reading: Reading, file: UserFile, opener: Opener, is_mapped:
             for column, name in titles.items():
                 if name not in arrays:
                     on_disk = _mapped(stored, name) if is_mapped and column in large else None
-                    arrays[name] = _read(reading, stored, name, copies) if on_disk is None else on_disk
-            parts.append(Part(Columns({column: arrays[name] for column, name in titles.items()}), titles))
+                    arrays[name] = (
+                        _read(reading, stored, name, copies) if on_disk is None else on_disk
+                    )
+            parts.append(
+                Part(Columns({column: arrays[name] for column, name in titles.items()}), titles)
+            )
         return NamedArrays(parts, [name for name in stored.names if name not in arrays])
 
 
@@ -209,7 +217,9 @@ def _read(reading: Reading, stored: Arrays, name: str, copies: int) -> np.ndarra
         if header:
             raise
         advice = "save texts with array.astype(str), and numbers as numbers"
-        raise reading.refused(f"{name} cannot be read without pickle ({error}); {advice}") from error
+        raise reading.refused(
+            f"{name} cannot be read without pickle ({error}); {advice}"
+        ) from error
     reading.require(isinstance(array, np.ndarray), f"expected numbers; {name} is not an array")
     reading.require(array.dtype.kind in "buifUS", f"expected numbers; {name} is {array.dtype}")
     return array
@@ -234,7 +244,9 @@ def _check_layouts(reading: Reading, files: UserFiles, layouts: Mapping[int, _La
     tested = {files.files[index].owner for index in layouts if TEST in layouts[index].parts}
     if reading.peers.is_local and tested - {""}:
         lacking = ", ".join(owner for owner in files.owners if owner not in tested)
-        reading.require(not lacking, f"expected a test part of each owner or none; {lacking} has none")
+        reading.require(
+            not lacking, f"expected a test part of each owner or none; {lacking} has none"
+        )
 
 
 def _joined(pieces: Sequence[Mapping[str, Any]], is_test: bool) -> Part:

@@ -8,24 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi.datasets import class_numbers, lazy_rows
-from healmpi.datasets.data import Data, Dataset
-from healmpi.datasets.lazy_rows import LazyRows, Samples
 from healmpi.datasets.arrays import inputs, planning
 from healmpi.datasets.arrays.named import NamedArrays, Part
 from healmpi.datasets.assembly import assemble
 from healmpi.datasets.columns import OWNER, Columns, X, Y
+from healmpi.datasets.data import Data, Dataset
 from healmpi.datasets.formats.options import FIRST
-from healmpi.datasets.reading import Reading
+from healmpi.datasets.lazy_rows import LazyRows
 from healmpi.datasets.python_shards import Shard, check_alike, is_per_node, shards_of
 from healmpi.datasets.python_values import digest_of
+from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import TOKENS
-from healmpi.settings import NoSettings, UsageError
+from healmpi.settings import UsageError
 
 
 class Parts(NamedTuple):
@@ -58,7 +57,9 @@ class Parts(NamedTuple):
         if test is None and sum(len(shard.y) for shard in train_shards) < 2:
             raise train_shards[0].refusal("expected at least two samples, since one is held out")
         aligned = class_numbers.aligned(train_shards, test_shards)
-        return cls(aligned.train, aligned.test, is_list, has_own_tests, aligned.classes, aligned.note)
+        return cls(
+            aligned.train, aligned.test, is_list, has_own_tests, aligned.classes, aligned.note
+        )
 
     @classmethod
     def returned(cls, value: Any) -> Parts:
@@ -118,7 +119,9 @@ def load(reading: Reading, given: Parts, seed: int) -> Dataset:
     return data.noting(given.note_on_classes, *given.notes())
 
 
-def _joined(name: str, shards: Sequence[Shard], target_shape: tuple[int, ...], are_nodes: bool) -> Part:
+def _joined(
+    name: str, shards: Sequence[Shard], target_shape: tuple[int, ...], are_nodes: bool
+) -> Part:
     arrays = {
         X: lazy_rows.joined([shard.x for shard in shards]),
         Y: np.concatenate([shard.y.reshape(len(shard.y), *target_shape) for shard in shards]),

@@ -34,7 +34,9 @@ def check_shape(reading: Reading, part: Part) -> None:
     reading.require(x.dtype.kind not in "US", f"expected numbers; {name} is {x.dtype}")
     actual = f"{name} has the shape {x.shape}"
     advice = f"; for a single feature, save {name}.reshape(-1, 1)" if x.ndim == 1 else ""
-    reading.require(x.ndim in (2, 3, 4), f"expected samples with one to three axes each; {actual}{advice}")
+    reading.require(
+        x.ndim in (2, 3, 4), f"expected samples with one to three axes each; {actual}{advice}"
+    )
     reading.require(x.size, f"expected at least one sample with at least one feature; {actual}")
     if Y not in part.columns or not part.y.ndim:
         return
@@ -79,7 +81,9 @@ def shaped(reading: Reading, parts: Sequence[Part], has_channels_last: bool) -> 
     if has_channels_last:
         parts = [part.adding({X: lazy_rows.changed(part.x, _channels_first)}) for part in parts]
     shapes = " and ".join(f"{part.titles[X]} has {part.x.shape[1:]}" for part in parts)
-    reading.require(parts[0].x.shape[1:] == parts[-1].x.shape[1:], f"expected samples of equal shape; {shapes}")
+    reading.require(
+        parts[0].x.shape[1:] == parts[-1].x.shape[1:], f"expected samples of equal shape; {shapes}"
+    )
     has_tokens = are_tokens(reading, parts)
     if reading.peers.is_local and (has_tokens or reading.wanted == TOKENS):
         why = "since the padding of tokens is found by looking at the samples of all owners"
@@ -119,7 +123,9 @@ def check_finite(reading: Reading, name: str, numbers: Samples) -> None:
         if not is_finite.all():
             row, *within = np.argwhere(~is_finite)[0].tolist()
             entry = f"{name}{[first_row + row, *within]}"
-            raise reading.refused(f"expected numbers that are finite in float32; {entry} is {block[row, *within]}")
+            raise reading.refused(
+                f"expected numbers that are finite in float32; {entry} is {block[row, *within]}"
+            )
         first_row += len(block)
 
 

@@ -30,13 +30,18 @@ def planned(reading: Reading, source: NamedArrays, channels: str, heading: str =
     parts = inputs.shaped(reading, parts, has_channels_last)
     parts = targets.shaped(reading, parts)
     predicted = targets.planned(reading, parts)
-    used = [part._replace(columns=part.columns.only(have_targets(predicted, part.columns))) for part in parts]
+    used = [
+        part._replace(columns=part.columns.only(have_targets(predicted, part.columns)))
+        for part in parts
+    ]
 
     are_tokens = inputs.are_tokens(reading, parts)
     left = list(source.left)
     notes = list(source.files.notes)
     if are_tokens:
-        notes.append(tokens.unused_note([name for name in left if name not in reading.settings.drop]))
+        notes.append(
+            tokens.unused_note([name for name in left if name not in reading.settings.drop])
+        )
     else:
         left += [part.titles[name] for part in source.parts for name in part.extras]
     if unlabelled := _size(parts) - _size(used):
@@ -68,7 +73,9 @@ def _heading(parts: Sequence[Part], are_tokens: bool) -> str:
     return f"samples: {samples}; labels: {titles_of(parts, Y)}"
 
 
-def _owners(reading: Reading, parts: Sequence[Part], files: UserFiles) -> tuple[Sequence[Part], Owners | None]:
+def _owners(
+    reading: Reading, parts: Sequence[Part], files: UserFiles
+) -> tuple[Sequence[Part], Owners | None]:
     """The owners of files, or those in an array, which becomes one of texts."""
     if files.owners:
         coding = Coding.counting(OWNER, range(len(files.owners)))

@@ -98,7 +98,9 @@ def _classes(reading: Reading, parts: Sequence[Part]) -> Classes:
     public = int(parts[-1].columns.are_public().sum())  # every rank has these
     count = reading.peers.total("numbers of samples", sum(map(len, labels)) - public) + public
     types = " and ".join(f"{part.titles[Y]} is {part.y.dtype}" for part in parts)
-    reading.require(len({y.dtype.kind == "U" for y in labels}) == 1, f"expected labels of one type; {types}")
+    reading.require(
+        len({y.dtype.kind == "U" for y in labels}) == 1, f"expected labels of one type; {types}"
+    )
     try:
         names = classes_of(np.concatenate(labels), reading.peers, count)
     except NoClasses as error:
@@ -119,7 +121,9 @@ def _check_whole_numbers(reading: Reading, part: Part) -> None:
     is_whole = np.isfinite(y) & (y == np.floor(y))
     if not is_whole.all():
         row = int(is_whole.argmin())
-        raise reading.refused(f"labels must be text or whole numbers, but {part.titles[Y]}[{row}] is {y[row]}; {PREDICTS}")
+        raise reading.refused(
+            f"labels must be text or whole numbers, but {part.titles[Y]}[{row}] is {y[row]}; {PREDICTS}"
+        )
 
 
 def _marks_no_class(reading: Reading, parts: Sequence[Part]) -> bool:
@@ -129,7 +133,10 @@ def _marks_no_class(reading: Reading, parts: Sequence[Part]) -> bool:
     labels = np.concatenate([part.y for part in parts])
     if IGNORED not in labels:
         return False
-    reading.require(not reading.peers.is_local, f"expected no label {IGNORED} with data.local; remove these samples")
+    reading.require(
+        not reading.peers.is_local,
+        f"expected no label {IGNORED} with data.local; remove these samples",
+    )
     others = np.setdiff1d(labels, [IGNORED])
     count_up = len(others) > 1 and others[0] in (0, 1) and (np.diff(others) == 1).all()
     if not (count_up or inputs.are_tokens(reading, parts)):

@@ -15,7 +15,9 @@ from healmpi.datasets.lazy_rows import FixedRows, by_blocks, rowwise
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import IGNORED
 
-_FOR_MODELS = re.compile(r"(?!special_tokens|.*(val|dev))(.*mask|.*(segment|type|position|input)_?ids|bbox)")
+_FOR_MODELS = re.compile(
+    r"(?!special_tokens|.*(val|dev))(.*mask|.*(segment|type|position|input)_?ids|bbox)"
+)
 
 
 def with_extras(reading: Reading, parts: Sequence[Part]) -> list[Part]:
@@ -32,7 +34,9 @@ def with_extras(reading: Reading, parts: Sequence[Part]) -> list[Part]:
             len(lacking) in (0, len(parts)),
             f"expected {name} for both parts or for neither; {', '.join(lacking)} has none",
         )
-    typed = [part.adding({name: _extra(reading, part, name) for name in part.extras}) for part in parts]
+    typed = [
+        part.adding({name: _extra(reading, part, name) for name in part.extras}) for part in parts
+    ]
     if pad_token < 0:
         return typed
     # The pad token may occur within the texts, too.
@@ -50,7 +54,9 @@ def _extra(reading: Reading, part: Part, name: str) -> np.ndarray:
     )
     largest = 1 if name == MASK else 2**31 - 1
     allowed = "0 or 1" if name == MASK else "whole numbers from 0"
-    reading.require(array.dtype.kind not in "US", f"expected {allowed} in {title}; it is {array.dtype}")
+    reading.require(
+        array.dtype.kind not in "US", f"expected {allowed} in {title}; it is {array.dtype}"
+    )
 
     def wrong_in(values: np.ndarray) -> np.ndarray:
         return values[~((values >= 0) & (values <= largest) & (values == np.floor(values)))]
@@ -92,7 +98,9 @@ def with_next_tokens(reading: Reading, part: Part) -> Part:
     if not is_repeated:
         return part.adding({Y: padding.without_padding(tokens, labels, is_real)})
 
-    reading.require(tokens.shape[1] > 1, f"expected at least two tokens per sample; {part.titles[X]} has one")
+    reading.require(
+        tokens.shape[1] > 1, f"expected at least two tokens per sample; {part.titles[X]} has one"
+    )
     targets = rowwise(lambda y: y[:, 1:], labels)
     if MASK in part.columns:
         targets = rowwise(_between_real_tokens, targets, is_real)
@@ -100,7 +108,9 @@ def with_next_tokens(reading: Reading, part: Part) -> Part:
     return part.adding({X: rowwise(_without_last, tokens), Y: targets, **extras})
 
 
-def _check_tokens(reading: Reading, title: str, array: np.ndarray | FixedRows, may_be_ignored: bool) -> None:
+def _check_tokens(
+    reading: Reading, title: str, array: np.ndarray | FixedRows, may_be_ignored: bool
+) -> None:
     actual = f"{array.dtype} with the shape {array.shape}"
     if array.dtype.kind in "iu" and array.ndim == 2:
         if array.dtype.kind == "u" or array.min(initial=0) >= 0:

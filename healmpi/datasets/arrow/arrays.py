@@ -46,7 +46,9 @@ def sample_column(piece: Piece, settings: Any, label: str) -> str:
     return next(iter(names), "")
 
 
-def supplied(reading: Reading, files: UserFiles, pieces: Mapping[Path, Piece], samples: str, label: str) -> WholeColumns:
+def supplied(
+    reading: Reading, files: UserFiles, pieces: Mapping[Path, Piece], samples: str, label: str
+) -> WholeColumns:
     """The arrays of all files. Raises TableError and UsageError.
 
     - samples, label: what `sample_column` and `labels.declared` return
@@ -92,7 +94,11 @@ def supplied(reading: Reading, files: UserFiles, pieces: Mapping[Path, Piece], s
         titles[Y] = samples
         arrays[Y] = arrays[X]
     fields = (field for piece in pieces.values() for field in piece.table.schema)
-    texts = {field.name for field in fields if not (values.is_number(field.type) or str(field.type) == "null")}
+    texts = {
+        field.name
+        for field in fields
+        if not (values.is_number(field.type) or str(field.type) == "null")
+    }
     return WholeColumns(kind, arrays, titles, texts, description)
 
 
@@ -117,10 +123,14 @@ def _pixels(reading: Reading, files: UserFiles, columns: Sequence[Any]) -> tuple
         for row, image in enumerate(images.to_pylist(), 1):
             sources.append(image["bytes"] or file.path.parent / (image["path"] or ""))
             places.append(f"row {row} of {file.path.name}")
-    return decoding.pixels(sources, places.__getitem__, reading.settings.image_size, reading.refused)
+    return decoding.pixels(
+        sources, places.__getitem__, reading.settings.image_size, reading.refused
+    )
 
 
-def _tokens(columns: Sequence[Any], extras: Mapping[str, Any], pad_token: int) -> dict[str, np.ndarray]:
+def _tokens(
+    columns: Sequence[Any], extras: Mapping[str, Any], pad_token: int
+) -> dict[str, np.ndarray]:
     """Tokens and their extras, padded to one length."""
     sizes = _lengths(columns)
     arrays = {X: _padded(_TOKENS, columns, sizes, max(0, pad_token))}

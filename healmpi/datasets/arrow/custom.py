@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 from healmpi.datasets.arrow import files, flower, libraries, values
+from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.tables.sources import Source, stem_of
 from healmpi.datasets.user_files import Listing
-from healmpi.datasets.arrow.piece import Piece, from_extra
-from healmpi.datasets.data import Data, Dataset
-from healmpi.settings import UsageError, error_text
+from healmpi.settings import error_text
 from healmpi.text_tables.dialect import TableError
 
 _KINDS = (
@@ -83,7 +81,9 @@ def piece_of(value: Any) -> Piece:
         if not isinstance(value, Mapping):  # of the index of pandas, only named levels are data
             names = [name for name in value.index.names if name not in (None, *value.columns)]
             columns[:0] = [(name, value.index.get_level_values(name)) for name in names]
-        table = pa.table([_column(cells) for _, cells in columns], [str(name) for name, _ in columns])
+        table = pa.table(
+            [_column(cells) for _, cells in columns], [str(name) for name, _ in columns]
+        )
     except (pa.ArrowException, TypeError, ValueError) as error:
         raise TableError(f"columns of equal length ({error_text(error)})") from error
     return Piece(table)

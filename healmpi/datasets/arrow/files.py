@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Collection
 from pathlib import Path
 
 from healmpi.datasets.arrow import json_lines, workbooks
 from healmpi.datasets.arrow.piece import Piece, from_extra
-from healmpi.datasets.other_formats.advice import what_is
 from healmpi.datasets.formats.options import TableSettings
-from healmpi.settings import UsageError, error_text
+from healmpi.datasets.other_formats.advice import what_is
+from healmpi.settings import error_text
 from healmpi.text_tables.dialect import TableError
 from healmpi.text_tables.recognition import format_of
 

@@ -36,7 +36,9 @@ class Flat:
     - names: their names
     """
 
-    def __init__(self, piece: Piece, settings: CsvSettings, wanted: str, supplied: Collection[str] = ()):
+    def __init__(
+        self, piece: Piece, settings: CsvSettings, wanted: str, supplied: Collection[str] = ()
+    ):
         """Raises Undecided if columns have nested values.
 
         - supplied: the columns that arrays.py reads. Beside them, all nested ones are empty here
@@ -75,7 +77,9 @@ class Flat:
         piece = self._piece
         if not self.names:
             return Table((), self._blocks)
-        most = max(_FEWEST_HEAD_ROWS, min(_HEAD_ROWS - piece.has_names, _HEAD_CELLS // len(self.names)))
+        most = max(
+            _FEWEST_HEAD_ROWS, min(_HEAD_ROWS - piece.has_names, _HEAD_CELLS // len(self.names))
+        )
         count = min(most, len(piece.table))
         first_cells = [read(0, count) for read in self._columns]
         decimal = decimal or self._mark(first_cells)

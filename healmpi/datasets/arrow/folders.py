@@ -18,8 +18,8 @@ from typing import Any
 
 from healmpi.datasets import uncorrected_data
 from healmpi.datasets.arrow import lakes
-from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
 from healmpi.datasets.arrow.piece import Piece
+from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
 from healmpi.datasets.user_files import in_order
 from healmpi.nesting import parse_json
 from healmpi.text_tables.dialect import TableError

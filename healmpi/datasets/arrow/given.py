@@ -10,13 +10,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any, NamedTuple
 
 from healmpi.datasets.arrow import custom, flower, libraries
 from healmpi.datasets.arrow.custom import is_table, piece_of
 from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.data import Dataset
 from healmpi.datasets.user_files import part_of
 from healmpi.settings import UsageError, error_text
 from healmpi.text_tables.dialect import TableError

@@ -11,15 +11,12 @@ import json
 import os
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 from healmpi.datasets.arrow import libraries
-
-from healmpi.datasets.arrow.piece import Piece
 from healmpi.nesting import parse_json
-from healmpi.settings import UsageError, error_text, option
+from healmpi.settings import UsageError, error_text
 
 _NAME = re.compile(r"(?!buckets/)\w[\w.-]*/\w[\w.-]*(?<!\.py)")
 """With other names, the package datasets reads local files or other servers."""
@@ -75,7 +72,9 @@ class Download:
                 return recorded
             splits = self._splits_of_library(commit, record.parent / commit, trouble)
             files = [
-                (name, cached["filename"]) for name, rows in splits.items() for cached in rows.cache_files
+                (name, cached["filename"])
+                for name, rows in splits.items()
+                for cached in rows.cache_files
             ]
             self.require(files, "expected a data set with samples")
             if not trouble:

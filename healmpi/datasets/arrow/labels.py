@@ -6,13 +6,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-import numpy as np
-
 from healmpi.datasets.arrow import values
 from healmpi.datasets.arrow.piece import Piece
+from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.plan import Classes, Targets
 from healmpi.datasets.tables import roles
-from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.targets import FLAGS
 
 
@@ -70,4 +68,6 @@ def with_names(targets: Targets | None, classes: Sequence[str]) -> Targets | Non
         return targets
     if not all(name.isdecimal() and int(name) < len(classes) for name in targets.names):
         return targets
-    return replace(targets, names=tuple(classes[int(name)] for name in targets.names), are_exact=True)
+    return replace(
+        targets, names=tuple(classes[int(name)] for name in targets.names), are_exact=True
+    )

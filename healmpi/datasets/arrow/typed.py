@@ -12,7 +12,6 @@ from healmpi.datasets.arrow import arrays, flat, labels, values
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.reading import Reading
-from healmpi.datasets.tables.text_columns import MOST_TEXTS
 from healmpi.datasets.user_files import UserFiles
 from healmpi.state import record
 from healmpi.text_tables.dialect import TableError
@@ -64,7 +63,9 @@ def facts_of(reading: Reading, files: UserFiles, pieces: Mapping[Path, Piece]) -
     facts = next(iter(reading.peers.merged("columns", own).values()), Facts())
     if any(piece.classes(facts.label) not in ([], facts.classes) for piece in pieces.values()):
         raise TableError(f"the same classes in the same order in {facts.label} of all files")
-    left = reading.peers.union("description", (text for piece in pieces.values() for text in piece.left))
+    left = reading.peers.union(
+        "description", (text for piece in pieces.values() for text in piece.left)
+    )
     return facts._replace(left=left)
 
 
@@ -88,7 +89,12 @@ def _of_piece(reading: Reading, piece: Piece) -> Facts:
     samples = arrays.sample_column(piece, settings, label)
     if samples and (settings.text == "" or _ignores_options(settings)):
         return Facts(label, piece.classes(label), samples)
-    return Facts(label, piece.classes(label), entries=flat.entries_of(piece, reading.wanted), categorical=_categorical(piece))
+    return Facts(
+        label,
+        piece.classes(label),
+        entries=flat.entries_of(piece, reading.wanted),
+        categorical=_categorical(piece),
+    )
 
 
 def _ignores_options(settings: TableSettings) -> bool:
@@ -103,5 +109,7 @@ def _categorical(piece: Piece) -> list[str]:
     return [
         field.name
         for field in piece.table.schema
-        if pa.types.is_dictionary(field.type) and values.is_text(field.type.value_type) and not field.type.ordered
+        if pa.types.is_dictionary(field.type)
+        and values.is_text(field.type.value_type)
+        and not field.type.ordered
     ]

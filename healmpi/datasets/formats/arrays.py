@@ -41,7 +41,9 @@ class ArrayFiles(UserData):
             return files
         grouped = npy_files.with_owners(folder, files)
         are_named_after_owners = not grouped.files and len(files.files) > 1
-        if are_named_after_owners and not uncorrected_data.tolerates(uncorrected_data.OTHER_FORMATS):
+        if are_named_after_owners and not uncorrected_data.tolerates(
+            uncorrected_data.OTHER_FORMATS
+        ):
             return files
         return grouped if peers.is_local else npy_files.in_folder(folder, files)
 
@@ -81,6 +83,15 @@ class Npz(ArrayFiles):
     name: ClassVar[str] = "npz"
     suffixes: ClassVar[tuple[str, ...]] = (".npz", ".npy")
     endings: ClassVar[Sequence[str]] = suffixes
+
+    @staticmethod
+    def belonging_to(path: Path) -> list[Path]:
+        """A file of any format, with the other arrays of an npy file; none if it does not exist."""
+        from healmpi.datasets import npy_files
+
+        if not path.is_file():
+            return []
+        return list(npy_files.beside(path).values()) if npy_files.is_npy(path) else [path]
 
     def _opened(self, reading: Reading, path: Path) -> Arrays:
         from healmpi.datasets.arrays.files import of_numpy
@@ -141,4 +152,6 @@ class InPython(UserData):
         """The samples; those of Datasets are not read yet."""
         from healmpi.datasets.arrays import in_python
 
-        return in_python.load(Reading.of(self, "python", self.settings, self.refused), self.parts, seed)
+        return in_python.load(
+            Reading.of(self, "python", self.settings, self.refused), self.parts, seed
+        )

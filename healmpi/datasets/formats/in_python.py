@@ -72,5 +72,3 @@ def _for_nodes(nodes: int, options: Mapping[str, Any]) -> dict[str, Any]:
 
 def _unset(implied: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in implied.items() if name not in options}
-
-

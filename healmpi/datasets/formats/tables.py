@@ -14,9 +14,17 @@ from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import ArrowSettings, CsvSettings, TableSettings
 from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.datasets.reading import Reading
-from healmpi.datasets.user_files import Listing, UserData, UserFiles, folder_of, in_parts, listing_of, part_of
+from healmpi.datasets.user_files import (
+    Listing,
+    UserData,
+    UserFiles,
+    folder_of,
+    in_parts,
+    listing_of,
+    part_of,
+)
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, Section, UsageError, error_text, option
+from healmpi.settings import Section, UsageError, error_text, option
 
 if TYPE_CHECKING:
     from healmpi.datasets.arrow import given, hub
@@ -127,7 +135,9 @@ class TableFormat(TableData):
         except (UsageError, MemoryError):
             raise
         except Exception as error:  # custom code can raise anything
-            raise self.refused(f"{type(self).__name__} cannot read {path.name} ({error_text(error)})") from error
+            raise self.refused(
+                f"{type(self).__name__} cannot read {path.name} ({error_text(error)})"
+            ) from error
         return piece_of(columns)
 
 

@@ -18,9 +18,10 @@ import numpy as np
 
 from healmpi.datasets import lazy_rows, uncorrected_data
 from healmpi.datasets.data import Dataset
+from healmpi.datasets.formats.options import LONGEST_KEPT_SIDE, USUAL_SIDE
 from healmpi.datasets.images import deep_colour
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples
-from healmpi.settings import installing, option, plural
+from healmpi.settings import installing, plural
 
 ENDINGS = {".png", ".jpg", ".jpeg", ".jfif", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".avif"}
 ENDINGS |= {".pbm", ".pgm", ".ppm", ".pnm"}
@@ -31,8 +32,6 @@ MOST_PIXELS = 2**26
 _FORMATS = ("PNG", "JPEG", "BMP", "GIF", "TIFF", "WEBP", "AVIF", "PPM")
 """Pillow hands some other formats to external programs."""
 
-_USUAL_SIDE = 64  # for images that differ in size, or are large
-_LONGEST_KEPT = 256
 _ORIENTATION = 0x0112  # a tag of EXIF
 _SIDEWAYS = (5, 6, 7, 8)  # its values that swap rows and columns
 _DEEP_STEPS = 257  # 65535 / 255
@@ -53,18 +52,6 @@ class _Header(NamedTuple):
     is_deep: bool
     has_deep_colour: bool
     has_frames: bool
-
-
-def image_size_option() -> Any:
-    """The option `data.image_size`."""
-    return option(
-        (),
-        "Size to which image files are cut and resized: [side] or [rows, columns]. Empty: their own "
-        f"size if all have the same, up to {_LONGEST_KEPT} x {_LONGEST_KEPT}; otherwise "
-        f"{_USUAL_SIDE} x {_USUAL_SIDE}.",
-        low=1,
-        high=4096,
-    )
 
 
 def pixels(
@@ -148,7 +135,7 @@ def _common_size(headers: Sequence[_Header], wanted: Sequence[int]) -> tuple[int
     if wanted:
         return wanted[0], wanted[-1]
     size, *others = {header.size for header in headers}
-    return size if not others and max(size) <= _LONGEST_KEPT else (_USUAL_SIDE, _USUAL_SIDE)
+    return size if not others and max(size) <= LONGEST_KEPT_SIDE else (USUAL_SIDE, USUAL_SIDE)
 
 
 def _changes(headers: Sequence[_Header], rows: int, columns: int) -> str:

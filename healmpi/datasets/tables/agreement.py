@@ -6,7 +6,7 @@ one, the user is asked. Texts are sent only once they are known to be categories
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -29,7 +29,6 @@ MOST_DIFFERENT = 0.75
 
 IDS_DIFFERENT = 0.9
 """The same for whole numbers in a column that may have ids."""
-
 
 
 @record
@@ -64,7 +63,8 @@ def layout_of(reading: Reading, source: Joined) -> Layout:
     first_file, first = next(iter(layouts.items()))
     for file, layout in layouts.items():
         settings.require(
-            layout.width == first.width, f"{first_file} has {first.width} columns, but {file} has {layout.width}"
+            layout.width == first.width,
+            f"{first_file} has {first.width} columns, but {file} has {layout.width}",
         )
     _check_sentences(settings, layouts)
     if first.labels:
@@ -112,7 +112,10 @@ def _check_ids(settings: CsvSettings, layouts: Mapping[str, Layout], first: Layo
 
 
 def kinds_of(
-    reading: Reading, source: Joined, layout: Layout, heads: Mapping[int, Mapping[int, Sequence[str]]]
+    reading: Reading,
+    source: Joined,
+    layout: Layout,
+    heads: Mapping[int, Mapping[int, Sequence[str]]],
 ) -> dict[int, kinds.Kind]:
     """The kind of each column, merged from those in each file. Raises UsageError.
 
@@ -120,7 +123,9 @@ def kinds_of(
     """
     decimal = source.table.decimal
     own = {
-        file: {place: _verdict(cells, decimal, place in layout.kept) for place, cells in head.items()}
+        file: {
+            place: _verdict(cells, decimal, place in layout.kept) for place, cells in head.items()
+        }
         for file, head in heads.items()
     }
     merged = reading.peers.merged("columns", own)
@@ -128,7 +133,9 @@ def kinds_of(
     agreed = {}
     questions = []
     for place in next(iter(heads.values())):
-        filled = {file: verdicts[place] for file, verdicts in of_files.items() if verdicts[place].cells}
+        filled = {
+            file: verdicts[place] for file, verdicts in of_files.items() if verdicts[place].cells
+        }
         if kind := _common(list(filled.values())):
             agreed[place] = kind
         else:
@@ -138,11 +145,15 @@ def kinds_of(
     return agreed
 
 
-def _which_kind(settings: CsvSettings, layout: Layout, place: int, verdicts: Mapping[str, _Verdict]) -> Question:
+def _which_kind(
+    settings: CsvSettings, layout: Layout, place: int, verdicts: Mapping[str, _Verdict]
+) -> Question:
     files_with: dict[str, list[str]] = {}
     for file, verdict in verdicts.items():
         files_with.setdefault(_contents(verdict), []).append(file)
-    listed = ", and ".join(f"{contents} in {first_of(files)}" for contents, files in files_with.items())
+    listed = ", and ".join(
+        f"{contents} in {first_of(files)}" for contents, files in files_with.items()
+    )
     problem = f"{layout.title(place)} has {listed}"
     settings.require(place not in layout.labels, f"{problem}; it must have numbers in all")
     ways = (
@@ -204,7 +215,11 @@ def with_names(spread: Spread, column: np.ndarray, most: int) -> list[str]:
 
     if counts and are_names(*np.sum(list(counts.values()), axis=0)):
         return list(counts)
-    return [file for file, (different, filled) in counts.items() if are_names(different, filled) or different > most]
+    return [
+        file
+        for file, (different, filled) in counts.items()
+        if are_names(different, filled) or different > most
+    ]
 
 
 def check_classes(
@@ -216,7 +231,9 @@ def check_classes(
     """
     way = f"{PREDICTS}, or set data.label to another column"
     if spread.peers.any("checks", any(number % 1 for number in numbers)):
-        raise for_regression(settings, f"labels must be text or whole numbers, but {title} has others; {way}")
+        raise for_regression(
+            settings, f"labels must be text or whole numbers, but {title} has others; {way}"
+        )
     most = max(FEW_CLASSES, spread.size() / 3)
     for file, (different, _) in differences(spread, column).items():
         if different > most:
@@ -224,7 +241,9 @@ def check_classes(
             raise for_regression(settings, f"the labels look like measurements: {reason}; {way}")
 
 
-def about_ids(settings: CsvSettings, spread: Spread, layout: Layout, place: int, column: np.ndarray) -> Question | None:
+def about_ids(
+    settings: CsvSettings, spread: Spread, layout: Layout, place: int, column: np.ndarray
+) -> Question | None:
     """The question about a column of numbers that may be ids of samples or of clients.
 
     Whether ids recur in other files cannot be known without sending them.
@@ -241,7 +260,9 @@ def about_ids(settings: CsvSettings, spread: Spread, layout: Layout, place: int,
         if different == filled > 1 and roles.like_id(name) and roles.role(name, {"x": 1, "y": 1}):
             return None  # ids of samples; if they did recur, they would be no feature either
         are_ids |= is_named and different > IDS_DIFFERENT * filled
-        are_ids |= may_have_role and any(in_file > kinds.FEW_TEXTS for in_file, _ in counts.values())
+        are_ids |= may_have_role and any(
+            in_file > kinds.FEW_TEXTS for in_file, _ in counts.values()
+        )
     if not are_ids:
         return None
     return drop_or_keep(settings, layout, place, f"{layout.title(place)} could be ids or a feature")

@@ -45,7 +45,9 @@ def owners(samples: Samples) -> Owners | None:
     texts = [re.sub(r"^(\d+)[.,]0+$", r"\1", text) for text in texts]
     names = sorted(set(texts), key=lambda name: (in_order(name), name))
     numbers = {name: number for number, name in enumerate(names)}
-    return Owners(Coding.of(place, {code: numbers[text] for code, text in enumerate(texts)}), tuple(names))
+    return Owners(
+        Coding.of(place, {code: numbers[text] for code, text in enumerate(texts)}), tuple(names)
+    )
 
 
 def split(samples: Samples) -> Coding | float:
@@ -57,7 +59,9 @@ def split(samples: Samples) -> Coding | float:
     if samples.settings.split != "":
         allowed = "the files already are a training and a test part; leave this option empty"
         raise samples.settings.refusal("split", allowed)
-    return Coding.of(FILE, {index: TEST if file.is_test else TRAIN for index, file in enumerate(files)})
+    return Coding.of(
+        FILE, {index: TEST if file.is_test else TRAIN for index, file in enumerate(files)}
+    )
 
 
 def _named_column(samples: Samples) -> Coding | None:
@@ -77,7 +81,9 @@ def _named_column(samples: Samples) -> Coding | None:
 
     values = sorted(texts, key=in_order)
     shown = ", ".join(map(repr, values[:_SHOWN])) + (" ..." if len(values) > _SHOWN else "")
-    allowed = f"expected a column with both parts, but {layout.title(place)} has {shown or 'nothing'}"
+    allowed = (
+        f"expected a column with both parts, but {layout.title(place)} has {shown or 'nothing'}"
+    )
     if len(values) > 1:
         example = f"data.split={layout.named(place)}={values[-1]}"
         allowed += f"; name the value of the test part, as in --set {shlex.quote(example)}"
@@ -105,7 +111,10 @@ def _coding(place: int, texts: Mapping[int, str], parts: Mapping[str, str]) -> C
     """texts: what each cell stands for. parts: 'train', 'test' or 'val' for each text."""
     test = "test" if "test" in parts.values() else "val"
     numbers = {"train": TRAIN, test: TEST}
-    return Coding.of(place, {cell: numbers[parts[text]] for cell, text in texts.items() if parts[text] in numbers})
+    return Coding.of(
+        place,
+        {cell: numbers[parts[text]] for cell, text in texts.items() if parts[text] in numbers},
+    )
 
 
 def check_other_columns(samples: Samples) -> None:
@@ -137,7 +146,9 @@ def _about_roles(samples: Samples, suspects: Mapping[int, str]) -> Question:
         ways.append(f"{samples.settings.extended('keep', features)} {use}")
     clients = [place for place, role in suspects.items() if role not in (roles.PART, roles.FOLD)]
     if layout.owner is None and len(clients) == 1 and not samples.peers.is_local:
-        ways.append(f"data.owner = {clients[0] + 1} with data.partition = 'natural' to give each owner a node")
+        ways.append(
+            f"data.owner = {clients[0] + 1} with data.partition = 'natural' to give each owner a node"
+        )
     if layout.label in suspects:
         ways.append(f"data.label = {layout.label + 1} to use column {layout.label + 1} as labels")
 

@@ -42,7 +42,9 @@ class Texts:
         codes = np.zeros(len(column.names))
         for in_block, row in _first_rows(column):
             cell = column.names[in_block]
-            codes[in_block] = self._codes[cell] if cell in self._codes else self._add(cell, block.line(row))
+            codes[in_block] = (
+                self._codes[cell] if cell in self._codes else self._add(cell, block.line(row))
+            )
         return codes[column.codes]
 
     def sizes(self, column: np.ndarray) -> dict[str, int]:
@@ -102,7 +104,9 @@ class CellReader:
     - rows, comments: the numbers of samples and of comment lines, by the index of their file
     """
 
-    def __init__(self, reading: Reading, source: Joined, layout: Layout, categorical: Collection[str]):
+    def __init__(
+        self, reading: Reading, source: Joined, layout: Layout, categorical: Collection[str]
+    ):
         self._reading = reading
         self._settings = reading.settings
         self._source = source
@@ -130,7 +134,13 @@ class CellReader:
             if place in self._layout.missing:
                 self._empty_marks(place, column)
             if place in self._slips:
-                faulty = slips.Faulty(place, self._slips[place], column, self._table.decimal, self.units.get(place, ""))
+                faulty = slips.Faulty(
+                    place,
+                    self._slips[place],
+                    column,
+                    self._table.decimal,
+                    self.units.get(place, ""),
+                )
                 self.questions.append(slips.question(self._settings, self._layout, faulty))
         return matrix
 
@@ -143,7 +153,9 @@ class CellReader:
             declared.add(layout.label)
         self.texts = {place: Texts() for place in layout.places if place in declared}
 
-        for place, kind in self._kinds([place for place in layout.places if place not in declared]).items():
+        for place, kind in self._kinds(
+            [place for place in layout.places if place not in declared]
+        ).items():
             if not kind.is_text and self._has_categories_by_type(place):
                 self.texts[place] = Texts()
             elif kind.unit:
@@ -162,7 +174,9 @@ class CellReader:
             }
             return agreement.kinds_of(self._reading, self._source, self._layout, heads)
         return {
-            place: kinds.kind_of(self._head(self._table, place), self._table.decimal, place in self._layout.kept)
+            place: kinds.kind_of(
+                self._head(self._table, place), self._table.decimal, place in self._layout.kept
+            )
             for place in places
         }
 
@@ -186,7 +200,11 @@ class CellReader:
     def _empty_marks(self, place: int, column: np.ndarray) -> None:
         """Empty the cells of a column that `data.missing` names, and count them."""
         if texts := self.texts.get(place):
-            marked = {name: size for name, size in texts.sizes(column).items() if self._is_mark(place, name)}
+            marked = {
+                name: size
+                for name, size in texts.sizes(column).items()
+                if self._is_mark(place, name)
+            }
             texts.rename(column, ["" if name in marked else name for name in texts.names])
             self.marks.update(marked)
         else:
@@ -198,10 +216,14 @@ class CellReader:
         request = Request(
             width=layout.width,
             has_header=bool(layout.names),
-            numbers=[place for place in index_of if place not in self.texts and place not in self.units],
+            numbers=[
+                place for place in index_of if place not in self.texts and place not in self.units
+            ],
             texts=[*self.texts, *self.units],
             # Among labels, 1,2 is a list.
-            verbatim=layout.labels if self._reading.wanted == FLAGS and layout.label in self.texts else (),
+            verbatim=layout.labels
+            if self._reading.wanted == FLAGS and layout.label in self.texts
+            else (),
         )
         runs = _runs([index_of[place] for place in request.numbers])
         matrix = np.empty((0, len(index_of)))
@@ -224,7 +246,9 @@ class CellReader:
 
     def _no_targets(self, place: int) -> UsageError:
         """The error for a column of texts that was taken for numbers to predict."""
-        texts = (repr(cell) for cell in self._head(self._table, place) if not self._table.is_number(cell))
+        texts = (
+            repr(cell) for cell in self._head(self._table, place) if not self._table.is_number(cell)
+        )
         return self._settings.unusable(
             f"{self._layout.title(place)} should hold the numbers to predict, but contains "
             f"{next(texts, 'texts')}; set data.label to another column, or set "
@@ -262,7 +286,9 @@ class CellReader:
         return values[column.codes]
 
 
-def marked_numbers(numbers: np.ndarray, marks: Sequence[str | float], counts: Counter[str]) -> np.ndarray:
+def marked_numbers(
+    numbers: np.ndarray, marks: Sequence[str | float], counts: Counter[str]
+) -> np.ndarray:
     """Which numbers are marks for gaps: bool. They are added to `counts`."""
     is_marked = np.zeros(numbers.shape, bool)
     for mark in dict.fromkeys(marks):

@@ -70,7 +70,9 @@ class DateColumn:
         return " or ".join(spread.peers.union("checks", mattered))
 
     def _form(self, codes: np.ndarray) -> _Form:
-        fitting = tuple(order for order, times in self._times.items() if not np.isnan(times[codes]).any())
+        fitting = tuple(
+            order for order, times in self._times.items() if not np.isnan(times[codes]).any()
+        )
         texts = (self._texts.names[code] for code in self._ambiguous(codes, list(dates.ORDERS)))
         match = _BETWEEN_NUMBERS.search(min(texts, default=""))
         return _Form(match[1] if match else "", fitting)
@@ -80,7 +82,9 @@ class DateColumn:
         times = np.array([self._times[order][codes] for order in orders])
         return codes[(times != times[0]).any(axis=0)]
 
-    def _order(self, codes: np.ndarray, possible: Sequence[str], of_all_files: Sequence[str]) -> str:
+    def _order(
+        self, codes: np.ndarray, possible: Sequence[str], of_all_files: Sequence[str]
+    ) -> str:
         """The order of a file; '' if the user must say."""
         ambiguous = self._ambiguous(codes, possible)
         if self._settings.date_order in possible:
@@ -124,7 +128,11 @@ class DateColumn:
 
 def _common_orders(forms: Collection[_Form]) -> list[str]:
     """The orders that fit all files, apart from those with a mistake."""
-    return [order for order in dates.ORDERS if all(order in form.orders for form in forms if form.orders)]
+    return [
+        order
+        for order in dates.ORDERS
+        if all(order in form.orders for form in forms if form.orders)
+    ]
 
 
 def _unlikeliness(times: np.ndarray) -> tuple[bool, float]:

@@ -111,7 +111,9 @@ def _answered(reading: Reading, questions: Sequence[Question]) -> Reading:
     return replace(reading, wanted=wanted, settings=replace(reading.settings, **changes))
 
 
-def _ending(reading: Reading, answered: Reading, asked: Sequence[Question], remaining: UsageError | None) -> str:
+def _ending(
+    reading: Reading, answered: Reading, asked: Sequence[Question], remaining: UsageError | None
+) -> str:
     """The options that answer the questions, or the problem that remains with them."""
     if remaining is not None:
         answers = f"that ({asked[0].effect})" if len(asked) == 1 else "these answers"
@@ -133,10 +135,14 @@ def _without_file(error: UsageError) -> str:
     return allowed if option in _OF_SOURCES else str(error)
 
 
-def _refusal(reading: Reading, asked: Sequence[Question], first_problem: str, ending: str) -> UsageError:
+def _refusal(
+    reading: Reading, asked: Sequence[Question], first_problem: str, ending: str
+) -> UsageError:
     if len(asked) > 1:
         lines = [f"  - {question.problem} -> {question.effect}" for question in asked]
-        return reading.settings.unusable("\n".join([f"{len(asked)} decisions are needed:", *lines, ending]))
+        return reading.settings.unusable(
+            "\n".join([f"{len(asked)} decisions are needed:", *lines, ending])
+        )
     text = f"{first_problem}\n{ending}"
     option = asked[0].option
     if option == SOURCE:

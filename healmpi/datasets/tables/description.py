@@ -60,25 +60,37 @@ def _unused_dates(samples: Samples) -> list[int]:
         is_called_date = re.search("date|datum", layout.name(place), re.IGNORECASE) is not None
         if is_called_date or place not in numbers:
             cells = list(dict.fromkeys(layout.head(samples.table, place)))
-            if len(cells) > 1 and text_columns.are_dates(cells[:_SHOWN_FEATURES], digits=is_called_date):
+            if len(cells) > 1 and text_columns.are_dates(
+                cells[:_SHOWN_FEATURES], digits=is_called_date
+            ):
                 with_dates.append(place)
     return samples.peers.union("checks", with_dates)
 
 
-def notes_on_gaps(samples: Samples, owners: Owners | None, is_labelled: np.ndarray, is_complete: np.ndarray) -> list[str]:
+def notes_on_gaps(
+    samples: Samples, owners: Owners | None, is_labelled: np.ndarray, is_complete: np.ndarray
+) -> list[str]:
     """Notes on the classes, owners or many samples that empty cells remove."""
     spread = samples.spread
     label = samples.layout.label
     notes = []
     if samples.layout.labels and samples.reading.wanted not in (NUMBERS, FLAGS):
-        notes.append(lost_lines.lost(spread, "class", samples.texts[label].names, samples[label], is_complete))
+        notes.append(
+            lost_lines.lost(
+                spread, "class", samples.texts[label].names, samples[label], is_complete
+            )
+        )
     if owners is not None:
-        codes = np.where(samples.columns.are_public(), -1, owners.coding.numbers_in(samples.columns))
+        codes = np.where(
+            samples.columns.are_public(), -1, owners.coding.numbers_in(samples.columns)
+        )
         notes.append(lost_lines.lost(spread, "owner", owners.names, codes, is_complete))
     lost = spread.count(is_labelled & ~is_complete)
     total = spread.size()
     if not any(notes) and lost > max(1, _MANY_LOST * total):
-        notes.append(f"empty cells remove {lost} of {total} samples; set data.gaps = 'fill' to keep them")
+        notes.append(
+            f"empty cells remove {lost} of {total} samples; set data.gaps = 'fill' to keep them"
+        )
     return notes
 
 
@@ -87,7 +99,9 @@ def of_labels(samples: Samples, targets: Targets | None) -> list[str]:
     layout = samples.layout
     if isinstance(targets, OneHot):
         return [f"label: columns {targets.columns[0] + 1} to {layout.label + 1}, one-hot"]
-    return [f"label: {', '.join(map(layout.title, layout.labels))}", layout.guess] if targets else []
+    return (
+        [f"label: {', '.join(map(layout.title, layout.labels))}", layout.guess] if targets else []
+    )
 
 
 def of_features(samples: Samples, features: Features) -> Iterator[str]:
@@ -96,10 +110,16 @@ def of_features(samples: Samples, features: Features) -> Iterator[str]:
     if features.are_named:
         shown = ", ".join(map(_with_texts, features.columns[:_SHOWN_FEATURES]))
         further = len(features.columns) - _SHOWN_FEATURES
-        yield f"features: {shown}" + (f" and {plural(further, 'more column')}" if further > 0 else "")
-    elif places := [feature.column for feature in features.columns if isinstance(feature, Category)]:
+        yield f"features: {shown}" + (
+            f" and {plural(further, 'more column')}" if further > 0 else ""
+        )
+    elif places := [
+        feature.column for feature in features.columns if isinstance(feature, Category)
+    ]:
         yield f"one-hot encoded: {', '.join(map(layout.title, places))}"
-    if times := [_of_time(samples, feature) for feature in features.columns if isinstance(feature, Time)]:
+    if times := [
+        _of_time(samples, feature) for feature in features.columns if isinstance(feature, Time)
+    ]:
         yield f"dates: {', '.join(times)}"
     if units := [f"{layout.title(place)} in {unit}" for place, unit in samples.units.items()]:
         yield f"numbers with a unit: {', '.join(units)}"

@@ -34,7 +34,9 @@ def planned(samples: Samples, places: Sequence[int]) -> Features:
     low = np.fmin.reduce(first_rows, initial=np.nan)
     high = np.fmax.reduce(first_rows, initial=np.nan)
     is_wide = np.maximum(-low, high) <= _SURELY_WIDE * (high - low)
-    columns = (_feature(samples, place, is_wide[samples.columns.in_matrix[place]]) for place in places)
+    columns = (
+        _feature(samples, place, is_wide[samples.columns.in_matrix[place]]) for place in places
+    )
     return Features(tuple(columns), are_named=bool(samples.layout.names))
 
 

@@ -21,7 +21,9 @@ from healmpi.text_tables.dialect import Line
 
 _SWAPPED_MARKS = str.maketrans(",.", ".,")
 
-_LIKE_UNIT = re.compile(r"[\[(].*[\])]|in .+|\S*[^\W\d]\S*/\S+|\d\S*/[^\W\d]+|\S*[°%µ²³$€£]\S*|[AVWKNJdy]")
+_LIKE_UNIT = re.compile(
+    r"[\[(].*[\])]|in .+|\S*[^\W\d]\S*/\S+|\d\S*/[^\W\d]+|\S*[°%µ²³$€£]\S*|[AVWKNJdy]"
+)
 """Units that dialect.py does not know: [years], in kg, U/l, 1/min, m², V."""
 
 _FEWEST_BELOW_UNITS = 3
@@ -56,7 +58,9 @@ def decimal_of(own: Writing, of_all: Collection[Writing], given: str) -> str | N
     """
     if given:
         # The option is meant for the files that need it, unless none does.
-        is_for_others = _contradicts(own, given) and not all(_contradicts(other, given) for other in of_all)
+        is_for_others = _contradicts(own, given) and not all(
+            _contradicts(other, given) for other in of_all
+        )
         return own.decimal if is_for_others else given
     if own.is_sure:
         return own.decimal
@@ -98,7 +102,9 @@ def with_decimal_points(table: Table, has_header: bool) -> Table:
 
 def _with_points(cells: Sequence[str]) -> list[str]:
     return [
-        cell.translate(_SWAPPED_MARKS) if dialect.is_number(dialect.quantity(cell)[0], ",") else cell
+        cell.translate(_SWAPPED_MARKS)
+        if dialect.is_number(dialect.quantity(cell)[0], ",")
+        else cell
         for cell in cells
     ]
 
@@ -136,5 +142,7 @@ def _units_in_second_line(settings: CsvSettings, table: Table) -> list[str]:
             return []
         if explained.isdisjoint([name, place + 1]) and header.are_numbers(table, below):
             units.append(cell)
-    known = [unit for unit in units if _LIKE_UNIT.fullmatch(unit) or dialect.quantity(f"1 {unit}")[1]]
+    known = [
+        unit for unit in units if _LIKE_UNIT.fullmatch(unit) or dialect.quantity(f"1 {unit}")[1]
+    ]
     return units if 2 * len(known) >= len(units) else []

@@ -110,4 +110,6 @@ def _has_row_names(table: Table) -> bool:
 
 def _count_up(cells: Sequence[str]) -> bool:
     """Whether the cells are 0, 1, 2 ... or 1, 2, 3 ..."""
-    return any(all(cell == str(number) for number, cell in enumerate(cells, first)) for first in (0, 1))
+    return any(
+        all(cell == str(number) for number, cell in enumerate(cells, first)) for first in (0, 1)
+    )

@@ -39,7 +39,9 @@ class Joined(NamedTuple):
     of_files: Mapping[int, Table]
 
 
-def joined(reading: Reading, files: UserFiles, opener: Opener, optional: Collection[str] = ()) -> Joined:
+def joined(
+    reading: Reading, files: UserFiles, opener: Opener, optional: Collection[str] = ()
+) -> Joined:
     """Open the files. Raises TableError.
 
     - optional: the columns that a file may lack, besides those of `data.drop`
@@ -49,7 +51,9 @@ def joined(reading: Reading, files: UserFiles, opener: Opener, optional: Collect
         return Joined(files, table, {0: table})
 
     tables, decimal = _with_own_marks(reading, files, opener)
-    headers = _agreed_headers(reading, files, tables) if reading.peers.is_local else _headers(tables)
+    headers = (
+        _agreed_headers(reading, files, tables) if reading.peers.is_local else _headers(tables)
+    )
     names = _all_names(files, headers, [*reading.settings.drop, *optional]) if headers else []
     lines_of_each = max(_FEWEST_OF_A_FILE, _HEAD_LINES // len(files.files))
     for index, table in tables.items():
@@ -68,9 +72,15 @@ def joined(reading: Reading, files: UserFiles, opener: Opener, optional: Collect
 
     first, *others = tables.values()
     further = [line for table in others for line in (table.head[1:] if names else table.head)]
-    notes = reading.peers.union("description", (note for table in tables.values() for note in table.notes))
+    notes = reading.peers.union(
+        "description", (note for table in tables.values() for note in table.notes)
+    )
     blocks = functools.partial(_blocks, files, tables, bool(names))
-    return Joined(files, first._replace(head=(*first.head, *further), blocks=blocks, notes=tuple(notes)), tables)
+    return Joined(
+        files,
+        first._replace(head=(*first.head, *further), blocks=blocks, notes=tuple(notes)),
+        tables,
+    )
 
 
 @contextlib.contextmanager
@@ -86,7 +96,9 @@ def naming(path: Path) -> Iterator[None]:
         raise
 
 
-def _with_own_marks(reading: Reading, files: UserFiles, opener: Opener) -> tuple[dict[int, Table], str]:
+def _with_own_marks(
+    reading: Reading, files: UserFiles, opener: Opener
+) -> tuple[dict[int, Table], str]:
     """The table of each file that is here, and the decimal mark of the joined table."""
     tables = {}
     writings = {}
@@ -99,12 +111,16 @@ def _with_own_marks(reading: Reading, files: UserFiles, opener: Opener) -> tuple
             except DoubtfulNumbers as error:
                 doubts[index] = error
                 tables[index] = opener(file.path, ".")
-                writings[index] = Writing(tables[index].separator, "", is_sure=False, is_doubtful=True)
+                writings[index] = Writing(
+                    tables[index].separator, "", is_sure=False, is_doubtful=True
+                )
             if not tables[index].head:
                 raise TableError("a table; it is empty")
 
     of_all = set(reading.peers.merged("columns", writings).values())
-    marks = {writing: habits.decimal_of(writing, of_all, reading.settings.decimal) for writing in of_all}
+    marks = {
+        writing: habits.decimal_of(writing, of_all, reading.settings.decimal) for writing in of_all
+    }
     for index, file in files.here.items():
         mark = marks[writings[index]]
         with naming(file.path):
@@ -125,7 +141,9 @@ def _headers(tables: Mapping[int, Table]) -> list[list[str]]:
     return lines if any(verdicts) else []
 
 
-def _agreed_headers(reading: Reading, files: UserFiles, tables: Mapping[int, Table]) -> list[list[str]]:
+def _agreed_headers(
+    reading: Reading, files: UserFiles, tables: Mapping[int, Table]
+) -> list[list[str]]:
     """Like `_headers`. A first line is sent only if it is known to be a header."""
     lines = {index: table.first_line() for index, table in tables.items()}
     own = {}
@@ -133,7 +151,9 @@ def _agreed_headers(reading: Reading, files: UserFiles, tables: Mapping[int, Tab
     for index, line in lines.items():
         try:
             with naming(files.files[index].path):
-                if reading.settings.named_columns().intersection(line) or is_header(tables[index], line):
+                if reading.settings.named_columns().intersection(line) or is_header(
+                    tables[index], line
+                ):
                     own[index] = line
         except TableError as error:
             doubt = error
@@ -146,7 +166,9 @@ def _agreed_headers(reading: Reading, files: UserFiles, tables: Mapping[int, Tab
     first = min(headers)
     own |= {index: line for index, line in lines.items() if sorted(line) == sorted(headers[first])}
     headers = reading.peers.merged("columns", own)
-    if without := [file.path.name for index, file in enumerate(files.files) if index not in headers]:
+    if without := [
+        file.path.name for index, file in enumerate(files.files) if index not in headers
+    ]:
         raise TableError(
             f"files with the same column names in the first line; {files.files[first].path.name} "
             f"has names, but {', '.join(without)} seems to have none"
@@ -154,13 +176,17 @@ def _agreed_headers(reading: Reading, files: UserFiles, tables: Mapping[int, Tab
     return list(headers.values())
 
 
-def differing_columns(first: Sequence[str], other: Sequence[str], optional: Collection[str | int]) -> list[str]:
+def differing_columns(
+    first: Sequence[str], other: Sequence[str], optional: Collection[str | int]
+) -> list[str]:
     """The names that only one of two headers has. optional: by name, or by number in the first."""
     by_number = [name for number, name in enumerate(first, 1) if number in optional]
     return sorted((set(first) ^ set(other)).difference(optional, by_number))
 
 
-def _all_names(files: UserFiles, headers: Sequence[list[str]], optional: Collection[str | int]) -> list[str]:
+def _all_names(
+    files: UserFiles, headers: Sequence[list[str]], optional: Collection[str | int]
+) -> list[str]:
     """The columns of the first file, followed by the optional ones of others."""
     first = headers[0]
     for file, names in zip(files.files, headers, strict=True):
@@ -184,7 +210,9 @@ def _rearranged(table: Table, names: list[str]) -> Table:
     width = len(own_names)
     own_places = {name: place for place, name in enumerate(own_names)}
     if len(own_places) < width:
-        raise TableError("a different name for each column, since the files differ in their columns")
+        raise TableError(
+            "a different name for each column, since the files differ in their columns"
+        )
     moved = {place: own_places[name] for place, name in enumerate(names) if name in own_places}
     moved_back = {own: place for place, own in moved.items()}
 
@@ -192,7 +220,9 @@ def _rearranged(table: Table, names: list[str]) -> Table:
         return [moved[place] for place in places if place in moved]
 
     def blocks(request: Request) -> Iterator[Block]:
-        own = Request(width, True, present(request.numbers), present(request.texts), present(request.verbatim))
+        own = Request(
+            width, True, present(request.numbers), present(request.texts), present(request.verbatim)
+        )
         is_present = [place in moved for place in request.numbers]
         for block in table.blocks(own):
             texts = dict.fromkeys(request.texts, Coded([""], np.zeros(len(block.lines), np.int64)))
@@ -212,7 +242,9 @@ def _rearranged(table: Table, names: list[str]) -> Table:
     return table._replace(head=tuple(head), blocks=blocks)
 
 
-def _blocks(files: UserFiles, tables: Mapping[int, Table], have_headers: bool, request: Request) -> Iterator[Block]:
+def _blocks(
+    files: UserFiles, tables: Mapping[int, Table], have_headers: bool, request: Request
+) -> Iterator[Block]:
     """The samples of all files. have_headers: if not, the first file may still have one."""
     for index, table in tables.items():
         path = files.files[index].path

@@ -79,7 +79,11 @@ class LabelGuesser:
         """The last column, unless the names clearly indicate another."""
         names = self.names
         last = candidates[-1]
-        like_labels = [place for place in candidates if roles.like_label(names[place]) and self._may_be_classes(place)]
+        like_labels = [
+            place
+            for place in candidates
+            if roles.like_label(names[place]) and self._may_be_classes(place)
+        ]
         if self.wants_numbers or not like_labels:
             doubt = "no column is named like a label, so the last one was used"
             return Guess(last, f"{doubt} (set data.label to choose another)")
@@ -106,7 +110,9 @@ class LabelGuesser:
         possible = rivals if is_last_ruled_out else [*rivals, last]
         listed = " and ".join(title_of(names, place) for place in possible)
         ways = " or ".join(f"data.label = {place + 1}" for place in possible)
-        raise self._question(f"{listed} may contain the labels", f"set {ways} to choose one", possible[0])
+        raise self._question(
+            f"{listed} may contain the labels", f"set {ways} to choose one", possible[0]
+        )
 
     def _question(self, problem: str, ways: str, proposed: int, option: str = "") -> Undecided:
         answer = {"label": named(self.names, proposed)}
@@ -115,7 +121,9 @@ class LabelGuesser:
 
     def _is_empty(self, place: int) -> bool:
         body = self.table.head[1:] if self.names else self.table.head
-        return bool(body) and not any(line.cells[place].strip() for line in body if len(line.cells) > place)
+        return bool(body) and not any(
+            line.cells[place].strip() for line in body if len(line.cells) > place
+        )
 
     def _has_named_classes(self, place: int) -> bool:
         counts = Counter(self.table.first_cells(place, has_header=False))

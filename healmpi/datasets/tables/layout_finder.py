@@ -109,7 +109,8 @@ class LayoutFinder:
         return [
             place
             for place, name in enumerate(self.names)
-            if name.casefold() not in roles.LABEL_NAMES and roles.parts(name, set(self.table.first_cells(place)))
+            if name.casefold() not in roles.LABEL_NAMES
+            and roles.parts(name, set(self.table.first_cells(place)))
         ]
 
     def _check_assigning(self, owner: int | None, part: int | None, taken: set[int]) -> None:
@@ -133,7 +134,9 @@ class LayoutFinder:
 
     def _names_samples(self, place: int) -> bool:
         """Whether a column is named like an id and contains a different text in each line."""
-        if not self.names or not (roles.is_id(self.names[place]) or roles.like_id(self.names[place])):
+        if not self.names or not (
+            roles.is_id(self.names[place]) or roles.like_id(self.names[place])
+        ):
             return False
         cells = self.table.first_cells(place)
         return len(set(cells)) == len(cells) > 1 and not self.table.is_number(cells[0])
@@ -162,8 +165,12 @@ class LayoutFinder:
         if isinstance(column, str) and (names or not column.isdigit()):
             expected = "a column number, since the file has no header"
             if names:
-                expected = f"a column name from the first {word} ({', '.join(names)}) or a column number"
-            raise self.settings.refusal(option, f"expected {expected}; columns are numbered 1 to {self.width}", shown)
+                expected = (
+                    f"a column name from the first {word} ({', '.join(names)}) or a column number"
+                )
+            raise self.settings.refusal(
+                option, f"expected {expected}; columns are numbered 1 to {self.width}", shown
+            )
 
         number = int(column)
         namesakes = [place for place, name in enumerate(names) if name == str(number)]

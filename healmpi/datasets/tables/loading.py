@@ -16,7 +16,14 @@ from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.images import decoding
 from healmpi.datasets.plan import Planned
 from healmpi.datasets.reading import Reading
-from healmpi.datasets.tables import agreement, habits, planning, sentence_columns, sources, whole_samples
+from healmpi.datasets.tables import (
+    agreement,
+    habits,
+    planning,
+    sentence_columns,
+    sources,
+    whole_samples,
+)
 from healmpi.datasets.tables.decisions import Question, decided, undecided
 from healmpi.datasets.tables.joined import Joined, joined, naming
 from healmpi.datasets.tables.layout import Layout
@@ -24,7 +31,7 @@ from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.sources import Source
 from healmpi.datasets.tables.table import Table
 from healmpi.datasets.tables.whole_samples import WholeColumns
-from healmpi.datasets.user_files import Listing, UserFile, UserFiles
+from healmpi.datasets.user_files import UserFile, UserFiles
 from healmpi.settings import UsageError
 from healmpi.text_tables.dialect import DoubtfulNumbers, TableError
 
@@ -53,8 +60,10 @@ def planned(reading: Reading, source: Source) -> Planned:
         if reading.settings.partitioner:
             files, pieces, owner_column = _partitioned(reading, files, pieces)
         elif reading.settings.partitioner_options:
-            raise reading.settings.refusal("partitioner_options", "expected none without data.partitioner")
-        if isinstance(source.files, Listing):
+            raise reading.settings.refusal(
+                "partitioner_options", "expected none without data.partitioner"
+            )
+        if pieces:
             files = _with_public_test(files)
 
         reading = _dropping(reading, owner_column)
@@ -63,7 +72,11 @@ def planned(reading: Reading, source: Source) -> Planned:
         notes = typed.notes_on_options(reading.settings, facts)
         files = files._replace(left=(*files.left, *facts.left), notes=(*files.notes, *notes))
 
-        whole = arrays.supplied(reading, files, pieces, facts.samples, facts.label) if facts.samples else None
+        whole = (
+            arrays.supplied(reading, files, pieces, facts.samples, facts.label)
+            if facts.samples
+            else None
+        )
         table = _joined(reading, files, pieces, whole)
         samples = Samples(reading, table, _layout(reading, table, whole), facts.categorical)
         plan, columns = planning.planned(samples, whole)
@@ -115,7 +128,9 @@ def _read(reading: Reading, source: Source) -> tuple[UserFiles, Pieces]:
         hidden = _tests_without_labels(reading, files, pieces)
         if not hidden:
             return files._replace(notes=(*files.notes, *notes)), pieces
-        listing = listing._replace(named=[(name, path) for name, path in listing.named if path not in hidden])
+        listing = listing._replace(
+            named=[(name, path) for name, path in listing.named if path not in hidden]
+        )
         splits = sorted({name for name, path in source.files.named if path in hidden})
         notes.append(f"{' and '.join(splits)} is left out, since it has no labels")
 
@@ -134,7 +149,9 @@ def _pieces(settings: TableSettings, source: Source, files: UserFiles, known: Pi
 def _check_sheet(reading: Reading, files: UserFiles, pieces: Pieces) -> None:
     has_sheets = any(piece.rows is not None for piece in pieces.values())
     if reading.settings.sheet != "" and not reading.peers.any("checks", has_sheets):
-        raise reading.settings.refusal("sheet", f"expected '', since {files.name(0)} is no workbook")
+        raise reading.settings.refusal(
+            "sheet", f"expected '', since {files.name(0)} is no workbook"
+        )
 
 
 def _tests_without_labels(reading: Reading, files: UserFiles, pieces: Pieces) -> list[Path]:
@@ -147,7 +164,9 @@ def _tests_without_labels(reading: Reading, files: UserFiles, pieces: Pieces) ->
     return tests if label and all(are_hidden) else []
 
 
-def _partitioned(reading: Reading, files: UserFiles, pieces: Pieces) -> tuple[UserFiles, Pieces, str]:
+def _partitioned(
+    reading: Reading, files: UserFiles, pieces: Pieces
+) -> tuple[UserFiles, Pieces, str]:
     """Flower's partitions of all training files, as files of owners; and `Source.owner_column`."""
     settings = reading.settings
     partitioner = flower.partitioner_named(settings.partitioner, settings.partitioner_options)
@@ -159,7 +178,9 @@ def _partitioned(reading: Reading, files: UserFiles, pieces: Pieces) -> tuple[Us
     if texts := [path.name for path in training if path not in pieces]:
         raise settings.refusal("partitioner", f"expected '', since {texts[0]} is a csv file")
 
-    partitions = flower.divided(partitioner, [pieces[path] for path in training], settings.partitioner_shuffle)
+    partitions = flower.divided(
+        partitioner, [pieces[path] for path in training], settings.partitioner_shuffle
+    )
     tests = [file._replace(owner="") for file in files.files if file.is_test]
     owners = [
         UserFile(Path(f"partition {number}"), str(number), is_test=False if tests else None)
@@ -187,7 +208,9 @@ def _dropping(reading: Reading, column: str) -> Reading:
     return replace(reading, settings=replace(settings, drop=(*settings.drop, column)))
 
 
-def _joined(reading: Reading, files: UserFiles, pieces: Pieces, whole: WholeColumns | None) -> Joined:
+def _joined(
+    reading: Reading, files: UserFiles, pieces: Pieces, whole: WholeColumns | None
+) -> Joined:
     settings = reading.settings
     supplied = whole.titles.values() if whole else ()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -99,7 +99,9 @@ def _file_with_totals(samples: Samples) -> str:
 def _ends_with_sum(column: np.ndarray) -> bool:
     last = column[-1]
     others = column[:-1]
-    return bool(np.isclose(last, np.nansum(others), rtol=1e-3) and not (2 * np.abs(others) >= last).any())
+    return bool(
+        np.isclose(last, np.nansum(others), rtol=1e-3) and not (2 * np.abs(others) >= last).any()
+    )
 
 
 def misspelled(title: str, texts: Texts) -> str:

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.datasets.tables import roles
-from healmpi.datasets.tables.layout import FEWEST_OF_A_CLASS, MANY_CLASSES
 from healmpi.datasets.tables.decisions import Question, undecided
+from healmpi.datasets.tables.layout import FEWEST_OF_A_CLASS, MANY_CLASSES
 from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.text_columns import EMPTY
 from healmpi.datasets.targets import NUMBERS
@@ -60,11 +60,18 @@ def ask(samples: Samples, problem: str, option: str = "") -> None:
 
     def preference(column: _Contents) -> tuple[bool, bool, bool, int]:
         is_mostly_filled = 2 * column.sizes.sum() > column.rows
-        return is_mostly_filled, not column.are_numbers, roles.like_label(layout.name(column.place)), column.place
+        return (
+            is_mostly_filled,
+            not column.are_numbers,
+            roles.like_label(layout.name(column.place)),
+            column.place,
+        )
 
     best = max(candidates, key=preference)
     answer = {"label": layout.named(best.place)} | ({"task": NUMBERS} if best.are_numbers else {})
-    effect = f"{layout.title(best.place)} as {'numbers to predict' if best.are_numbers else 'labels'}"
+    effect = (
+        f"{layout.title(best.place)} as {'numbers to predict' if best.are_numbers else 'labels'}"
+    )
     raise undecided(samples.settings, Question(problem, "", answer, effect, option))
 
 
@@ -80,7 +87,9 @@ def _contents(samples: Samples) -> Iterator[_Contents]:
                 yield _Contents(place, sizes[[name != EMPTY for name in names]], rows)
         elif not samples.peers.is_local:  # the numbers of a feature stay on their rank
             numbers, sizes = np.unique(column[~np.isnan(column)], return_counts=True)
-            yield _Contents(place, sizes, rows, len(numbers) > MANY_CLASSES or bool((numbers % 1).any()))
+            yield _Contents(
+                place, sizes, rows, len(numbers) > MANY_CLASSES or bool((numbers % 1).any())
+            )
     if not samples.peers.is_local:
         for place in samples.layout.unused:  # only their first lines were read
             counts = Counter(samples.layout.head(samples.table, place))

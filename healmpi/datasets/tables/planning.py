@@ -13,8 +13,29 @@ import numpy as np
 
 from healmpi.datasets.formats.options import FILL
 from healmpi.datasets.phrases import left_out
-from healmpi.datasets.plan import NONE, TEST, Classes, Coding, Gaps, Inputs, OneHot, Owners, Plan, Planned, Sentences, Targets
-from healmpi.datasets.tables import assignment, description, feature_types, lost_lines, selection, targets, whole_samples
+from healmpi.datasets.plan import (
+    NONE,
+    TEST,
+    Classes,
+    Coding,
+    Gaps,
+    Inputs,
+    OneHot,
+    Owners,
+    Plan,
+    Planned,
+    Sentences,
+    Targets,
+)
+from healmpi.datasets.tables import (
+    assignment,
+    description,
+    feature_types,
+    lost_lines,
+    selection,
+    targets,
+    whole_samples,
+)
 from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.whole_samples import WholeColumns
 from healmpi.settings import plural
@@ -37,7 +58,9 @@ def _check_partitions(samples: Samples, owners: Owners) -> None:
     """Node i must get Flower's partition i, so none may be empty."""
     sizes = samples.spread.sizes(owners.coding.numbers_in(samples.columns), len(owners.names))
     smallest = owners.names[sizes.argmin()]
-    samples.reading.require(sizes.all(), f"expected usable samples in each partition; {smallest} has none")
+    samples.reading.require(
+        sizes.all(), f"expected usable samples in each partition; {smallest} has none"
+    )
 
 
 class _Planner:
@@ -53,7 +76,9 @@ class _Planner:
         self._required: list[int] = []
         self._notes = [*samples.files.notes, *samples.table.notes]
         self._left = [*samples.layout.left, *samples.files.left]
-        self._left += [f"{samples.layout.title(place)} {reason}" for place, reason in self._useless.items()]
+        self._left += [
+            f"{samples.layout.title(place)} {reason}" for place, reason in self._useless.items()
+        ]
         if samples.comments:
             self._left.append(plural(samples.comments, "comment line"))
 
@@ -63,7 +88,9 @@ class _Planner:
         if not places:
             has_texts = selection.ALL_DIFFERENT in self._useless.values()
             advice = "; data.text names a column of texts" if has_texts else ""
-            raise samples.settings.unusable(f"no feature column remains; {left_out(self._left)}{advice}")
+            raise samples.settings.unusable(
+                f"no feature column remains; {left_out(self._left)}{advice}"
+            )
         self._notes += description.notes_on_columns(samples, self._useless)
         fills = samples.settings.gaps == FILL
         self._choose_rows(required=[] if fills else places)
@@ -74,10 +101,15 @@ class _Planner:
             places = [place for place in places if place not in predicted.columns]
         elif isinstance(predicted, Classes):
             copies = targets.copies(samples, places, predicted)
-            self._left += [f"{samples.layout.title(place)} with a copy of the labels" for place in copies]
+            self._left += [
+                f"{samples.layout.title(place)} with a copy of the labels" for place in copies
+            ]
             places = [place for place in places if place not in copies]
         features = feature_types.planned(samples, places)
-        phrases = [*description.of_labels(samples, predicted), *description.of_features(samples, features)]
+        phrases = [
+            *description.of_labels(samples, predicted),
+            *description.of_features(samples, features),
+        ]
         return self._plan(features, predicted, phrases, filled)
 
     def with_sentences(self) -> Plan:
@@ -88,14 +120,18 @@ class _Planner:
         self._choose_rows()
         predicted = targets.planned(samples, features=[])
         text = f"text: {' and '.join(map(samples.layout.title, places))}"
-        return self._plan(Sentences(places), predicted, [*description.of_labels(samples, predicted), text])
+        return self._plan(
+            Sentences(places), predicted, [*description.of_labels(samples, predicted), text]
+        )
 
     def with_whole_samples(self, whole: WholeColumns) -> Plan:
         samples = self._samples
         self._owners = whole_samples.sorted_owners(self._owners)
         self._require(whole_samples.mark_gaps(samples, whole), "with empty cells")
         self._choose_rows()
-        inputs, predicted, phrases, without_target = whole_samples.planned(samples, whole, self._split)
+        inputs, predicted, phrases, without_target = whole_samples.planned(
+            samples, whole, self._split
+        )
         self._leave_out(without_target, "without a target")
         self._notes.append(whole_samples.unused_note(samples, whole))
         return self._plan(inputs, predicted, phrases)
@@ -132,12 +168,19 @@ class _Planner:
     def _check_remaining(self) -> None:
         samples = self._samples
         count = samples.spread.size()
-        samples.settings.require(count > 1, f"{plural(count, 'sample')} left; at least 2 are needed; {left_out(self._left)}")
+        samples.settings.require(
+            count > 1,
+            f"{plural(count, 'sample')} left; at least 2 are needed; {left_out(self._left)}",
+        )
         if isinstance(self._split, Coding):
             tested = samples.spread.count(self._split.numbers_in(samples.columns) == TEST)
-            samples.settings.require(0 < tested < count, "the training part or the test part has no samples")
+            samples.settings.require(
+                0 < tested < count, "the training part or the test part has no samples"
+            )
 
-    def _plan(self, inputs: Inputs, predicted: Targets | None, phrases: Sequence[str], filled: int = 0) -> Plan:
+    def _plan(
+        self, inputs: Inputs, predicted: Targets | None, phrases: Sequence[str], filled: int = 0
+    ) -> Plan:
         layout = self._samples.layout
         if layout.guess and not isinstance(predicted, OneHot):
             self._notes.insert(0, f"the labels are {layout.title(layout.label)}: {layout.guess}")

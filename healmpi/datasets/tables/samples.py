@@ -31,7 +31,9 @@ class Samples:
     - spread: counts the used rows of all ranks
     """
 
-    def __init__(self, reading: Reading, source: Joined, layout: Layout, categorical: Collection[str]):
+    def __init__(
+        self, reading: Reading, source: Joined, layout: Layout, categorical: Collection[str]
+    ):
         """Read the table. categorical: columns that have categories by their type. Raises UsageError."""
         self.reading = reading
         self.settings: TableSettings = reading.settings
@@ -54,7 +56,9 @@ class Samples:
             in_matrix={place: index for index, place in enumerate(layout.places)},
         )
         count = self.spread.size()
-        self.settings.require(count > 1, f"the file has {plural(count, 'sample')}; at least 2 are needed")
+        self.settings.require(
+            count > 1, f"the file has {plural(count, 'sample')}; at least 2 are needed"
+        )
 
         self.times = self._convert_texts(reader)
         # Times are no ids, even if they all differ.
@@ -92,11 +96,17 @@ class Samples:
         for place in layout.places:
             if place in self.texts and place in (*layout.labels, layout.part):
                 if place != layout.part and self.reading.wanted != FLAGS:
-                    numbers = map(self.table.number, filter(self.table.is_number, self.texts[place].names))
-                    agreement.check_classes(self.settings, self.spread, layout.title(place), self[place], numbers)
+                    numbers = map(
+                        self.table.number, filter(self.table.is_number, self.texts[place].names)
+                    )
+                    agreement.check_classes(
+                        self.settings, self.spread, layout.title(place), self[place], numbers
+                    )
                 converter.share(place, self[place])
             elif place not in settled:
-                question = agreement.about_ids(self.settings, self.spread, layout, place, self[place])
+                question = agreement.about_ids(
+                    self.settings, self.spread, layout, place, self[place]
+                )
                 if question:
                     converter.questions.append(question)
         marks = sum(self.peers.gather("columns", self.marks), Counter[str]())

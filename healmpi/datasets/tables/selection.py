@@ -49,7 +49,9 @@ def _useless_texts(samples: Samples, place: int) -> str:
         return "with sample names"
     if different < max(FEWEST_COUNTED, MOST_DIFFERENT * samples.spread.count(~is_gap)):
         return ""
-    is_tolerated = uncorrected_data.tolerates(f"{samples.layout.title(place)} {ALL_DIFFERENT} is used")
+    is_tolerated = uncorrected_data.tolerates(
+        f"{samples.layout.title(place)} {ALL_DIFFERENT} is used"
+    )
     return "" if is_tolerated else ALL_DIFFERENT
 
 
@@ -123,7 +125,9 @@ def is_own_id(samples: Samples, place: int) -> bool:
     if place in samples.texts:
         return samples.spread.sizes(column, len(samples.texts[place].names)).max() == 1
     if samples.peers.is_local:
-        all_differ = samples.spread.by_file("checks", column, lambda own: _share_of_different(own) == 1)
+        all_differ = samples.spread.by_file(
+            "checks", column, lambda own: _share_of_different(own) == 1
+        )
         return all(all_differ.values())
     return _share_of_different(column[~np.isnan(column)]) == 1
 

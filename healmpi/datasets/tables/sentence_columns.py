@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -99,7 +99,9 @@ def layout_of(reading: Reading, table: Table) -> Layout:
     options = ("label", "owner", "split", "drop", "keep", "categories", "dates")
     taken = {place for option in options for place in finder.places(option)}
     if twice := taken.intersection(sentences):
-        allowed = f"{title_of(finder.names, min(twice))} cannot also be in data.label or another option"
+        allowed = (
+            f"{title_of(finder.names, min(twice))} cannot also be in data.label or another option"
+        )
         raise settings.refusal("text", allowed)
 
     free = {place: profile_of(finder, place) for place in range(finder.width) if place not in taken}
@@ -121,18 +123,26 @@ def _guessed(reading: Reading, finder: LayoutFinder, free: Mapping[int, Profile]
     is_needed = bool(reading.pretrained) or reading.wanted == TOKENS
     is_label_open = False
     if not settings.columns("label") and reading.wanted != TOKENS:
-        others = {place: free[place] for place in free if free[place].name.casefold() not in roles.LABEL_NAMES}
+        others = {
+            place: free[place]
+            for place in free
+            if free[place].name.casefold() not in roles.LABEL_NAMES
+        }
         is_label_open = len(others) == len(free)
         free = others
     candidates = [
-        place for place, column in free.items() if column.has_sentences and (is_needed or column.is_varied)
+        place
+        for place, column in free.items()
+        if column.has_sentences and (is_needed or column.is_varied)
     ]
     if reading.wanted == FLAGS and is_label_open:
         # The last column may list labels with spaces between them.
         candidates = [place for place in candidates if place < last or free[place].is_named]
     if not candidates and is_needed:
         needer = "the task" if reading.wanted == TOKENS else "model.pretrained"
-        raise settings.refusal("text", f"{needer} needs texts, but no column of sentences is found; name one")
+        raise settings.refusal(
+            "text", f"{needer} needs texts, but no column of sentences is found; name one"
+        )
 
     called_text = [place for place in candidates if free[place].is_named]
     chosen = called_text if len(called_text) == 1 else candidates
@@ -140,13 +150,17 @@ def _guessed(reading: Reading, finder: LayoutFinder, free: Mapping[int, Profile]
         # The last column would be taken for the labels, which sentences cannot be.
         stands_out = len(called_text) == 1 or (is_label_open and candidates == [last])
         rest = [column for place, column in free.items() if place not in candidates]
-        if _has_features(settings, rest, is_label_open) and not (stands_out and free[chosen[0]].is_long):
+        if _has_features(settings, rest, is_label_open) and not (
+            stands_out and free[chosen[0]].is_long
+        ):
             return []
         if uncorrected_data.tolerates(f"{title_of(finder.names, candidates[0])} is not tokenized"):
             return []
     if len(chosen) > 1:
         pair = tuple(named(finder.names, place) for place in chosen[:2])
-        problem = f"{' and '.join(title_of(finder.names, place) for place in chosen)} have sentences"
+        problem = (
+            f"{' and '.join(title_of(finder.names, place) for place in chosen)} have sentences"
+        )
         ways = f"set data.text to one of them, or data.text = {json.dumps(pair)} for pairs"
         raise undecided(settings, Question(problem, ways, {"text": pair}, "pairs of sentences"))
     return chosen
@@ -186,7 +200,13 @@ def read(table: Table, layout: Layout) -> dict[int, np.ndarray]:
     if not layout.sentences:
         return {}
     pieces = {place: [np.empty(0, object)] for place in layout.sentences}
-    request = Request(layout.width, bool(layout.names), numbers=[], texts=layout.sentences, verbatim=layout.sentences)
+    request = Request(
+        layout.width,
+        bool(layout.names),
+        numbers=[],
+        texts=layout.sentences,
+        verbatim=layout.sentences,
+    )
     for block in table.blocks(request):
         for place in layout.sentences:
             names, codes = block.texts[place]

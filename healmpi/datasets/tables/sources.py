@@ -23,7 +23,16 @@ from healmpi.datasets.tables.decisions import Undecided
 from healmpi.datasets.tables.header import is_header
 from healmpi.datasets.tables.joined import differing_columns
 from healmpi.datasets.tables.table import Table
-from healmpi.datasets.user_files import Listing, UserFile, UserFiles, bare, in_order, in_parts, noted, part_of
+from healmpi.datasets.user_files import (
+    Listing,
+    UserFile,
+    UserFiles,
+    bare,
+    in_order,
+    in_parts,
+    noted,
+    part_of,
+)
 from healmpi.settings import UsageError
 from healmpi.text_tables.dialect import TableError
 
@@ -91,10 +100,14 @@ def chosen_splits(listing: Listing, settings: TableSettings) -> Listing:
         if settings.test_split not in splits or settings.test_split in parts:
             raise settings.refusal("test_split", allowed)
         parts[settings.test_split] = "test"
-    return listing._replace(named=[(parts[name], path) for name, path in listing.named if name in parts])
+    return listing._replace(
+        named=[(parts[name], path) for name, path in listing.named if name in parts]
+    )
 
 
-def with_other_formats(listing: Listing, folder: Path, settings: TableSettings, peers: Peers) -> Listing:
+def with_other_formats(
+    listing: Listing, folder: Path, settings: TableSettings, peers: Peers
+) -> Listing:
     """The listing with the owners whose tables have another format. Raises UsageError."""
     candidates = _of_further_owners(listing, folder)
     if not candidates:
@@ -103,7 +116,9 @@ def with_other_formats(listing: Listing, folder: Path, settings: TableSettings, 
     with peers.together():
         here = [name for name in (first, *candidates) if (folder / name).is_file()]
         headers = peers.merged("columns", {name: _header(folder / name, settings) for name in here})
-    reasons = {name: _why_not(headers[name], headers[first], first, settings) for name in candidates}
+    reasons = {
+        name: _why_not(headers[name], headers[first], first, settings) for name in candidates
+    }
     joining: dict[str, str] = {}
     for name, owner in candidates.items():
         if not reasons[name]:
@@ -120,7 +135,9 @@ def _of_further_owners(listing: Listing, folder: Path) -> dict[str, str]:
     if not all(str(path).startswith(f"{folder / name}.") for name, path in listing.named):
         return {}
     taken = {"", *(name for name, _ in listing.named)}
-    owners = {name: stem_of(Path(name), (*endings.TEXT, *endings.TYPED_OR_JSON)) for name in listing.left}
+    owners = {
+        name: stem_of(Path(name), (*endings.TEXT, *endings.TYPED_OR_JSON)) for name in listing.left
+    }
     return {name: owner for name, owner in owners.items() if owner not in taken}
 
 
@@ -131,7 +148,9 @@ def _header(path: Path, settings: TableSettings) -> list[str] | str:
             return tidied(piece, settings).table.column_names
         table = text_table(path, settings, decimal=".")
         cells = table.first_line() if table.head else []
-        has_names = len(table.head) > 1 and (settings.named_columns().intersection(cells) or is_header(table, cells))
+        has_names = len(table.head) > 1 and (
+            settings.named_columns().intersection(cells) or is_header(table, cells)
+        )
     except Undecided:
         return "it has several sheets; set data.dataset = 'table' and data.sheet"
     except (TableError, UsageError):
@@ -139,7 +158,9 @@ def _header(path: Path, settings: TableSettings) -> list[str] | str:
     return cells if has_names else [""] * len(cells)
 
 
-def _why_not(header: list[str] | str, first: list[str] | str, first_file: str, settings: TableSettings) -> str:
+def _why_not(
+    header: list[str] | str, first: list[str] | str, first_file: str, settings: TableSettings
+) -> str:
     """Why a table cannot join the first one; '' if it can. The arguments come from `_header`."""
     if isinstance(header, str):
         return header

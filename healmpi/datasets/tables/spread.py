@@ -55,7 +55,11 @@ class Spread:
         """The indices of a column's filled cells, for each file here that has some."""
         return dict(rows_by_owner(np.where(np.isnan(column), -1, self.file_of_rows)))
 
-    def by_file(self, topic: str, column: np.ndarray, fact: Callable[[np.ndarray], Value]) -> dict[str, Value]:
+    def by_file(
+        self, topic: str, column: np.ndarray, fact: Callable[[np.ndarray], Value]
+    ) -> dict[str, Value]:
         """A fact about the filled cells of each file that has some, by the file's name."""
         own = {file: fact(column[rows]) for file, rows in self.filled_rows(column).items()}
-        return {self.files.name(file): value for file, value in self.peers.merged(topic, own).items()}
+        return {
+            self.files.name(file): value for file, value in self.peers.merged(topic, own).items()
+        }

@@ -51,7 +51,9 @@ def _numbers(samples: Samples) -> Numbers:
                 f"{layout.title(place)} contains {wrong[0]:g}; with task.name = "
                 "'multi-label', each column of data.label must contain only 0 and 1"
             )
-    return Numbers(tuple(layout.labels), tuple(map(layout.name, layout.labels)) if layout.names else ())
+    return Numbers(
+        tuple(layout.labels), tuple(map(layout.name, layout.labels)) if layout.names else ()
+    )
 
 
 def _listed(samples: Samples) -> ListedLabels:
@@ -68,12 +70,18 @@ def _listed(samples: Samples) -> ListedLabels:
         )
     # pandas writes a list as ['rain', 'wind'].
     lists = [{label.strip(" []'\"") for label in text.split(joint)} - {""} for text in texts]
-    used = [lists[code] for code in np.flatnonzero(samples.spread.sizes(samples[place], len(texts)))]
+    used = [
+        lists[code] for code in np.flatnonzero(samples.spread.sizes(samples[place], len(texts)))
+    ]
     names = sorted(set().union(*used))
 
     if twins := _first_alike(names, [name.casefold() for name in names]):
-        raise samples.settings.unusable(f"{title}: the labels {twins} differ only in their spelling; spell them the same way")
-    samples.settings.require(len(names) <= MOST_CLASSES, f"{title} has more than {MOST_CLASSES} different labels")
+        raise samples.settings.unusable(
+            f"{title}: the labels {twins} differ only in their spelling; spell them the same way"
+        )
+    samples.settings.require(
+        len(names) <= MOST_CLASSES, f"{title} has more than {MOST_CLASSES} different labels"
+    )
     if joint == " ":
         occurrences = [bytes(name in labels for labels in used) for name in names]
         if twins := _first_alike(names, occurrences):
@@ -82,7 +90,9 @@ def _listed(samples: Samples) -> ListedLabels:
                 "and may be one label; write | between labels"
             )
     numbers = {name: number for number, name in enumerate(names)}
-    numbered = (tuple(sorted(numbers[name] for name in labels if name in numbers)) for labels in lists)
+    numbered = (
+        tuple(sorted(numbers[name] for name in labels if name in numbers)) for labels in lists
+    )
     return ListedLabels(place, tuple(numbered), tuple(names))
 
 
@@ -139,7 +149,9 @@ def copies(samples: Samples, features: Sequence[int], classes: Classes) -> list[
         if fits:
             present, first_rows = np.unique(y, return_index=True)
             own = list(zip(present.tolist(), samples[place][first_rows].tolist(), strict=True))
-        if peers.all("checks", fits and _is_one_to_one(own)) and _is_one_to_one(peers.union("categories and classes", own)):
+        if peers.all("checks", fits and _is_one_to_one(own)) and _is_one_to_one(
+            peers.union("categories and classes", own)
+        ):
             copied.append(place)
     return copied if len(copied) < len(features) else []
 
@@ -159,7 +171,9 @@ def _classes(samples: Samples) -> Classes:
     layout = samples.layout
     place = layout.label
     texts = samples.texts[place].names
-    is_number = [samples.table.is_number(text) and text.casefold() not in ("true", "false") for text in texts]
+    is_number = [
+        samples.table.is_number(text) and text.casefold() not in ("true", "false") for text in texts
+    ]
     sizes = samples.spread.sizes(samples[place], len(texts))
     _check_labels(samples, sizes, is_number)
 
@@ -174,8 +188,12 @@ def _classes(samples: Samples) -> Classes:
             other_label.ask(samples, problem, SOURCE)
         raise samples.reading.refused(problem) from error
     numbers = {label: number for number, label in enumerate(names)}
-    by_code = {code: numbers[label] for code, label in enumerate(labels.tolist()) if label in numbers}
-    return Classes(Coding.of(place, by_code), len(names), tuple(names.values()), are_exact=place in layout.kept)
+    by_code = {
+        code: numbers[label] for code, label in enumerate(labels.tolist()) if label in numbers
+    }
+    return Classes(
+        Coding.of(place, by_code), len(names), tuple(names.values()), are_exact=place in layout.kept
+    )
 
 
 def _check_labels(samples: Samples, sizes: np.ndarray, is_number: Sequence[bool]) -> None:
@@ -202,7 +220,9 @@ def _check_labels(samples: Samples, sizes: np.ndarray, is_number: Sequence[bool]
         )
 
 
-def _numbers_and_texts(samples: Samples, sizes: np.ndarray, is_number: Sequence[bool], are_many: bool) -> UsageError:
+def _numbers_and_texts(
+    samples: Samples, sizes: np.ndarray, is_number: Sequence[bool], are_many: bool
+) -> UsageError:
     place = samples.layout.label
     texts = samples.texts[place]
     odd = is_number.index(not is_number[0])

@@ -97,7 +97,9 @@ class TextColumns:
         has_dates = self.spread.by_file(
             "checks",
             column,
-            lambda codes: are_dates([names[int(code)] for code in np.unique(codes)[:_TRIED]], _MOSTLY),
+            lambda codes: are_dates(
+                [names[int(code)] for code in np.unique(codes)[:_TRIED]], _MOSTLY
+            ),
         )
         counts = agreement.differences(self.spread, column).values()
         are_many = any(different > MOST_TEXTS for different, _ in counts)
@@ -133,7 +135,9 @@ class TextColumns:
         if len(sizes) <= MOST_TEXTS:
             ways += f"{self.settings.extended('keep', [place])} to treat its values as categories"
         else:
-            ways += f"{self.settings.extended('categories', [place])} to use its most frequent values"
+            ways += (
+                f"{self.settings.extended('categories', [place])} to use its most frequent values"
+            )
         if 2 * sum(name.count(" ") > 1 for name in sizes) > len(sizes):
             ways += f", or data.text = {named!r} to learn from its words instead"
 

@@ -55,16 +55,24 @@ def layout_of(reading: Reading, table: Table, whole: WholeColumns) -> Layout:
     """The roles of the other columns. The label is not guessed among several."""
     finder = LayoutFinder(reading.settings, table, reading.wanted)
     supplied = [place for place, name in enumerate(finder.names) if name in whole.titles.values()]
-    possible_parts = [place for place in range(finder.width) if profile_of(finder, place).may_be_part]
-    layout = finder.layout(supplied, has_labels=Y not in whole.arrays).without_features(possible_parts)
+    possible_parts = [
+        place for place in range(finder.width) if profile_of(finder, place).may_be_part
+    ]
+    layout = finder.layout(supplied, has_labels=Y not in whole.arrays).without_features(
+        possible_parts
+    )
     is_label_clear = layout.has_known_label or reading.settings.label or reading.wanted == TOKENS
     if layout.unused and not is_label_clear:
         others = ", ".join(name for name in layout.names if name != whole.titles[X])
-        raise reading.settings.refusal("label", f"expected one of the columns beside {whole.titles[X]}: {others}")
+        raise reading.settings.refusal(
+            "label", f"expected one of the columns beside {whole.titles[X]}: {others}"
+        )
     for option in ("keep", "categories", "dates"):
         if unused := set(finder.places(option)).intersection(layout.unused):
             allowed = f"{layout.title(min(unused))} cannot be a feature beside the {whole.kind} in {whole.titles[X]}"
-            raise reading.settings.refusal(option, f"{allowed}; remove it here, or add {whole.titles[X]} to data.drop")
+            raise reading.settings.refusal(
+                option, f"{allowed}; remove it here, or add {whole.titles[X]} to data.drop"
+            )
     return layout._replace(has_known_label=True, guess="")
 
 
@@ -74,7 +82,9 @@ def sorted_owners(owners: Owners | None) -> Owners | None:
         return None
     names = tuple(sorted(owners.names, key=lambda name: (in_order(name), name)))
     new_numbers = {name: number for number, name in enumerate(names)}
-    numbers = tuple(NONE if old == NONE else new_numbers[owners.names[old]] for old in owners.coding.numbers)
+    numbers = tuple(
+        NONE if old == NONE else new_numbers[owners.names[old]] for old in owners.coding.numbers
+    )
     return Owners(replace(owners.coding, numbers=numbers), names)
 
 

@@ -14,7 +14,7 @@ from simulate import bits
 from typed_tables import assert_same, options_of, patients, read, refusal, workbook, write
 
 from healmpi.config.configuration import Config
-from healmpi.datasets.arrow.file import Tables
+from healmpi.datasets.formats.tables import Tables
 from healmpi.runs import preparation
 
 pa = pytest.importorskip("pyarrow")

@@ -10,8 +10,8 @@ from launch import ROOT
 from typed_tables import assert_same, patients, read, refusal, write
 
 import healmpi
-from healmpi.datasets.arrow.custom import CustomTable
-from healmpi.datasets.in_python import data_of
+from healmpi.datasets.formats.in_python import data_of
+from healmpi.datasets.formats.tables import CustomTable
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError
 

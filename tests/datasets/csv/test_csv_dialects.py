@@ -15,7 +15,7 @@ from csv_variants import rows_of
 from data_files import csv
 
 from healmpi.datasets.csv import blocks
-from healmpi.datasets.csv.file import Csv
+from healmpi.datasets.formats.tables import Csv
 from healmpi.settings import UsageError
 from healmpi.text_tables import dialect
 

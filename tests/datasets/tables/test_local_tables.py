@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from fake_ranks import Folder
 
-from healmpi.datasets.csv.file import Csv
+from healmpi.datasets.formats.tables import Csv
 from healmpi.learning.tasks.multi_label import MultiLabel
 from healmpi.learning.tasks.regression import Regression
 from healmpi.settings import NoSettings
