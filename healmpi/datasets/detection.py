@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from healmpi.datasets import npy_files
+from healmpi.datasets.arrays import npy_files
 from healmpi.datasets.arrow import folders, json_lines
 from healmpi.datasets.data import Data
 from healmpi.datasets.formats import endings

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from healmpi.datasets.array_names import LABELS, SAMPLES, TOKEN_IDS, by_part
+from healmpi.datasets.arrays.names import LABELS, SAMPLES, TOKEN_IDS, by_part
 from healmpi.datasets.columns import OWNER, X, Y
 from healmpi.datasets.data import EXTRAS
 from healmpi.datasets.reading import Reading

@@ -15,11 +15,12 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import array_files, lazy_rows, npy_files
-from healmpi.datasets.array_files import NPY, Arrays, Header
-from healmpi.datasets.arrays import choice
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.arrays import choice, npy_files
+from healmpi.datasets.arrays import storage
 from healmpi.datasets.arrays.choice import Titles
 from healmpi.datasets.arrays.named import NamedArrays, Part
+from healmpi.datasets.arrays.storage import NPY, Arrays, Header
 from healmpi.datasets.columns import IS_PUBLIC, OWNER, Columns, X, Y
 from healmpi.datasets.data import EXTRAS
 from healmpi.datasets.other_formats.advice import what_is
@@ -67,7 +68,7 @@ class InMemory(Arrays):
 
 def paths_of(reading: Reading, path: Path) -> dict[str, Path]:
     """The npy files that a file stands for, by the names of their arrays; else the file, by ''."""
-    if not npy_files.is_npy(path) or (path.is_file() and array_files.is_archive(path)):
+    if not npy_files.is_npy(path) or (path.is_file() and storage.is_archive(path)):
         return {"": path}
     return npy_files.beside(path, str(reading.settings.owner))
 
@@ -77,7 +78,7 @@ def of_numpy(reading: Reading, path: Path) -> Arrays:
     paths = paths_of(reading, path)
     for name, member in paths.items():
         with member.open("rb") as raw:
-            is_npy = raw.read(len(array_files.MAGIC)) == array_files.MAGIC
+            is_npy = raw.read(len(storage.MAGIC)) == storage.MAGIC
         if is_npy if name else zipfile.is_zipfile(member):
             continue
         actual = what_is(member) or "in a different format"
@@ -86,7 +87,7 @@ def of_numpy(reading: Reading, path: Path) -> Arrays:
         if is_npy:
             actual = f"a single array from numpy.save; give its name the ending {NPY}"
         raise reading.refused(f"expected an npz file written by numpy.savez; this is {actual}")
-    return array_files.opened(paths)
+    return storage.opened(paths)
 
 
 def arrays_in(reading: Reading, files: UserFiles, opener: Opener, may_map: bool) -> NamedArrays:
@@ -163,7 +164,7 @@ def _opened(
                 reading,
                 stored.names,
                 axes_of=lambda name: len(_shape(reading, stored, name)),
-                are_files=isinstance(stored, array_files.Singles),
+                are_files=isinstance(stored, storage.Singles),
                 is_public=file.is_public,
             )
             yield stored, parts

@@ -12,16 +12,16 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import class_numbers, lazy_rows
-from healmpi.datasets.arrays import inputs, planning
+from healmpi.datasets import lazy_rows
+from healmpi.datasets.arrays import class_numbers, inputs, planning
 from healmpi.datasets.arrays.named import NamedArrays, Part
+from healmpi.datasets.arrays.python_shards import Shard, check_alike, is_per_node, shards_of
+from healmpi.datasets.arrays.python_values import digest_of
 from healmpi.datasets.assembly import assemble
 from healmpi.datasets.columns import OWNER, Columns, X, Y
 from healmpi.datasets.data import Data, Dataset
 from healmpi.datasets.formats.options import FIRST
 from healmpi.datasets.lazy_rows import LazyRows
-from healmpi.datasets.python_shards import Shard, check_alike, is_per_node, shards_of
-from healmpi.datasets.python_values import digest_of
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import TOKENS
 from healmpi.settings import UsageError

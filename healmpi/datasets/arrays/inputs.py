@@ -12,9 +12,9 @@ from collections.abc import Sequence
 import numpy as np
 
 from healmpi.datasets import lazy_rows
-from healmpi.datasets.array_names import TOKEN_IDS, by_part
 from healmpi.datasets.arrays import tokens
 from healmpi.datasets.arrays.named import Part
+from healmpi.datasets.arrays.names import TOKEN_IDS, by_part
 from healmpi.datasets.columns import X, Y
 from healmpi.datasets.formats.options import LAST
 from healmpi.datasets.lazy_rows import LazyRows, Samples

@@ -15,8 +15,8 @@ from healmpi.datasets.user_files import UserData, UserFiles
 from healmpi.settings import Section, UsageError
 
 if TYPE_CHECKING:
-    from healmpi.datasets.array_files import Arrays
     from healmpi.datasets.arrays.in_python import Parts
+    from healmpi.datasets.arrays.storage import Arrays
 
 
 class ArrayFiles(UserData):
@@ -34,7 +34,7 @@ class ArrayFiles(UserData):
     @classmethod
     def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
         """Of the npy files that belong together, one stands for all; but ranks must compare all."""
-        from healmpi.datasets import npy_files
+        from healmpi.datasets.arrays import npy_files
 
         files = super().among(settings, folder, names, peers)
         if not npy_files.is_npy(files.files[0].path):
@@ -48,7 +48,7 @@ class ArrayFiles(UserData):
         return grouped if peers.is_local else npy_files.in_folder(folder, files)
 
     def found(self) -> UserFiles:
-        from healmpi.datasets import npy_files
+        from healmpi.datasets.arrays import npy_files
 
         files = super().found()
         if self.of_all_ranks and npy_files.is_npy(files.files[0].path):
@@ -87,7 +87,7 @@ class Npz(ArrayFiles):
     @staticmethod
     def belonging_to(path: Path) -> list[Path]:
         """A file of any format, with the other arrays of an npy file; none if it does not exist."""
-        from healmpi.datasets import npy_files
+        from healmpi.datasets.arrays import npy_files
 
         if not path.is_file():
             return []

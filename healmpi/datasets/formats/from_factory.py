@@ -62,7 +62,7 @@ def converted(loaded: Any, data: Data, seed: int) -> Any:
     if isinstance(loaded, Dataset):
         return loaded
     from healmpi.datasets.arrays import in_python
-    from healmpi.datasets.python_shards import is_dataset
+    from healmpi.datasets.arrays.python_shards import is_dataset
 
     if not all(map(is_dataset, loaded if isinstance(loaded, tuple) and loaded else [loaded])):
         return loaded

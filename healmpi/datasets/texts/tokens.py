@@ -16,7 +16,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
 from healmpi.datasets import lazy_rows
-from healmpi.datasets.array_files import MAGIC, header_in
+from healmpi.datasets.arrays.storage import MAGIC, header_in
 from healmpi.datasets.assembly import assemble
 from healmpi.datasets.columns import Columns
 from healmpi.datasets.data import Dataset

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.datasets.arrays.python_items import Items
+from healmpi.datasets.arrays.python_values import as_array, digest_of, first_unusable
 from healmpi.datasets.lazy_rows import Samples
-from healmpi.datasets.python_items import Items
-from healmpi.datasets.python_values import as_array, digest_of, first_unusable
 from healmpi.settings import UsageError
 
 _FORMS = (

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.datasets import uncorrected_data
-from healmpi.datasets.python_items import reads_like, rows_of
-from healmpi.datasets.python_shards import Shard, is_dataset
-from healmpi.datasets.python_values import as_array
+from healmpi.datasets.arrays.python_items import reads_like, rows_of
+from healmpi.datasets.arrays.python_shards import Shard, is_dataset
+from healmpi.datasets.arrays.python_values import as_array
 from healmpi.datasets.splits.labels import plain
 from healmpi.plugins import global_generators
 

@@ -10,8 +10,8 @@ import re
 from collections.abc import Collection
 from pathlib import Path
 
-from healmpi.datasets.array_files import NPY, header_in
-from healmpi.datasets.array_names import LABELS, NAME, PARTS, SAMPLES, TOKEN_IDS, by_part
+from healmpi.datasets.arrays.names import LABELS, NAME, PARTS, SAMPLES, TOKEN_IDS, by_part
+from healmpi.datasets.arrays.storage import NPY, header_in
 from healmpi.datasets.user_files import UserFile, UserFiles, in_order, in_parts
 
 _BETWEEN = "_-. "

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.datasets.arrays.python_values import as_array, digest_of, first_unusable
 from healmpi.datasets.lazy_rows import BLOCK_VALUES, LazyRows
-from healmpi.datasets.python_values import as_array, digest_of, first_unusable
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
