@@ -14,6 +14,10 @@ READ_FIRST = (
     "algorithms/eager.py",
     "algorithms/heal",
     "algorithms/heal_fast",
+    "api",
+    "datasets",
+    "peer",
+    "text_tables",
     "overlay",
 )
 

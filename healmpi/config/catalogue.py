@@ -119,7 +119,7 @@ class Chosen(ChosenProtocol):
             files = [file_source(path) for path in paths]
             if what == "samples" and self.local is not None:
                 # Each rank has computed the digests of its own. Others, such as a test file, follow.
-                own = {str(one.path) for one in self.local.found.files}
+                own = {str(one.path) for one in self.local.of_all.files}
                 others = [one for one in files if one.file not in own]
                 files = [Source(*one) for one in self.local.digests.items()] + others
             if files and all(one.sha256 for one in files):

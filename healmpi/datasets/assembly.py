@@ -55,14 +55,10 @@ def assemble(reading: Reading, planned: Planned, seed: int) -> Dataset:
     del planned  # this frees the columns before the split copies the samples
 
     if isinstance(plan.inputs, Sentences):
-        data = _of_sentences(reading, plan, parts[0], seed)
+        data = _described(_of_sentences(reading, plan, parts[0], seed), plan)
     else:
-        data = _divided(reading, plan, parts, seed)
-    data = _described(data, plan)
-    if plan.gaps.are_filled:
-        data = data.with_gaps_filled()
-    if not isinstance(plan.inputs, Sentences):
-        data = _scaled(data, plan.inputs)
+        data = _described(_divided(reading, plan, parts, seed), plan)
+        data = _scaled(data.with_gaps_filled() if plan.gaps.are_filled else data, plan.inputs)
     return data.noting(*mismatches.of_targets(data), _lost_owners(data, plan))
 
 
@@ -78,7 +74,7 @@ def have_targets(targets: Targets | None, columns: Columns) -> np.ndarray:
 def _usable(plan: Plan, columns: Columns) -> np.ndarray:
     """Whether each row has a target, an owner, a part and all required cells: bool [rows]."""
     is_usable = have_targets(plan.targets, columns)
-    is_usable &= ~columns.gaps(plan.gaps.required).any(axis=1)
+    is_usable &= columns.are_filled(plan.gaps.required)
     if (owners := _owners(plan, columns)) is not None:
         is_usable &= (owners != NONE) | columns.are_public()
     if isinstance(plan.split, Coding):
@@ -102,7 +98,9 @@ def _owners(plan: Plan, columns: Columns) -> np.ndarray | None:
     """A test part may lack the column."""
     if plan.owners is None or plan.owners.coding.column not in columns:
         return None
-    return np.where(columns.are_public(), NONE, plan.owners.coding.numbers_in(columns))
+    owners = plan.owners.coding.numbers_in(columns)
+    owners[columns.are_public()] = NONE
+    return owners
 
 
 def _inputs(inputs: Inputs, columns: Columns) -> Any:
@@ -233,8 +231,8 @@ def _scaled(data: Dataset, inputs: Features | WholeSamples) -> Dataset:
 
 
 def _lost_owners(data: Dataset, plan: Plan) -> str:
-    """A note on files of owners that give no training sample; '' if there are none."""
-    if plan.owners is None or plan.owners.file_order is None:
+    """A note on owners that have no training sample; '' if there are none."""
+    if plan.owners is None:
         return ""
     remaining = set(data.owner_names)
     lost = [name for name in plan.owners.names if name not in remaining]

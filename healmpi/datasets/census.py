@@ -17,6 +17,9 @@ from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.settings import UsageError
 from healmpi.state import record
 
+_ROUNDING = 1e-12
+"""Relative size up to which a difference of two sums is only their rounding."""
+
 _ROWS_AT_ONCE = 4096
 
 
@@ -197,7 +200,8 @@ def owner_moments(
 
     means = np.array([total / (count * values_in_sample) for count, total in sums])
     around_mean = np.array([total / (count * values_in_sample) for count, total in squares])
-    variances = np.maximum(around_mean - (means - mean) ** 2, 0)
+    variances = around_mean - (means - mean) ** 2
+    variances[variances < _ROUNDING * around_mean] = 0
     return OwnerMoments(mean, variance, counts, means, variances)
 
 

@@ -16,7 +16,11 @@ from healmpi.datasets.lazy_rows import selected
 Key = int | str
 """The name of a column. Those of a table go by their places, since its names need not be unique."""
 
-X, Y, OWNER, PART, FILE = "x", "y", "owner", "part", "file"
+X = "x"
+Y = "y"
+OWNER = "owner"
+PART = "part"
+FILE = "file"
 """Usual names: of whole samples, their targets, owners and parts, and the index of their file."""
 
 IS_PUBLIC = "is public"
@@ -73,6 +77,10 @@ class Columns:
         for index, name in enumerate(names):
             gaps[:, index] = _are_gaps(self[name])
         return gaps
+
+    def are_filled(self, names: Sequence[Key]) -> np.ndarray:
+        """Whether each row has no gap in these columns."""
+        return np.logical_not(self.gaps(names).any(axis=1))
 
     def are_public(self) -> np.ndarray:
         """The column IS_PUBLIC, which is optional."""

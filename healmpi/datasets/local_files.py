@@ -9,17 +9,17 @@ from healmpi.datasets.user_files import UserFiles
 
 
 class LocalFiles(NamedTuple):
-    """What the ranks have found. Node i is the owner `found.owners[i]`.
+    """What the ranks have found. Node i is the owner `of_all.owners[i]`.
 
     - folder: where the files of this rank are
-    - found: the files of all ranks, as if they were in that folder
+    - of_all: the files of all ranks, as if they were in that folder
     - digests: SHA-256 of each of them, by its name in the folder
     - hosted: for each rank, the nodes whose files it reads
     - is_preview: whether the run will have further ranks, whose files are unknown
     """
 
     folder: str
-    found: UserFiles
+    of_all: UserFiles
     digests: Mapping[str, str]
     hosted: tuple[tuple[int, ...], ...]
     is_preview: bool = False

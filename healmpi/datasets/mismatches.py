@@ -112,7 +112,7 @@ class _Comparison:
         def values(owner: int) -> str:
             return f"{means[owner]:.4g} ± {deviations[owner]:.3g} in {self._owners[owner]}"
 
-        odd = first_of([*map(values, np.flatnonzero(is_odd))])
+        odd = first_of([*map(values, np.flatnonzero(is_odd).tolist())])
         return (
             f"it is {odd}, but {values(typical)}; check its unit, and whether a number such as "
             "-999 marks gaps (in tables, data.missing names it)"
@@ -131,8 +131,8 @@ class _Comparison:
             if self._are_many(owner, span, only_own) and self._are_many(
                 typical, span, only_typical
             ):
-                own = first_of([repr(texts[at]) for at in np.flatnonzero(only_own)])
-                usual = first_of([repr(texts[at]) for at in np.flatnonzero(only_typical)])
+                own = first_of([repr(texts[at]) for at in np.flatnonzero(only_own).tolist()])
+                usual = first_of([repr(texts[at]) for at in np.flatnonzero(only_typical).tolist()])
                 return (
                     f"{self._owners[owner]} has {own} where {self._owners[typical]} has {usual}; "
                     "if they mean the same, spell them the same way"

@@ -20,6 +20,8 @@ NONE = -1
 TRAIN, TEST = range(2)
 """The numbers of the parts."""
 
+_ROWS_AT_ONCE = 2**15
+
 
 @dataclass(frozen=True, slots=True)
 class Coding:
@@ -50,8 +52,13 @@ class Coding:
         if not self.values:
             return np.full(len(cells), NONE)
         values = np.array(self.values)
-        nearest = np.searchsorted(values[:-1], cells)
-        return np.where(values[nearest] == cells, np.array(self.numbers, np.int64)[nearest], NONE)
+        known = np.array(self.numbers, np.int64)
+        numbers = np.empty(len(cells), np.int64)
+        for first in range(0, len(cells), _ROWS_AT_ONCE):
+            rows = slice(first, first + _ROWS_AT_ONCE)
+            nearest = np.searchsorted(values[:-1], cells[rows])
+            numbers[rows] = np.where(values[nearest] == cells[rows], known[nearest], NONE)
+        return numbers
 
 
 # Inputs.

@@ -123,7 +123,7 @@ class Peers:
         outcomes = self._outcomes(last_word, depth)
         errors = [outcome for outcome in outcomes if isinstance(outcome, UsageError)]
         if errors:
-            raise own if own is not None and str(sent) == str(errors[0]) else errors[0]
+            raise own if own and sent and sent.args == errors[0].args else errors[0]
         if any(outcomes):
             raise UsageError("the ranks read their files differently")
 

@@ -1,6 +1,11 @@
 """The kinds of targets: what a task asks for and a data set delivers."""
 
-KINDS = CLASSES, NUMBERS, FLAGS, TOKENS = "classes", "numbers", "flags", "tokens"
+CLASSES = "classes"
+NUMBERS = "numbers"
+FLAGS = "flags"
+TOKENS = "tokens"
+
+KINDS = (CLASSES, NUMBERS, FLAGS, TOKENS)
 """Kinds of targets.
 
 - CLASSES: one class for each sample, int64 [samples]

@@ -62,7 +62,7 @@ def check(config: Config, data: Dataset) -> None:
     """Raise UsageError if the run would need to know the samples of all owners."""
     chosen, census = config.chosen, data.census
     assert census is not None and chosen.local is not None
-    if data.owner_names != chosen.local.found.owners:
+    if data.owner_names != chosen.local.of_all.owners:
         raise config.data.refusal("local", "expected files that each hold the samples of one owner")
     if data.has_tokens and not data.is_running_text:
         why = "the padding of tokens is found by looking at the samples of all owners"

@@ -161,11 +161,6 @@ def test_errors_in_a_folder_name_the_file(tmp_path):
         file.write("many,x\n")
     with pytest.raises(UsageError, match=r"line 32 of b\.csv, column 1 \(age\): 'many' is not a"):
         read(folder=str(tmp_path))
-    (tmp_path / "b.csv").write_text("age;kind\n" + "1,5;x\n2,5;y\n" * 15)
-    with pytest.raises(
-        UsageError, match=r"same decimal mark; a\.csv uses points but b\.csv uses commas"
-    ):
-        read(folder=str(tmp_path))
 
 
 def arrays(rows: list[tuple[str, int, float, str]]) -> dict[str, np.ndarray]:

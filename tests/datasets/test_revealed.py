@@ -20,13 +20,14 @@ from healmpi.settings import Misuse
 TOPICS = {
     *("columns", "numbers of samples", "categories and classes", "characters", "checks"),
     *("sums of features", "sums of targets", "extremes", "description"),
-    *("numbers of truncated texts", "numbers of cells with words"),
+    "numbers of truncated texts",
 }
 
 
 def test_the_ranks_exchange_only_the_listed_topics():
     found = set()
-    for path in (Path(healmpi.__file__).parent / "datasets").rglob("*.py"):
+    top = Path(healmpi.__file__).parent
+    for path in (*top.glob("datasets/**/*.py"), *top.glob("learning/**/*.py")):
         text = path.read_text(encoding="utf-8")
         for call in ast.walk(ast.parse(text)) if "peers" in text else ():
             if not (isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute)):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import datetime
 import gzip
 import json
+import sqlite3
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,9 @@ from healmpi.runs import preparation
 from healmpi.settings import UsageError, toml_value
 
 Columns = dict[str, list[Any]]
+
+SQLITE = f"{Path(__file__).parents[2] / 'docs' / 'examples' / 'sqlite_files.py'}:Sqlite"
+"""The `data.factory` of the manual's own format."""
 
 
 def patients(count: int = 60, seed: int = 0) -> Columns:
@@ -41,6 +46,12 @@ def write(path: Path | str, columns: Columns) -> str:
     if ending == ".csv":
         with path.open("w", newline="", encoding="utf-8") as file:
             csv.writer(file).writerows([columns, *rows])
+    elif ending == ".sqlite":
+        with contextlib.closing(sqlite3.connect(path)) as database, database:
+            database.execute(f"create table samples ({', '.join(map(json.dumps, columns))})")
+            database.executemany(
+                f"insert into samples values ({','.join('?' * len(columns))})", rows
+            )
     elif ending == ".xlsx":
         workbook(path, Sheet1=[[*columns], *rows])
     elif ending.startswith(".json"):

@@ -71,7 +71,7 @@ def resolve_data(draft: Draft) -> Data:
     with choice.called(f"{kind.__name__}(settings)"):
         data: Data = kind(settings)
     if draft.local is not None and isinstance(data, UserData):
-        data.of_all_ranks = draft.local.found
+        data.of_all_ranks = draft.local.of_all
     if isinstance(data, TablesInMemory):
         for option in ("file", "folder", "sheet"):
             refuse_changed(section, option, ", since the table is given in Python")

@@ -199,7 +199,7 @@ def nodes_of(draft: Draft, local: LocalFiles, fixed: int) -> int:
 
     - fixed: the number of nodes that the topology requires; 0: any number
     """
-    data, given, owners = draft.sections["data"], draft.sections["run"].nodes, local.found.owners
+    data, given, owners = draft.sections["data"], draft.sections["run"].nodes, local.of_all.owners
     why = f" {WITH_LOCAL}, where each file is a node"
     if data.partition != Natural.name:
         refuse_changed(data, "partition", f" or {Natural.name!r}{why}")

@@ -16,8 +16,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.datasets import lazy_rows
-from healmpi.datasets.arrays import choice, npy_files
-from healmpi.datasets.arrays import storage
+from healmpi.datasets.arrays import choice, npy_files, storage
 from healmpi.datasets.arrays.choice import Titles
 from healmpi.datasets.arrays.named import NamedArrays, Part
 from healmpi.datasets.arrays.storage import NPY, Arrays, Header

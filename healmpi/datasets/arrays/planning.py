@@ -83,7 +83,8 @@ def _owners(
     if OWNER not in parts[0].columns:
         return parts, None
     parts = [_with_named_owners(reading, part) if OWNER in part.columns else part for part in parts]
-    cells = np.concatenate([part.columns[OWNER] for part in parts if OWNER in part.columns])
+    owned = (part.columns.only(~part.columns.are_public()) for part in parts)
+    cells = np.concatenate([columns[OWNER] for columns in owned if OWNER in columns])
     names = tuple(sorted(np.unique(cells).tolist(), key=in_order))
     return parts, Owners(Coding.counting(OWNER, names), names)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -67,20 +67,6 @@ def facts_of(reading: Reading, files: UserFiles, pieces: Mapping[Path, Piece]) -
         "description", (text for piece in pieces.values() for text in piece.left)
     )
     return facts._replace(left=left)
-
-
-def notes_on_options(settings: TableSettings, facts: Facts) -> Iterator[str]:
-    """Notes on options that are meant for another shape of samples."""
-    if facts.samples:
-        unused = ["context", "tokenizer"]
-        reason = f"{facts.samples} has the samples"
-    else:
-        unused = ["image_size", "channels", "pad_token"]
-        reason = "no column has images, tokens or arrays with several axes"
-    defaults = TableSettings()
-    for name in unused:
-        if getattr(settings, name) != getattr(defaults, name):
-            yield f"data.{name} has no effect on the samples, since {reason}"
 
 
 def _of_piece(reading: Reading, piece: Piece) -> Facts:

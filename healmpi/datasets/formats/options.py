@@ -19,7 +19,8 @@ from healmpi.datasets.user_files import (
 from healmpi.settings import Section, UsageError, option
 from healmpi.state import record
 
-FIRST, LAST = "first", "last"
+FIRST = "first"
+LAST = "last"
 
 USUAL_SIDE = 64
 LONGEST_KEPT_SIDE = 256

@@ -100,11 +100,11 @@ def pixels(
 
 
 def read_once(data: Dataset) -> Dataset:
-    """The data with their scaling. Lazy images are all decoded, so that none fails during a run."""
+    """Decode lazy test images, so that none fails during a run. Scaling has read the others."""
     if isinstance(data.test_x, LazyRows):
         for _ in lazy_rows.blocks(data.test_x, len(data.test_x)):
             pass
-    return data.with_scaling() if isinstance(data.train_x, LazyRows) else data
+    return data
 
 
 def _each(

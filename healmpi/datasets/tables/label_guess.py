@@ -44,10 +44,7 @@ class LabelGuesser:
             "at least two columns are needed, not counting empty columns and those in data.drop; "
             f"found {len(candidates)}",
         )
-        if names:
-            guess = self._called_label(candidates) or self._likely(candidates)
-        else:
-            guess = self._without_header(candidates)
+        guess = self._by_names(candidates) if names else self._without_header(candidates)
         self.settings.require(
             guess.place not in empty,
             f"{title_of(names, guess.place)} is named like a label, but is empty; "
@@ -55,7 +52,7 @@ class LabelGuesser:
         )
         return guess if len(candidates) > 1 else Guess(guess.place)
 
-    def _called_label(self, candidates: Sequence[int]) -> Guess | None:
+    def _by_names(self, candidates: Sequence[int]) -> Guess:
         folded = [name.casefold() for name in self.names]
         called = [place for place in candidates if folded[place] in roles.LABEL_NAMES]
         if "x" in folded and len(candidates) > 2:  # then y is a coordinate
@@ -64,7 +61,7 @@ class LabelGuesser:
             listed = " and ".join(repr(self.names[place]) for place in called)
             problem = f"{listed} could each be the label column"
             raise self._question(problem, "set data.label to one of them", called[-1], "label")
-        return Guess(called[0]) if called else None
+        return Guess(called[0]) if called else self._likely(candidates)
 
     def _without_header(self, candidates: Sequence[int]) -> Guess:
         first = candidates[0]

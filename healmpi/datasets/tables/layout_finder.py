@@ -143,13 +143,11 @@ class LayoutFinder:
 
     def _missing(self, assigning: set[int | None]) -> dict[int, list[str | float]]:
         """`Layout.missing`. Marks for all columns do not apply to those in `assigning`."""
+        everywhere = [place for place in range(self.width) if place not in assigning]
         marks: dict[int, list[str | float]] = {}
         for entry in map(str, self.settings.missing):
             column, mark = column_and_value(entry, self.names)
-            if mark is None:
-                places = [place for place in range(self.width) if place not in assigning]
-            else:
-                places = [self._place("missing", column)]
+            places = everywhere if mark is None else [self._place("missing", column)]
             forms = _forms_of_mark(entry if mark is None else mark)
             for place in places:
                 marks.setdefault(place, []).extend(forms)

@@ -69,8 +69,7 @@ def planned(reading: Reading, source: Source) -> Planned:
         reading = _dropping(reading, owner_column)
         facts = typed.facts_of(reading, files, pieces)
         reading = replace(reading, settings=facts.applied_to(reading.settings))
-        notes = typed.notes_on_options(reading.settings, facts)
-        files = files._replace(left=(*files.left, *facts.left), notes=(*files.notes, *notes))
+        files = files._replace(left=(*files.left, *facts.left))
 
         whole = (
             arrays.supplied(reading, files, pieces, facts.samples, facts.label)
@@ -121,7 +120,7 @@ def _read(reading: Reading, source: Source) -> tuple[UserFiles, Pieces]:
 
     listing = sources.chosen_splits(source.files, settings)
     pieces: Pieces = {}
-    notes = []
+    notes: list[str] = []
     while True:
         files = sources.assigned(listing).with_test_file(settings)
         pieces = _pieces(settings, source, files, pieces)

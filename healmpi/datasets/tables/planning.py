@@ -51,7 +51,8 @@ def planned(samples: Samples, whole: WholeColumns | None) -> Planned:
         plan = planner.with_sentences()
     else:
         plan = planner.with_features()
-    return Planned(plan, [replace(samples.columns, rows=None)])
+    notes = (*plan.notes, *whole_samples.notes_on_options(samples.settings, whole))
+    return Planned(replace(plan, notes=notes), [replace(samples.columns, rows=None)])
 
 
 def _check_partitions(samples: Samples, owners: Owners) -> None:
@@ -147,7 +148,7 @@ class _Planner:
             self._leave_out(lacks_part, "in neither the training nor the test part")
 
         self._required += [*required, *samples.layout.labels]
-        is_labelled = ~samples.columns.gaps(samples.layout.labels).any(axis=1)
+        is_labelled = samples.columns.are_filled(samples.layout.labels)
         is_complete = selection.complete_rows(samples, required, is_labelled)
         self._notes += description.notes_on_gaps(samples, self._owners, is_labelled, is_complete)
         self._leave_out(~is_labelled, "without a label")
@@ -158,7 +159,7 @@ class _Planner:
 
     def _require(self, places: Sequence[int], otherwise: str) -> None:
         self._required += places
-        self._leave_out(self._samples.columns.gaps(places).any(axis=1), otherwise)
+        self._leave_out(~self._samples.columns.are_filled(places), otherwise)
 
     def _leave_out(self, is_left: np.ndarray, reason: str) -> None:
         if count := self._samples.spread.count(is_left):

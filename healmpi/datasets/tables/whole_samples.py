@@ -6,7 +6,7 @@ targets are decided as for an npz file. All functions raise UsageError.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -17,7 +17,7 @@ from healmpi.datasets.arrays import targets as array_targets
 from healmpi.datasets.arrays.named import Part
 from healmpi.datasets.assembly import have_targets
 from healmpi.datasets.columns import Columns, X, Y
-from healmpi.datasets.formats.options import FILL, FIRST
+from healmpi.datasets.formats.options import FILL, FIRST, TableSettings
 from healmpi.datasets.plan import NONE, TEST, Classes, Coding, Owners, Targets, WholeSamples
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.tables import targets
@@ -148,6 +148,22 @@ def planned(
         whole.description,
     ]
     return typed, predicted, phrases, ~has_target
+
+
+def notes_on_options(settings: TableSettings, whole: WholeColumns | None) -> Iterator[str]:
+    """Notes on options that are meant for another shape of samples."""
+    kind = whole.kind if whole else ""
+    has_three_axes = whole is not None and kind == ARRAYS and whole.arrays[X].ndim == 4
+    defaults = TableSettings()
+    for option, applies, shape in (
+        ("image_size", kind == IMAGES, "image files"),
+        ("channels", has_three_axes, "arrays with three axes"),
+        ("pad_token", kind == TOKENS, "tokens"),
+        ("context", whole is None, "sentences"),
+        ("tokenizer", whole is None, "sentences"),
+    ):
+        if not applies and getattr(settings, option) != getattr(defaults, option):
+            yield f"data.{option} has no effect on the samples, since they are no {shape}"
 
 
 def unused_note(samples: Samples, whole: WholeColumns) -> str:

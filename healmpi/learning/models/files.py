@@ -203,7 +203,8 @@ class Start:
                 f"the last layer in {self._path} was trained for different classes or targets"
             )
         shapes = [*data.input_shape], [*data.input_shape[data.may_lack_channel :]]
-        if "mean" not in self.facts or self.facts["input_shape"] not in shapes:
+        # Files of version 0.2 have an empty mean for the words of a table's texts.
+        if self.facts.get("mean", []) == [] or self.facts["input_shape"] not in shapes:
             return data
         mean = np.asarray(np.subtract(self.facts["mean"], data.origin), np.float32)
         return replace(data, mean=mean, std=np.asarray(self.facts["std"], np.float32))

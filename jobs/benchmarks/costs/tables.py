@@ -21,6 +21,7 @@ TABLES = {"numbers": 50, "texts and gaps": 50, "wide": 20_000}
 """Name -> number of features."""
 
 _HEALMPI = (
+    "import healmpi.datasets.tables.loading; "
     "from healmpi.datasets.formats.tables import Csv; from healmpi.machine import allocator; "
     "allocator.keep_freed_memory()"  # as in a run
 )

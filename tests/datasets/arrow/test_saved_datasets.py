@@ -91,7 +91,7 @@ def test_a_column_of_images_is_read_like_their_pixels_in_an_npz_file():
     np.savez("t.npz", x=pixels, y=y, writer=writers)
     data = read(folder="saved", owner="writer")
     assert_same(data, read(file="t.npz", owner="writer"))
-    assert "left out: note" in data.source
+    assert "left out: column 4 (note)" in data.source
     assert read(folder="saved", image_size=[4]).input_shape == (3, 4, 4)
 
 

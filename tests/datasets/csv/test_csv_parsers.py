@@ -11,6 +11,7 @@ import pytest
 from data_files import csv
 
 from healmpi.datasets.csv import blocks, libraries
+from healmpi.datasets.tables.sources import text_table
 from healmpi.datasets.tables.table import Request
 from healmpi.settings import UsageError
 
@@ -57,7 +58,7 @@ def outcome(data) -> object:
         found = data.load(1)
     except UsageError as error:
         return str(error)
-    table = data.table(data.files()[0], "")
+    table = text_table(data.files()[0], data.settings, "")
     request = Request(len(table.head[-1].cells), False, [], [0])
     try:
         cells = [

@@ -141,7 +141,6 @@ def test_a_guess_that_needs_all_samples_is_refused_with_its_cure(tmp_path, bonn,
     ("ulm", "said"),
     [
         ({"pulse": [60, 70]}, "only one of Bonn.csv and Ulm.csv has pulse"),
-        ({"weight": ["70,5", "81,25"]}, "Bonn.csv uses points but Ulm.csv uses commas"),
         ({"label": ["Flu", "Cold"]}, "of Ulm.csv"),
         ({"label": ["f", "c"]}, "the samples of Ulm have 'c', 'f'"),
         ({"label": [0, 1]}, "of Bonn.csv"),
