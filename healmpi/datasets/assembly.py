@@ -207,7 +207,7 @@ def _divided(reading: Reading, plan: Plan, parts: Sequence[_Samples], seed: int)
 
 
 def _described(data: Dataset, plan: Plan) -> Dataset:
-    """The data with what the plan knows about their features and labels."""
+    """The data with what the plan knows about their features, labels and owners."""
     if isinstance(plan.inputs, Features):
         names = features.names(plan.inputs) if plan.inputs.are_named else ()
         data = replace(data, features=names, origin=features.origin(plan.inputs))
@@ -215,6 +215,8 @@ def _described(data: Dataset, plan: Plan) -> Dataset:
         data = replace(data, origin=np.array(plan.inputs.origin))
     if isinstance(plan.targets, Classes) and plan.targets.are_exact:
         data = replace(data, has_exact_labels=True)
+    if plan.owners and not plan.owners.own_tests:
+        data = replace(data, test_owners=None)
     return data.noting(*plan.notes)
 
 

@@ -191,11 +191,13 @@ class Owners:
     """Who owns each row. One without an owner is left out, unless it is public.
 
     - file_order: if each owner has files of its own, `Sites.order`; else None
+    - own_tests: whether the Dataset says who owns each test sample
     """
 
     coding: Coding
     names: tuple[str, ...]
     file_order: tuple[int, ...] | None = None
+    own_tests: bool = True
 
 
 @dataclass(frozen=True, slots=True)

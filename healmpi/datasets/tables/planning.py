@@ -127,7 +127,8 @@ class _Planner:
 
     def with_whole_samples(self, whole: WholeColumns) -> Plan:
         samples = self._samples
-        self._owners = whole_samples.sorted_owners(self._owners)
+        if self._owners is not None:
+            self._owners = whole_samples.owners_of(samples, self._owners)
         self._require(whole_samples.mark_gaps(samples, whole), "with empty cells")
         self._choose_rows()
         inputs, predicted, phrases, without_target = whole_samples.planned(

@@ -16,7 +16,7 @@ from healmpi.datasets.arrays import inputs, tokens
 from healmpi.datasets.arrays import targets as array_targets
 from healmpi.datasets.arrays.named import Part
 from healmpi.datasets.assembly import have_targets
-from healmpi.datasets.columns import Columns, X, Y
+from healmpi.datasets.columns import IS_PUBLIC, Columns, X, Y
 from healmpi.datasets.formats.options import FILL, FIRST, TableSettings
 from healmpi.datasets.plan import NONE, TEST, Classes, Coding, Owners, Targets, WholeSamples
 from healmpi.datasets.reading import Reading
@@ -27,7 +27,7 @@ from healmpi.datasets.tables.layout_finder import LayoutFinder
 from healmpi.datasets.tables.samples import Samples
 from healmpi.datasets.tables.sentence_columns import profile_of
 from healmpi.datasets.tables.table import Table
-from healmpi.datasets.targets import FLAGS, NUMBERS, TOKENS
+from healmpi.datasets.targets import FLAGS, TOKENS
 from healmpi.datasets.user_files import in_order
 
 IMAGES = "images"
@@ -40,7 +40,7 @@ class WholeColumns(NamedTuple):
     - kind: IMAGES, TOKENS or ARRAYS
     - arrays: X, the extras of tokens, and Y if the targets are arrays too
     - titles: the name of each in the table
-    - texts: the other columns that are texts by their type, even if these are digits
+    - texts: the other columns that have no numbers by their type, even if their texts are digits
     - description: what was done to images
     """
 
@@ -76,16 +76,20 @@ def layout_of(reading: Reading, table: Table, whole: WholeColumns) -> Layout:
     return layout._replace(has_known_label=True, guess="")
 
 
-def sorted_owners(owners: Owners | None) -> Owners | None:
-    """Owners of files as if a column named them: in the order of their names, and scaled together."""
-    if owners is None:
-        return None
+def owners_of(samples: Samples, owners: Owners) -> Owners:
+    """The owners as an array of their names would give them: sorted, and scaled together."""
+    if samples.layout.owner is not None:  # it names the owners in a test file, too
+        samples.columns = samples.columns.adding({IS_PUBLIC: np.zeros(len(samples.columns), bool)})
     names = tuple(sorted(owners.names, key=lambda name: (in_order(name), name)))
     new_numbers = {name: number for number, name in enumerate(names)}
     numbers = tuple(
         NONE if old == NONE else new_numbers[owners.names[old]] for old in owners.coding.numbers
     )
-    return Owners(replace(owners.coding, numbers=numbers), names)
+    return Owners(
+        replace(owners.coding, numbers=numbers),
+        names,
+        own_tests=not samples.columns.are_public().any(),
+    )
 
 
 def mark_gaps(samples: Samples, whole: WholeColumns) -> list[int]:
@@ -119,7 +123,8 @@ def planned(
     reading = samples.reading
     titles = {Y: ", ".join(map(layout.name, layout.labels)), **whole.titles}
     part = Part(Columns(whole.arrays), titles)
-    if layout.labels and reading.wanted not in (NUMBERS, FLAGS):
+    lists_labels = reading.wanted == FLAGS and titles[Y] in whole.texts
+    if layout.label in samples.texts and not lists_labels:
         part = part.adding({Y: _stored_labels(samples, whole)})
 
     inputs.check_shape(reading, part)
@@ -130,13 +135,7 @@ def planned(
         (part,) = array_targets.shaped(reading, [part])
     samples.columns = samples.columns.adding(part.columns.arrays)
 
-    predicted: Targets | None
-    if Y in part.columns:
-        predicted = array_targets.planned(reading, _parts(samples.columns, titles, split))
-    else:
-        predicted = targets.planned(samples, features=[])
-    if isinstance(predicted, Classes):
-        predicted = replace(predicted, are_exact=layout.label in layout.kept)
+    predicted = _targets(samples, titles, split)
     has_target = have_targets(predicted, samples.columns)
     typed = inputs.planned(reading, _parts(samples.columns.only(has_target), titles, split))
 
@@ -170,6 +169,16 @@ def unused_note(samples: Samples, whole: WholeColumns) -> str:
     """A note on columns beside tokens that a model seems to need; else ''."""
     names = [*map(samples.layout.name, samples.layout.unused)]
     return tokens.unused_note(names) if whole.kind == TOKENS else ""
+
+
+def _targets(samples: Samples, titles: Mapping[str, str], split: Coding | float) -> Targets | None:
+    layout = samples.layout
+    if Y not in samples.columns:
+        return targets.planned(samples, features=[])
+    predicted = array_targets.planned(samples.reading, _parts(samples.columns, titles, split))
+    if isinstance(predicted, Classes):
+        return replace(predicted, are_exact=layout.label in layout.kept)
+    return replace(predicted, names=tuple(map(layout.name, layout.labels)))
 
 
 def _stored_labels(samples: Samples, whole: WholeColumns) -> np.ndarray:

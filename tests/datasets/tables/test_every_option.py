@@ -285,3 +285,9 @@ def test_an_option_for_another_shape_is_never_ignored_in_silence(tmp_path, optio
         [*usual.train_extras],
     )
     assert has_effect != any(f"data.{option} has no effect" in note for note in data.notes)
+
+
+def test_one_column_of_flags_can_be_predicted_from_whole_samples(tmp_path):
+    data = read("multi-label", **options_for(tmp_path, ".parquet", SHAPES["arrays"], Case({})))
+    assert data.train_y.tolist() == [[first_value(x) % 2] for x in data.train_x]
+    assert data.labels == ("label",)
