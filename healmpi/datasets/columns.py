@@ -71,7 +71,10 @@ class Columns:
         """Which cells are NaN or blank, or are arrays with a NaN: bool [rows, names]."""
         # One pass over the matrix is faster than one for each of its columns, unless they are few.
         if len(names) > 1 and all(name in self.in_matrix for name in names):
-            gaps = np.isnan(self.matrix).take([self.in_matrix[name] for name in names], axis=1)
+            is_nan = np.isnan(self.matrix)
+            if not is_nan.any():
+                return np.zeros((len(self), len(names)), bool)
+            gaps = is_nan.take([self.in_matrix[name] for name in names], axis=1)
             return gaps if self.rows is None else gaps[self.rows]
         gaps = np.empty((len(self), len(names)), bool)
         for index, name in enumerate(names):
@@ -80,7 +83,9 @@ class Columns:
 
     def are_filled(self, names: Sequence[Key]) -> np.ndarray:
         """Whether each row has no gap in these columns."""
-        return np.logical_not(self.gaps(names).any(axis=1))
+        is_filled = np.ones(len(self), bool)
+        is_filled[np.flatnonzero(self.gaps(names)) // len(names)] = False
+        return is_filled
 
     def are_public(self) -> np.ndarray:
         """The column IS_PUBLIC, which is optional."""

@@ -80,13 +80,13 @@ def complete_rows(samples: Samples, required: Sequence[int], is_labelled: np.nda
     Raises UsageError if fewer than half of the samples are left, or only one class.
     """
     layout = samples.layout
-    gaps = samples.columns.gaps(required)
-    is_complete = is_labelled & ~gaps.any(axis=1)
+    is_complete = is_labelled & samples.columns.are_filled(required)
     left = samples.spread.count(is_complete)
     total = samples.spread.size()
     are_few = 2 * left < total
     if left == total or not (are_few or (left > 1 and _leaves_one_class(samples, is_complete))):
         return is_complete
+    gaps = samples.columns.gaps(required)
     gap_counts = dict(zip(required, samples.spread.count(gaps).tolist(), strict=True))
     if not any(gap_counts.values()):
         return is_complete
