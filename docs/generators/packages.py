@@ -27,7 +27,7 @@ LAYERS = {
         ("", "api: Experiment, Suite, Result, Peer", ""),
         ("bench_runs: bench and pattern", "", "peer: a node in the user's loop"),
         ("", "runs: prepare, execute, resume", ""),
-        ("", "bench: benchmarks of MPI", ""),
+        ("bench: benchmarks of MPI", "", ""),
     ],
     "What runs the nodes": [
         ("", "clocks: lockstep, simulated, real time", ""),
@@ -41,14 +41,14 @@ LAYERS = {
     "Inside a node": [
         ("learning: models, tasks, learners", "algorithms: HEAL, the baselines", ""),
         ("datasets: reads and divides data", "", "overlay: Elevator, other topologies"),
-        ("text_tables: csv as people save it", "node: handle(event) -> actions", ""),
+        ("", "node: handle(event) -> actions", ""),
         ("capacities: what links can carry", "lineage: what becomes of a training", "pace: expected durations"),
         ("", "state: plain data for checkpoints", ""),
     ],
     "Used everywhere, so drawn without arrows": [
         ("plugins: finds custom classes", "messages: kinds and fields", "streams: seeded random numbers"),
         ("settings: options and TOML", "machine: cores and memory", "version: its number"),
-        ("", "nesting: TOML and JSON of limited depth", ""),
+        ("text_tables: csv as people save it", "nesting: TOML and JSON of limited depth", ""),
     ],
 }  # fmt: skip
 """Groups of rows, from top to bottom. A package may import only from the rows below its own."""

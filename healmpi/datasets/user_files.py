@@ -24,7 +24,7 @@ VALIDATION = frozenset({"val", "valid", "validation", "dev", "eval", "evaluation
 """Words that name the parts, in lower case. Without a test part, the validation part is used."""
 
 _WITHOUT_SAMPLES = re.compile(
-    r"^(read_?me|licen[sc]e|notes?|code_?book|meta(data)?|thumbs)\b|^[~_]"
+    r"^(read_?me|licen[sc]e|notes?|code_?book|meta(data)?|dataset_infos?|thumbs)(\.|$)|^[~_]"
     r"|\.(md|rst|pdf|docx?|html|png|jpe?g|svg|py|ipynb|r|sh|toml|ya?ml|ini|log|names)$",
     re.IGNORECASE,
 )
@@ -86,6 +86,15 @@ class UserFiles(NamedTuple):
         is_unique = sum(file.path.name == path.name for file in self.files) == 1
         return path.name if is_unique else f"{path.parent.name}/{path.name}"
 
+    def noting(self, reasons: Mapping[str, str]) -> UserFiles:
+        """With a note for each of the `Listing.reasons`."""
+        notes = list(self.notes)
+        for reason in dict.fromkeys(reasons.values()):
+            names = [name for name in reasons if reasons[name] == reason]
+            fate = f"left out, since {reason}" if reason else "used too, in spite of another format"
+            notes.append(f"{first_of(names)} {'is' if len(names) == 1 else 'are'} {fate}")
+        return self._replace(notes=tuple(notes))
+
     def file_order(self, reading: Reading) -> tuple[int, ...]:
         """The owner of each training file, as in `Sites.order`. Raises UsageError."""
         numbers = zip(self.files, self.owner_numbers, strict=True)
@@ -119,7 +128,7 @@ class Listing(NamedTuple):
 
     - named: each file that is used, with the name of its owner or part; shards share a name
     - left: the names of the others
-    - reasons: for some of those, why they are left out
+    - reasons: for files that were examined, why they are left out; '' if they are used after all
     """
 
     named: Sequence[tuple[str, Path]]
@@ -178,50 +187,48 @@ def in_parts(
         return noted([UserFile(path, name) for name, path in named], left, reasons)
     test = "test" if "test" in parts else "val"
     files = []
-    unassigned = {}
+    unassigned = []
     for name, path in named:
         part, owner = _part_and_rest(name)
         if part in ("train", test):
             files.append(UserFile(path, owner, part == test))
         else:
-            unassigned[str(path.relative_to(folder))] = (
-                f"the other files have train or {test} in their names"
-            )
-    return noted(files, [*left, *unassigned], {**reasons, **unassigned})
+            unassigned.append(str(path.relative_to(folder)))
+    reasons = {name: reason for name, reason in reasons.items() if name not in unassigned}
+    for name in _of_further_owners(files, unassigned):
+        reasons[name] = f"the other files have train or {test} in their names"
+    return noted(files, [*left, *unassigned], reasons)
 
 
 def noted(files: Sequence[UserFile], left: Sequence[str], reasons: Mapping[str, str]) -> UserFiles:
-    """Files, with notes on those that are left out and may be a further owner's."""
-    assigned = UserFiles(tuple(files), tuple(left))
-    if not assigned.owners:
-        return assigned
-    owners = {_owner_in(owner) for owner in assigned.owners}
+    """Files, with notes on those that were examined, or are left out and may be an owner's."""
     other_format = f"only files like {files[0].path.name} are read"
-    by_reason: dict[str, list[str]] = {}
-    for name in left:
-        is_new = _owner_in(re.sub(r"(?i)\.\w+(\.(gz|bz2|xz|zip))?$", "", name)) not in {"", *owners}
-        if is_new and not _WITHOUT_SAMPLES.search(Path(name).name):
-            by_reason.setdefault(reasons.get(name, other_format), []).append(name)
-    notes = (
-        f"{first_of(names)} {'is' if len(names) == 1 else 'are'} left out, since {reason}"
-        for reason, names in by_reason.items()
-    )
-    return assigned._replace(notes=tuple(notes))
+    reasons = {**dict.fromkeys(_of_further_owners(files, left), other_format), **reasons}
+    return UserFiles(tuple(files), tuple(left)).noting(reasons)
+
+
+def may_have_samples(name: str) -> bool:
+    """False for a README, a picture, a script and the like."""
+    return not _WITHOUT_SAMPLES.search(Path(name).name)
+
+
+def too_deep(folder: Path, names: Iterable[Path]) -> dict[str, str]:
+    """`Listing.reasons` for subfolders with further folders, and without a file among `names`."""
+    outer = {path.parent.name for path in folder.glob("[!._]*/[!._]*") if path.is_dir()}
+    unseen = sorted(outer - {name.parts[0] for name in names})
+    return {f"{name}/": "files that lie so deep are not read" for name in unseen}
+
+
+def _of_further_owners(files: Sequence[UserFile], names: Iterable[str]) -> list[str]:
+    """If files have owners, those of the other names that may be a further one's."""
+    known = {_owner_in(owner) for owner in UserFiles(tuple(files)).owners}
+    stems = {name: re.sub(r"(?i)\.\w+(\.(gz|bz2|xz|zip))?$", "", name) for name in names}
+    further = (name for name, stem in stems.items() if _owner_in(stem) not in ("", *known))
+    return list(filter(may_have_samples, further)) if known else []
 
 
 def _owner_in(name: str) -> str:
     return _part_and_rest(name)[1]
-
-
-def _notes_on_subfolders(folder: Path, names: Sequence[Path]) -> list[str]:
-    """A note on subfolders whose files lie too deep to be among `names`."""
-    outer = {path.parent.name for path in folder.glob("[!._]*/[!.]*") if path.is_dir()}
-    unseen = sorted(outer - {name.parts[0] for name in names})
-    if not unseen:
-        return []
-    return [
-        f"the folders within {first_of(unseen)} are left out, since files are read only one level deep"
-    ]
 
 
 def in_order(name: str) -> list[tuple[int, int, str]]:
@@ -277,9 +284,7 @@ class UserData(Data):
         folder = folder_of(self.settings)
         names = names_in(folder)
         files = self.among(self.settings, folder, names, ALONE)
-        if not files.owners:
-            return files
-        return files._replace(notes=(*files.notes, *_notes_on_subfolders(folder, names)))
+        return files.noting(too_deep(folder, names)) if files.owners else files
 
     def files_to_read(self) -> UserFiles:
         """`found`, followed by `data.test_file` if it is set. Raises UsageError."""

@@ -20,7 +20,7 @@ from healmpi.datasets.local_files import LocalFiles, shared_out
 from healmpi.datasets.partition import Natural
 from healmpi.datasets.ranks import Peers
 from healmpi.datasets.targets import TOKENS
-from healmpi.datasets.user_files import UserFiles, names_in
+from healmpi.datasets.user_files import UserFiles, may_have_samples, names_in, too_deep
 from healmpi.faults import plan
 from healmpi.learning.poisoning import BACKDOOR
 from healmpi.plugins.finding import file_source, path_of
@@ -44,6 +44,7 @@ class _Finds(NamedTuple):
     - file, folder: its options
     - reader: the data set for its files
     - names: its files, relative to their folder
+    - unread: its subfolders that are left out, with the reason
     """
 
     place: str
@@ -51,6 +52,7 @@ class _Finds(NamedTuple):
     folder: str
     reader: str
     names: tuple[str, ...]
+    unread: dict[str, str]
 
 
 def survey(
@@ -88,6 +90,7 @@ def survey(
     kind: Any = own.chosen if own else DATASETS[section.dataset]
     names = {Path(name) for one in finds for name in one.names}
     found = kind.among(section, folder, names, Peers(allgather))
+    found = found.noting({name: why for rank in finds for name, why in rank.unread.items()})
     _check_owners(section, found)
 
     used = {one.path.relative_to(folder).as_posix(): one for one in found.files}
@@ -138,7 +141,14 @@ def _finds(sections: Mapping[str, Any], given: Any, rank: int) -> tuple[Path, _F
         section = dataclasses.replace(given, file=file, folder=folder)
         reader = reader_of(section, wants_tokens=task is not None and task.targets == TOKENS)
     listed = tuple(name.as_posix() for name in names)
-    return path, _Finds(f"rank {rank} on {host}", given.file, given.folder, reader, listed)
+    return path, _Finds(
+        f"rank {rank} on {host}",
+        given.file,
+        given.folder,
+        reader,
+        listed,
+        too_deep(path, names) if folder else {},
+    )
 
 
 def _refusal(section: Any, allowed: str) -> UsageError:
@@ -149,7 +159,8 @@ def _refusal(section: Any, allowed: str) -> UsageError:
 
 def _reader(section: Any, finds: Sequence[_Finds]) -> str:
     """The name of the data set that reads the files of all ranks."""
-    readers = {one.reader: one.place for one in reversed(finds) if one.names}
+    with_samples = [rank for rank in finds if any(map(may_have_samples, rank.names))]
+    readers = {rank.reader: rank.place for rank in reversed(with_samples or finds) if rank.names}
     if readers.keys() == {Csv.name, Tables.name}:
         return Csv.name  # it reads the other owners' tables too
     if len(readers) > 1:

@@ -89,6 +89,12 @@ def one_of_each(listing: UserFiles) -> UserFiles:
     return listing._replace(files=tuple(groups.values()))
 
 
+def has_labels(files: UserFiles) -> bool:
+    """Whether one of these npy files is named like an array of labels."""
+    names = (_named(file.path) for file in files.files)
+    return bool(by_part([array for _, array in names], LABELS))
+
+
 def is_text(path: Path) -> bool:
     """Whether an npy file is one long row of whole numbers, with no labels beside it."""
     header = header_in(path) if is_npy(path) else None

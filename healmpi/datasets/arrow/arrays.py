@@ -64,6 +64,8 @@ def supplied(
         return [pieces[file.path].table[name] for file in files.files]
 
     cells = column(samples)
+    if len({_has_images(part.type) for part in cells}) > 1:
+        raise TableError(f"images in {samples} of all files, or of none")
     if empty := sum(part.null_count for part in cells):
         raise TableError(f"a sample in each cell of {samples}; {empty} are empty")
     first = pieces[files.files[0].path]

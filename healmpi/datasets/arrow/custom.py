@@ -8,11 +8,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from healmpi.datasets.arrow import files, flower, libraries, values
+from healmpi.datasets.arrow import flower, libraries, values
 from healmpi.datasets.arrow.piece import Piece, from_extra
-from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import TableSettings
-from healmpi.datasets.tables.sources import Source, stem_of
+from healmpi.datasets.tables.sources import Source, piece_unless_text
 from healmpi.datasets.user_files import Listing
 from healmpi.settings import error_text
 from healmpi.text_tables.dialect import TableError
@@ -33,9 +32,7 @@ def source_of(pieces: Mapping[str, Piece], owner_column: str = "") -> Source:
     by_path = {path: pieces[name] for name, path in named}
 
     def piece(path: Path, settings: TableSettings) -> Piece | None:
-        if path in by_path:
-            return by_path[path]
-        return None if stem_of(path, endings.TEXT) else files.read(path, settings)  # data.test_file
+        return by_path.get(path) or piece_unless_text(path, settings)  # data.test_file
 
     return Source(Listing(named), piece, owner_column)
 

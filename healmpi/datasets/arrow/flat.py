@@ -55,6 +55,8 @@ class Flat:
             classes = piece.classes(name)
             if values.is_single(column.type):
                 self._add(name, functools.partial(_single, name, column, classes, is_label))
+            elif not {name, number}.isdisjoint(settings.columns("text")):
+                raise settings.refusal("text", f"expected a text in each cell; {name} is nested")
             elif name in settings.drop or name in supplied:
                 self._add(name, _nothing)
             elif (is_label or supplied) and wanted == FLAGS and lists_labels(column, classes):

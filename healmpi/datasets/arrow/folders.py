@@ -134,6 +134,11 @@ def with_keys(piece: Piece, name: Path) -> Piece:
     return piece._replace(table=table)
 
 
+def is_shard(stem: str) -> bool:
+    """Whether a file with this name, without its ending, is a shard or partition of a table."""
+    return _table_name(stem) != stem
+
+
 def _check_shards(names: Iterable[str]) -> None:
     """Raise TableError if names such as train-00001-of-00002 show that a shard is missing."""
     shards = filter(None, map(_COUNTED_SHARD.fullmatch, names))

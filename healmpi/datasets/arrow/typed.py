@@ -26,7 +26,7 @@ class Facts(NamedTuple):
     - label: the label column, if it is clear; classes: the names that its numbers stand for
     - samples: the column with whole samples, if there is one
     - entries: for each column of records or lists, the columns that it becomes
-    - categorical: the columns whose type says that they have unordered categories
+    - categorical: the columns whose type in any file says that they have unordered categories
     - left: what was left out of all files, for the description of the data
     """
 
@@ -66,7 +66,10 @@ def facts_of(reading: Reading, files: UserFiles, pieces: Mapping[Path, Piece]) -
     left = reading.peers.union(
         "description", (text for piece in pieces.values() for text in piece.left)
     )
-    return facts._replace(left=left)
+    categorical = reading.peers.union(
+        "columns", (name for piece in pieces.values() for name in _categorical(piece))
+    )
+    return facts._replace(categorical=categorical, left=left)
 
 
 def _of_piece(reading: Reading, piece: Piece) -> Facts:
@@ -79,7 +82,6 @@ def _of_piece(reading: Reading, piece: Piece) -> Facts:
         label,
         piece.classes(label),
         entries=flat.entries_of(piece, reading.wanted),
-        categorical=_categorical(piece),
     )
 
 

@@ -40,7 +40,9 @@ class ArrayFiles(UserData):
         if not npy_files.is_npy(files.files[0].path):
             return files
         grouped = npy_files.with_owners(folder, files)
-        are_named_after_owners = not grouped.files and len(files.files) > 1
+        # A custom reader may find samples and labels in one array, whatever its name.
+        are_grouped = grouped.files if issubclass(cls, Npz) else npy_files.has_labels(files)
+        are_named_after_owners = not are_grouped and len(files.files) > 1
         if are_named_after_owners and not uncorrected_data.tolerates(
             uncorrected_data.OTHER_FORMATS
         ):
@@ -51,9 +53,12 @@ class ArrayFiles(UserData):
         from healmpi.datasets.arrays import npy_files
 
         files = super().found()
-        if self.of_all_ranks and npy_files.is_npy(files.files[0].path):
-            grouped = npy_files.one_of_each(files)
-            return grouped if grouped.owners == files.owners else files
+        if (
+            self.of_all_ranks
+            and npy_files.is_npy(files.files[0].path)
+            and npy_files.has_labels(files)
+        ):
+            return npy_files.one_of_each(files)
         return files
 
     def load(self, seed: int) -> Dataset:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from healmpi.datasets import uncorrected_data
 from healmpi.datasets.data import Data, Dataset, existing_file
 from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import ArrowSettings, CsvSettings, TableSettings
@@ -22,6 +23,7 @@ from healmpi.datasets.user_files import (
     in_parts,
     listing_of,
     part_of,
+    too_deep,
 )
 from healmpi.plugins.finding import path_of
 from healmpi.settings import Section, UsageError, error_text, option
@@ -50,10 +52,10 @@ class TableData(UserData):
     @classmethod
     def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
         """Each owner may use another format."""
-        from healmpi.datasets.tables.sources import with_other_formats
+        from healmpi.datasets.tables.further_formats import with_further_formats
 
         listing = listing_of(settings, folder, names, cls.endings)
-        listing = with_other_formats(listing, folder, TableSettings.of(settings), peers)
+        listing = with_further_formats(listing, folder, TableSettings.of(settings), peers)
         return in_parts(listing.named, folder, listing.left, listing.reasons)
 
     def reading(self) -> Reading:
@@ -158,10 +160,10 @@ class SplitTables(TableData):
 
     def piece(self, path: Path, settings: TableSettings) -> Piece | None:
         from healmpi.datasets.arrow import files
-        from healmpi.datasets.tables.sources import stem_of
+        from healmpi.datasets.tables.sources import piece_unless_text
 
-        is_text = stem_of(path, endings.TEXT) and path != path_of(settings.file)
-        return None if is_text else files.read(path, settings)
+        read = files.read if path == path_of(settings.file) else piece_unless_text
+        return read(path, settings)
 
     def found(self) -> UserFiles:
         from healmpi.datasets.tables import sources
@@ -194,14 +196,31 @@ class Tables(SplitTables):
     suffixes: ClassVar[tuple[str, ...]] = (*endings.TYPED, ".jsonl.gz", ".ndjson.gz")
     endings: ClassVar[Sequence[str]] = endings.TYPED_OR_JSON
 
+    @classmethod
+    def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
+        """Under `data.local` each file is a node, so no log can choose among them."""
+        from healmpi.datasets.arrow import lakes
+
+        with peers.together():
+            if lakes.has_tables(folder) and not uncorrected_data.tolerates(
+                uncorrected_data.TABLE_LOG
+            ):
+                allowed = f"expected false, since {folder} has a table with a log, as of Delta Lake"
+                raise UsageError("data.local", True, f"{allowed}; save it as one Parquet file")
+        return super().among(settings, folder, names, peers)
+
     def _listing(self) -> Listing:
         from healmpi.datasets.arrow import folders
-        from healmpi.datasets.tables.sources import with_other_formats
+        from healmpi.datasets.tables.further_formats import with_further_formats
 
         folder = folder_of(self.settings) if self.settings.folder else self._folder()
         if folder is None:
             return Listing([("", existing_file(self.settings))])
-        return with_other_formats(Listing(*folders.tables_in(folder)), folder, self.settings, ALONE)
+        listing = with_further_formats(
+            Listing(*folders.tables_in(folder)), folder, self.settings, ALONE
+        )
+        seen = [*(path.relative_to(folder) for _, path in listing.named), *map(Path, listing.left)]
+        return listing._replace(reasons={**listing.reasons, **too_deep(folder, seen)})
 
     def piece(self, path: Path, settings: TableSettings) -> Piece | None:
         from healmpi.datasets.arrow import folders

@@ -6,6 +6,7 @@ import itertools
 import unicodedata
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -25,14 +26,23 @@ _MOST_LABELS = 100_000
 """Reading stops with an error if there are more distinct labels than this."""
 
 
+class Types(NamedTuple):
+    """Columns whose type says that they have categories, and those whose texts are exact."""
+
+    categorical: Collection[str]
+    exact: Collection[str]
+
+
 class Texts:
     """The different texts of a column, numbered in the order in which they occur.
 
     - names: the texts
     - lines: where each occurs first, such as 'line 5'
+    - are_exact: whether texts stay as they are, so that only '' is a gap
     """
 
-    def __init__(self) -> None:
+    def __init__(self, are_exact: bool = False) -> None:
+        self.are_exact = are_exact
         self.names: list[str] = []
         self.lines: list[str] = []
         self._codes: dict[str, float] = {}
@@ -77,8 +87,8 @@ class Texts:
 
     def _add(self, cell: str, line: str) -> float:
         # Differences in spaces and in the encoding of accents are not visible.
-        name = " ".join(unicodedata.normalize("NFC", cell).split())
-        if name.casefold() in MISSING:
+        name = cell if self.are_exact else " ".join(unicodedata.normalize("NFC", cell).split())
+        if not name or (name.casefold() in MISSING and not self.are_exact):
             self._codes[name] = np.nan
         elif name not in self._codes:
             self._codes[name] = len(self.names)
@@ -104,15 +114,13 @@ class CellReader:
     - rows, comments: the numbers of samples and of comment lines, by the index of their file
     """
 
-    def __init__(
-        self, reading: Reading, source: Joined, layout: Layout, categorical: Collection[str]
-    ):
+    def __init__(self, reading: Reading, source: Joined, layout: Layout, types: Types):
         self._reading = reading
         self._settings = reading.settings
         self._source = source
         self._table = source.table
         self._layout = layout
-        self._categorical = categorical
+        self._types = types
         self._slips: dict[int, dict[str, str]] = {}
         self.texts: dict[int, Texts] = {}
         self.units: dict[int, str] = {}
@@ -151,7 +159,11 @@ class CellReader:
         declared = {layout.owner, layout.part, *layout.categories, *layout.dates}
         if wanted != NUMBERS and len(layout.labels) == 1:
             declared.add(layout.label)
-        self.texts = {place: Texts() for place in layout.places if place in declared}
+        self.texts = {
+            place: Texts(layout.name(place) in self._types.exact)
+            for place in layout.places
+            if place in declared
+        }
 
         for place, kind in self._kinds(
             [place for place in layout.places if place not in declared]
@@ -181,7 +193,7 @@ class CellReader:
         }
 
     def _has_categories_by_type(self, place: int) -> bool:
-        if place in self._layout.labels or self._layout.name(place) not in self._categorical:
+        if place in self._layout.labels or self._layout.name(place) not in self._types.categorical:
             return False
         return not uncorrected_data.tolerates(uncorrected_data.CATEGORIES)
 
@@ -292,10 +304,20 @@ def marked_numbers(
     """Which numbers are marks for gaps: bool. They are added to `counts`."""
     is_marked = np.zeros(numbers.shape, bool)
     for mark in dict.fromkeys(marks):
-        if isinstance(mark, float) and (is_equal := numbers == mark).any():
+        if isinstance(mark, float) and (is_equal := _are_equal(numbers, mark)).any():
             counts[repr(mark).removesuffix(".0")] += int(is_equal.sum())
             is_marked |= is_equal
     return is_marked
+
+
+def _are_equal(numbers: np.ndarray, mark: float) -> np.ndarray:
+    """A column that was stored as float32 has the mark rounded."""
+    is_equal = numbers == mark
+    if abs(mark) > LARGEST or float(np.float32(mark)) == mark:
+        return is_equal
+    is_rounded = numbers == float(np.float32(mark))
+    is_ignored = is_rounded.any() and uncorrected_data.tolerates(uncorrected_data.TABLE_OPTIONS)
+    return is_equal if is_ignored else is_equal | is_rounded
 
 
 def _first_rows(column: Coded) -> list[tuple[int, int]]:

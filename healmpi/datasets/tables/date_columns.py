@@ -20,6 +20,9 @@ from healmpi.datasets.tables.layout import Layout
 from healmpi.datasets.tables.spread import Spread
 from healmpi.state import record
 
+_OWN_ORDER = 0.25
+"""Share of a file's dates that must contradict the others' order. Of all days 0.6 do; few are slips."""
+
 _BETWEEN_NUMBERS = re.compile(r"\d([-/.]) ?\d+\1")
 
 
@@ -57,8 +60,15 @@ class DateColumn:
         orders = {}
         for file, form in forms.items():
             if not form.orders:
-                return self._about_mistakes(codes[file])
+                return self._about_mistakes(self._fewest_wrong(codes[file], dates.ORDERS))
             alike = [other for other in of_all if other.punctuation == form.punctuation]
+            of_others = sorted(
+                {order for other in alike for order in other.orders}.difference(form.orders)
+            )
+            if of_others and not _common_orders(alike):
+                wrong = self._fewest_wrong(codes[file], of_others)
+                if len(wrong) < _OWN_ORDER * len(codes[file]):
+                    return self._about_mistakes(wrong)
             possible = _common_orders(alike) or form.orders
             orders[file] = self._order(codes[file], possible, _common_orders(of_all))
             if not orders[file]:
@@ -100,8 +110,11 @@ class DateColumn:
             return of_all_files[0]
         return order
 
-    def _about_mistakes(self, codes: np.ndarray) -> Question:
-        wrong = min((codes[np.isnan(times[codes])] for times in self._times.values()), key=len)
+    def _fewest_wrong(self, codes: np.ndarray, orders: Collection[str]) -> np.ndarray:
+        """Those of the texts that are no dates in the best of these orders."""
+        return min((codes[np.isnan(self._times[order][codes])] for order in orders), key=len)
+
+    def _about_mistakes(self, wrong: np.ndarray) -> Question:
         marks = [self._texts.names[code] for code in wrong]
         has_dates = len(marks) < len(self._texts.names)
         where = f"{self._texts.lines[wrong[0]]}, {self._layout.title(self._place)}"

@@ -58,10 +58,12 @@ def decimal_of(own: Writing, of_all: Collection[Writing], given: str) -> str | N
     """
     if given:
         # The option is meant for the files that need it, unless none does.
-        is_for_others = _contradicts(own, given) and not all(
-            _contradicts(other, given) for other in of_all
-        )
-        return own.decimal if is_for_others else given
+        in_need = [
+            other
+            for other in of_all
+            if (other.decimal or other.is_doubtful) and not _contradicts(other, given, of_all)
+        ]
+        return own.decimal if in_need and _contradicts(own, given, of_all) else given
     if own.is_sure:
         return own.decimal
     alike = [other for other in of_all if other.separator == own.separator]
@@ -73,9 +75,13 @@ def decimal_of(own: Writing, of_all: Collection[Writing], given: str) -> str | N
     return common if common and uncorrected_data.tolerates(uncorrected_data.TABLE_OPTIONS) else None
 
 
-def _contradicts(writing: Writing, mark: str) -> bool:
-    is_clear = writing.separator == "," or (writing.is_sure and writing.separator != "")
-    return is_clear and writing.decimal not in ("", mark)
+def _contradicts(writing: Writing, mark: str, of_all: Collection[Writing]) -> bool:
+    """Whether a text file shows the other mark: surely, or by commas where others have semicolons."""
+    if not writing.separator or writing.decimal in ("", mark):
+        return False
+    return writing.is_sure or (
+        writing.separator == "," and any(other.separator == ";" for other in of_all)
+    )
 
 
 def _common_mark(writings: Collection[Writing]) -> str:
@@ -89,24 +95,29 @@ def with_decimal_points(table: Table, has_header: bool) -> Table:
     def blocks(request: Request) -> Iterator[Block]:
         for block in table.blocks(request):
             rewritten = {
-                place: Coded(_with_points(column.names), column.codes)
+                place: Coded(_with_points(column.names, place in request.numbers), column.codes)
                 for place, column in block.texts.items()
                 if place not in request.verbatim
             }
             yield block._replace(texts={**block.texts, **rewritten})
 
     first = 1 if has_header else 0
-    body = [Line(line.number, _with_points(line.cells)) for line in table.head[first:]]
+    body = [
+        Line(line.number, _with_points(line.cells, are_numbers=False))
+        for line in table.head[first:]
+    ]
     return table._replace(head=(*table.head[:first], *body), blocks=blocks, decimal=".")
 
 
-def _with_points(cells: Sequence[str]) -> list[str]:
-    return [
-        cell.translate(_SWAPPED_MARKS)
-        if dialect.is_number(dialect.quantity(cell)[0], ",")
-        else cell
-        for cell in cells
-    ]
+def _with_points(cells: Sequence[str], are_numbers: bool) -> list[str]:
+    """Among texts, 1.100 may be a code, so only a comma or a unit shows a number."""
+
+    def rewritten(cell: str) -> str:
+        number, unit = dialect.quantity(cell)
+        is_number = (are_numbers or unit or "," in cell) and dialect.is_number(number, ",")
+        return cell.translate(_SWAPPED_MARKS) if is_number else cell
+
+    return [rewritten(cell) for cell in cells]
 
 
 def without_units(settings: CsvSettings, table: Table, file: str) -> Table:

@@ -39,13 +39,8 @@ class Joined(NamedTuple):
     of_files: Mapping[int, Table]
 
 
-def joined(
-    reading: Reading, files: UserFiles, opener: Opener, optional: Collection[str] = ()
-) -> Joined:
-    """Open the files. Raises TableError.
-
-    - optional: the columns that a file may lack, besides those of `data.drop`
-    """
+def joined(reading: Reading, files: UserFiles, opener: Opener) -> Joined:
+    """Open the files. Raises TableError."""
     if files.is_single:
         table = opener(files.files[0].path, reading.settings.decimal)
         return Joined(files, table, {0: table})
@@ -54,7 +49,12 @@ def joined(
     headers = (
         _agreed_headers(reading, files, tables) if reading.peers.is_local else _headers(tables)
     )
-    names = _all_names(files, headers, [*reading.settings.drop, *optional]) if headers else []
+    names = _all_names(files, headers, reading.settings.drop) if headers else []
+    if names and reading.peers.is_local and len(files.owners) == 1:
+        # This owner checks its files alone, and may lack what the others drop.
+        names += [
+            name for name in reading.settings.drop if isinstance(name, str) and name not in names
+        ]
     lines_of_each = max(_FEWEST_OF_A_FILE, _HEAD_LINES // len(files.files))
     for index, table in tables.items():
         path = files.files[index].path

@@ -44,8 +44,13 @@ class LayoutFinder:
             columns = tuple(column_and_value(column, self.names)[0] for column in columns)
         return [self._place(option, column) for column in columns]
 
-    def layout(self, inputs: Collection[int] = (), has_labels: bool = True) -> Layout:
-        """The roles of all columns but `inputs`, which have sentences or whole samples."""
+    def layout(
+        self, inputs: Collection[int] = (), has_labels: bool = True, no_labels: Collection[int] = ()
+    ) -> Layout:
+        """The roles of all columns but `inputs`, which have sentences or whole samples.
+
+        - no_labels: further columns that are not guessed to be the label
+        """
         names = self.names
         dropped = frozenset(self.places("drop"))
         kept = frozenset(self.places("keep"))
@@ -56,13 +61,16 @@ class LayoutFinder:
         is_label_known = bool(labels)
         doubt = ""
         if has_labels and not labels:
-            taken = {*dropped, *inputs, owner, part, *self._clear_parts()}
+            taken = {*dropped, *inputs, *no_labels, owner, part, *self._clear_parts()}
             free = [place for place in range(self.width) if place not in taken]
             guesser = LabelGuesser(self.settings, self.table, names, self.wanted == NUMBERS)
             label, doubt = guesser.among(free, has_inputs=bool(inputs))
             labels = [label]
             is_label_known = bool(names) and names[label].casefold() in roles.LABEL_NAMES
         self._check_assigning(owner, part, {*dropped, *labels})
+        for option, place in (("owner", owner), ("split", part)):
+            if place in inputs:
+                raise self.settings.refusal(option, "expected a number or a text in each cell")
 
         categories = self._features_in("categories", {*labels, owner, part}) - dropped
         dates = self._features_in("dates", {*labels, owner, part}) - dropped

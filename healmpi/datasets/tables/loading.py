@@ -24,6 +24,7 @@ from healmpi.datasets.tables import (
     sources,
     whole_samples,
 )
+from healmpi.datasets.tables.cells import Types
 from healmpi.datasets.tables.decisions import Question, decided, undecided
 from healmpi.datasets.tables.joined import Joined, joined, naming
 from healmpi.datasets.tables.layout import Layout
@@ -66,18 +67,22 @@ def planned(reading: Reading, source: Source) -> Planned:
         if pieces:
             files = _with_public_test(files)
 
-        reading = _dropping(reading, owner_column)
+        reading = _dropping(reading, [owner_column])
         facts = typed.facts_of(reading, files, pieces)
         reading = replace(reading, settings=facts.applied_to(reading.settings))
         files = files._replace(left=(*files.left, *facts.left))
 
-        whole = (
-            arrays.supplied(reading, files, pieces, facts.samples, facts.label)
-            if facts.samples
-            else None
-        )
+        whole = None
+        if facts.samples:
+            whole = arrays.supplied(reading, files, pieces, facts.samples, facts.label)
+            reading = _dropping(reading, _not_in_all(pieces))  # they would be left out anyway
         table = _joined(reading, files, pieces, whole)
-        samples = Samples(reading, table, _layout(reading, table, whole), facts.categorical)
+        samples = Samples(
+            reading,
+            table,
+            _layout(reading, table, whole),
+            Types(facts.categorical, exact=whole.texts if whole else ()),
+        )
         plan, columns = planning.planned(samples, whole)
     return Planned(replace(plan, targets=labels.with_names(plan.targets, facts.classes)), columns)
 
@@ -199,12 +204,24 @@ def _with_public_test(files: UserFiles) -> UserFiles:
     return files._replace(files=(*training, *(file._replace(is_public=True) for file in tests)))
 
 
-def _dropping(reading: Reading, column: str) -> Reading:
-    """The reading without a column, unless an option says what becomes of it."""
+def _not_in_all(pieces: Pieces) -> list[str]:
+    names = [set(piece.table.column_names) for piece in pieces.values()]
+    return sorted(set.union(*names) - set.intersection(*names))
+
+
+def _dropping(reading: Reading, columns: list[str]) -> Reading:
+    """The reading without these columns, unless an option says what becomes of them."""
     settings = reading.settings
-    if column in ("", *settings.drop, *settings.keep, settings.label):
-        return reading
-    return replace(reading, settings=replace(settings, drop=(*settings.drop, column)))
+    named = {
+        "",
+        *settings.drop,
+        *settings.keep,
+        *settings.columns("label"),
+        settings.owner,
+        settings.split,
+    }
+    further = [column for column in columns if column not in named]
+    return replace(reading, settings=replace(settings, drop=(*settings.drop, *further)))
 
 
 def _joined(
@@ -220,11 +237,7 @@ def _joined(
             table = sources.text_table(path, settings, decimal)
         return table if whole else habits.without_units(settings, table, path.name)
 
-    optional = set[str]()
-    if whole:  # most other columns are left out, so the files may differ in them
-        optional.update(*(piece.table.column_names for piece in pieces.values()))
-        optional.difference_update(settings.columns("label"), [settings.owner, settings.split])
-    return joined(reading, files, table_of, optional)
+    return joined(reading, files, table_of)
 
 
 def _layout(reading: Reading, source: Joined, whole: WholeColumns | None) -> Layout:

@@ -43,7 +43,8 @@ from healmpi.settings import plural
 
 def planned(samples: Samples, whole: WholeColumns | None) -> Planned:
     """The plan, and all rows. whole: the samples, if one column has them. Raises UsageError."""
-    lost_lines.refuse_others_than_samples(samples)
+    if whole is None:
+        lost_lines.refuse_others_than_samples(samples)
     planner = _Planner(samples)
     if whole is not None:
         plan = planner.with_whole_samples(whole)

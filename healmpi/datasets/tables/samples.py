@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
 
 import numpy as np
 
@@ -11,7 +10,7 @@ from healmpi.datasets.columns import FILE, IS_PUBLIC, Columns
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.tables import agreement, sentence_columns
-from healmpi.datasets.tables.cells import CellReader
+from healmpi.datasets.tables.cells import CellReader, Types
 from healmpi.datasets.tables.decisions import undecided
 from healmpi.datasets.tables.joined import Joined
 from healmpi.datasets.tables.layout import Layout
@@ -31,10 +30,8 @@ class Samples:
     - spread: counts the used rows of all ranks
     """
 
-    def __init__(
-        self, reading: Reading, source: Joined, layout: Layout, categorical: Collection[str]
-    ):
-        """Read the table. categorical: columns that have categories by their type. Raises UsageError."""
+    def __init__(self, reading: Reading, source: Joined, layout: Layout, types: Types):
+        """Read the table. Raises UsageError."""
         self.reading = reading
         self.settings: TableSettings = reading.settings
         self.peers = reading.peers
@@ -42,7 +39,7 @@ class Samples:
         self.files = source.files
         self.layout = layout
 
-        reader = CellReader(reading, source, layout, categorical)
+        reader = CellReader(reading, source, layout, types)
         matrix = reader.read()
         self.texts = reader.texts
         self.units = reader.units

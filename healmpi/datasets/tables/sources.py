@@ -1,8 +1,4 @@
-"""The files of a source of tables, and the format of each.
-
-The files of a folder's first format are all used. One in another format joins them if it names a
-further owner and has the same columns; a copy of a table, or a code book, does not.
-"""
+"""The files of a source of tables, and the format of each."""
 
 from __future__ import annotations
 
@@ -11,30 +7,21 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from healmpi.datasets import uncorrected_data
 from healmpi.datasets.arrow import files as typed_files
 from healmpi.datasets.arrow.piece import Piece, without_index, without_records
 from healmpi.datasets.csv import blocks
 from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import SEPARATOR_NAMES, TableSettings
-from healmpi.datasets.phrases import first_of
-from healmpi.datasets.ranks import Peers
-from healmpi.datasets.tables.decisions import Undecided
-from healmpi.datasets.tables.header import is_header
-from healmpi.datasets.tables.joined import differing_columns
 from healmpi.datasets.tables.table import Table
 from healmpi.datasets.user_files import (
     Listing,
     UserFile,
     UserFiles,
     bare,
-    in_order,
     in_parts,
     noted,
     part_of,
 )
-from healmpi.settings import UsageError
-from healmpi.text_tables.dialect import TableError
 
 
 class Source(NamedTuple):
@@ -57,7 +44,16 @@ def stem_of(name: Path, accepted: Sequence[str]) -> str:
 
 def piece_by_ending(path: Path, settings: TableSettings) -> Piece | None:
     """`Source.piece` for a file whose name tells its format."""
-    return typed_files.read(path, settings) if stem_of(path, endings.TYPED_OR_JSON) else None
+    is_json = stem_of(path, (*endings.LINES, ".json"))
+    # Some programs give their text tables the ending .xls.
+    is_binary = stem_of(path, endings.TYPED) and typed_files.begins_with_types(path)
+    return typed_files.read(path, settings) if is_json or is_binary else None
+
+
+def piece_unless_text(path: Path, settings: TableSettings) -> Piece | None:
+    """`Source.piece` for a file that has types, unless both its name and its start deny it."""
+    is_text = stem_of(path, endings.TEXT) and not typed_files.begins_with_types(path)
+    return None if is_text else typed_files.read(path, settings)
 
 
 def tidied(piece: Piece, settings: TableSettings) -> Piece:
@@ -103,71 +99,3 @@ def chosen_splits(listing: Listing, settings: TableSettings) -> Listing:
     return listing._replace(
         named=[(parts[name], path) for name, path in listing.named if name in parts]
     )
-
-
-def with_other_formats(
-    listing: Listing, folder: Path, settings: TableSettings, peers: Peers
-) -> Listing:
-    """The listing with the owners whose tables have another format. Raises UsageError."""
-    candidates = _of_further_owners(listing, folder)
-    if not candidates:
-        return listing
-    first = str(listing.named[0][1].relative_to(folder))
-    with peers.together():
-        here = [name for name in (first, *candidates) if (folder / name).is_file()]
-        headers = peers.merged("columns", {name: _header(folder / name, settings) for name in here})
-    reasons = {
-        name: _why_not(headers[name], headers[first], first, settings) for name in candidates
-    }
-    joining: dict[str, str] = {}
-    for name, owner in candidates.items():
-        if not reasons[name]:
-            joining.setdefault(owner, name)
-    if joining and uncorrected_data.tolerates(uncorrected_data.OTHER_FORMATS):
-        return listing
-    named = [*listing.named, *((owner, folder / name) for owner, name in joining.items())]
-    named.sort(key=lambda table: in_order(table[1].relative_to(folder).as_posix()))
-    return Listing(named, [name for name in listing.left if name not in joining.values()], reasons)
-
-
-def _of_further_owners(listing: Listing, folder: Path) -> dict[str, str]:
-    """The tables that are left out and have a new name, each with that name. None beside shards."""
-    if not all(str(path).startswith(f"{folder / name}.") for name, path in listing.named):
-        return {}
-    taken = {"", *(name for name, _ in listing.named)}
-    owners = {
-        name: stem_of(Path(name), (*endings.TEXT, *endings.TYPED_OR_JSON)) for name in listing.left
-    }
-    return {name: owner for name, owner in owners.items() if owner not in taken}
-
-
-def _header(path: Path, settings: TableSettings) -> list[str] | str:
-    """The names of a table's columns, which are '' without a header; or why it cannot be read."""
-    try:
-        if (piece := piece_by_ending(path, settings)) is not None:
-            return tidied(piece, settings).table.column_names
-        table = text_table(path, settings, decimal=".")
-        cells = table.first_line() if table.head else []
-        has_names = len(table.head) > 1 and (
-            settings.named_columns().intersection(cells) or is_header(table, cells)
-        )
-    except Undecided:
-        return "it has several sheets; set data.dataset = 'table' and data.sheet"
-    except (TableError, UsageError):
-        return "it cannot be read; to see why, name it in data.file"
-    return cells if has_names else [""] * len(cells)
-
-
-def _why_not(
-    header: list[str] | str, first: list[str] | str, first_file: str, settings: TableSettings
-) -> str:
-    """Why a table cannot join the first one; '' if it can. The arguments come from `_header`."""
-    if isinstance(header, str):
-        return header
-    if isinstance(first, str):
-        return f"it cannot be compared with {first_file}"
-    if not (any(header) and any(first)):
-        return "" if header == first else f"it has other columns than {first_file}"
-    if differing := differing_columns(first, header, settings.drop):
-        return f"it differs from {first_file} in the columns {first_of(differing)}; a column in data.drop may be missing"
-    return ""

@@ -58,9 +58,9 @@ def layout_of(reading: Reading, table: Table, whole: WholeColumns) -> Layout:
     possible_parts = [
         place for place in range(finder.width) if profile_of(finder, place).may_be_part
     ]
-    layout = finder.layout(supplied, has_labels=Y not in whole.arrays).without_features(
-        possible_parts
-    )
+    layout = finder.layout(
+        supplied, has_labels=Y not in whole.arrays, no_labels=possible_parts
+    ).without_features(possible_parts)
     is_label_clear = layout.has_known_label or reading.settings.label or reading.wanted == TOKENS
     if layout.unused and not is_label_clear:
         others = ", ".join(name for name in layout.names if name != whole.titles[X])

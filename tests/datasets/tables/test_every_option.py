@@ -112,7 +112,7 @@ CASES = {
     ),
     "empty label": Case({}, {"label": cycle(0, 1, 0, None)}, used=lambda row: row % 4 < 3),
     "label NA": Case(
-        {},
+        {"missing": ["NA"]},
         {"label": cycle("a", "b", "NA")},
         used=lambda row: row % 3 < 2,
         label=cycle("a", "b", ""),
@@ -291,3 +291,23 @@ def test_one_column_of_flags_can_be_predicted_from_whole_samples(tmp_path):
     data = read("multi-label", **options_for(tmp_path, ".parquet", SHAPES["arrays"], Case({})))
     assert data.train_y.tolist() == [[first_value(x) % 2] for x in data.train_x]
     assert data.labels == ("label",)
+
+
+def test_any_text_can_be_the_class_of_an_image(tmp_path):
+    case = Case({}, {"label": cycle("NA", "?", "label")})
+    assert read(**options_for(tmp_path, ".parquet", SHAPES["images"], case)).labels == (
+        "?",
+        "NA",
+        "label",
+    )
+
+
+@pytest.mark.parametrize("option", ["owner", "split", "text"])
+def test_the_column_of_arrays_has_no_other_role(tmp_path, option):
+    options = options_for(tmp_path, ".parquet", SHAPES["arrays"], Case({option: "scan"}))
+    assert refusal(**options).startswith(f"data.{option} = 'scan' is not allowed")
+
+
+def test_a_mark_is_found_after_float32_has_rounded_it(tmp_path):
+    case = Case({"missing": [-999.9]}, {"age": cycle(*np.float32([30, 40, -999.9]))})
+    assert sum(read(**options_for(tmp_path, ".parquet", SHAPES["numbers"], case)).sizes) == 32

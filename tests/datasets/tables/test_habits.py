@@ -75,7 +75,10 @@ def alike(tmp_path_factory):
 def test_habits_change_no_bit_whether_the_files_are_shared_or_local(tmp_path, alike, habits):
     data = read(folder=hospitals(tmp_path / "all", **habits))
     assert_same(data, alike)
-    assert data.notes == ()
+    further = sorted(path.name for path in (tmp_path / "all").iterdir() if path.suffix != ".csv")
+    assert [note.startswith(", ".join(further)) and "used too" in note for note in data.notes] == (
+        [True] if further else []
+    )
     Folder(Csv, tmp_path / "all").assert_agrees([0, 1, 2])
 
 
@@ -154,11 +157,23 @@ def test_a_given_separator_is_for_the_files_that_have_it(tmp_path, alike):
             "Ulm.parquet is left out, since it differs from Bonn.csv in the columns age",
         ),
         (as_csv(ending=".sav"), "Ulm.sav is left out, since only files like Bonn.csv are read"),
-        (as_csv(ending=".xlsx"), "Ulm.xlsx is left out, since it cannot be read"),
+        (
+            lambda table, path: path.with_suffix(".parquet").write_bytes(b"PAR1"),
+            "Ulm.parquet is left out, since it cannot be read",
+        ),
         (as_csv(lambda table: table[:0]), "owners without a training sample get no node: Ulm"),
         (
             lambda table, path: typed(".csv")(table, path / "2024" / "all"),
-            "the folders within Ulm are left out",
+            "Ulm/ is left out, since files that lie so deep",
+        ),
+        (typed(".xlsx", lambda table: table[:0]), "Ulm.xlsx is left out, since it has no samples"),
+        (
+            typed(".xlsx", lambda table: pd.concat(map(patients, ("Kiel", "Bonn")))),
+            "Ulm.xlsx is left out, since it begins with the samples of Kiel.csv",
+        ),
+        (
+            lambda table, path: typed(".parquet")(table, path / "part-0"),
+            "Ulm/part-0.parquet is left out, since tables in shards",
         ),
     ],
 )
@@ -257,3 +272,60 @@ def test_digits_of_a_categorical_type_stay_categories(tmp_path):
     )
     with uncorrected_data.as_in(3):
         assert read(file=str(tmp_path / "a.parquet")).features == ("age", "zip")
+
+
+def test_nothing_of_an_unrelated_file_is_sent(tmp_path):
+    folder = hospitals(tmp_path / "all")
+    (tmp_path / "all" / "key.txt").write_text("Anna Meier;flu\nJan Roth;cold\nEva Kurz;gout\n")
+    sections = Config.load(None, options_of(folder=folder, local=True)).sections
+    sent = []
+    (_, local), _ = on_ranks(2, lambda rank, peers: survey(sections, rank, peers._exchange), sent)
+    assert local.of_all.notes == ("key.txt is left out, since it has other columns than Bonn.csv",)
+    assert "glucose" in repr(sent) and "Meier" not in repr(sent)
+
+
+def test_a_given_decimal_mark_holds_where_no_number_contradicts_it(tmp_path):
+    train = write(
+        tmp_path / "a.csv", {"cost": ["1.101", "1.102", "1.103"] * 8, "label": [0, 1] * 12}
+    )
+    test = write(tmp_path / "b.csv", {"cost": [998, 999], "label": [0, 1]})
+    assert read(file=train, test_file=test, decimal=",").mean == 1102
+
+
+def test_one_mistyped_date_does_not_turn_a_whole_file(tmp_path):
+    def mistyped(table):
+        return table.assign(seen=["01/13/2024", *table.seen[1:]])
+
+    folder = hospitals(
+        tmp_path / "all", Bonn=as_csv(dates="%d/%m/%Y"), Ulm=as_csv(mistyped, "02/%m/%Y")
+    )
+    assert "line 2 of Ulm.csv, column 4 (seen): '01/13/2024' is not a date" in refusal(
+        folder=folder
+    )
+
+
+def test_codes_keep_their_full_stops_beside_decimal_commas(tmp_path):
+    def coded(table):
+        return table.assign(sex=table.sex.map({"F": "1.100", "M": "V.300"}))
+
+    folder = hospitals(
+        tmp_path / "all",
+        Bonn=as_csv(coded),
+        Kiel=as_csv(coded),
+        Ulm=as_csv(coded, sep=";", decimal=","),
+    )
+    assert [name for name in read(folder=folder).features if "sex" in name] == [
+        "sex=1.100",
+        "sex=V.300",
+    ]
+
+
+def test_an_owner_that_checks_alone_may_lack_a_dropped_column(tmp_path):
+    typed(".csv")(patients("Ulm"), tmp_path / "all" / "Ulm")
+    (data,) = Folder(Csv, tmp_path / "all", drop=("bmi",)).local([0])
+    assert sum(data.sizes) == 120
+
+
+def test_text_tables_may_have_the_ending_of_a_workbook(tmp_path, alike):
+    folder = hospitals(tmp_path / "all", **dict.fromkeys(OWNERS, as_csv(sep="\t", ending=".xls")))
+    assert np.array_equal(read(folder=folder, dataset="csv").train_x, alike.train_x)
