@@ -63,6 +63,8 @@ class Flat:
                 self._add(name, functools.partial(_joined, name, column, classes))
             elif not supplied and (width := _width(column)):
                 self._add_entries(name, column, width)
+            elif is_label and _width(column):
+                raise settings.refusal("label", f"expected only {name}, since it has arrays")
             elif is_label:
                 way = "with task.name = 'multi-label' they can be lists of labels"
                 raise settings.unusable(f"the labels in {name} are {_what(column)}; {way}")

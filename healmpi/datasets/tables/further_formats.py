@@ -19,6 +19,7 @@ from healmpi.datasets.tables.decisions import Undecided
 from healmpi.datasets.tables.header import is_header
 from healmpi.datasets.tables.joined import differing_columns
 from healmpi.datasets.user_files import Listing, in_order, may_have_samples
+from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 from healmpi.text_tables import dialect
 from healmpi.text_tables.dialect import TableError
@@ -82,7 +83,7 @@ class _Judge:
         """Whether a file is `data.test_file`, or lies beside its table in the first format."""
         if (
             self._settings.test_file
-            and path.resolve() == Path(self._settings.test_file).expanduser().resolve()
+            and path.resolve() == path_of(self._settings.test_file).resolve()
         ):
             return True
         return owner in self._used and self._used[owner].is_file()

@@ -19,6 +19,8 @@ from healmpi.state import record
 from healmpi.text_tables import dialect
 from healmpi.text_tables.dialect import Line
 
+_TRUTHS = {"TRUE": "True", "true": "True", "FALSE": "False", "false": "False"}
+
 _SWAPPED_MARKS = str.maketrans(",.", ".,")
 
 _LIKE_UNIT = re.compile(
@@ -118,6 +120,20 @@ def _with_points(cells: Sequence[str], are_numbers: bool) -> list[str]:
         return cell.translate(_SWAPPED_MARKS) if is_number else cell
 
     return [rewritten(cell) for cell in cells]
+
+
+def with_plain_truths(table: Table) -> Table:
+    """A table in which TRUE and false are spelled like the booleans of tables with types."""
+
+    def blocks(request: Request) -> Iterator[Block]:
+        for block in table.blocks(request):
+            texts = {
+                place: Coded([_TRUTHS.get(name, name) for name in names], codes)
+                for place, (names, codes) in block.texts.items()
+            }
+            yield block._replace(texts=texts)
+
+    return table._replace(blocks=blocks)
 
 
 def without_units(settings: CsvSettings, table: Table, file: str) -> Table:

@@ -118,6 +118,7 @@ def _with_own_marks(
                 raise TableError("a table; it is empty")
 
     of_all = set(reading.peers.merged("columns", writings).values())
+    mixes_formats = len({bool(writing.separator) for writing in of_all}) > 1
     marks = {
         writing: habits.decimal_of(writing, of_all, reading.settings.decimal) for writing in of_all
     }
@@ -128,6 +129,8 @@ def _with_own_marks(
                 raise doubts[index]
             if mark != tables[index].decimal:
                 tables[index] = opener(file.path, mark)
+        if mixes_formats:
+            tables[index] = habits.with_plain_truths(tables[index])
     return tables, next((mark for mark in ".," if mark in marks.values()), "")
 
 

@@ -11,6 +11,7 @@ from typed_tables import SQLITE, assert_same, options_of, read, refusal, workboo
 from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import survey
 from healmpi.datasets import uncorrected_data
+from healmpi.datasets.formats.arrays import FileReader
 from healmpi.datasets.formats.tables import Csv
 from healmpi.datasets.tables import loading
 
@@ -329,3 +330,27 @@ def test_an_owner_that_checks_alone_may_lack_a_dropped_column(tmp_path):
 def test_text_tables_may_have_the_ending_of_a_workbook(tmp_path, alike):
     folder = hospitals(tmp_path / "all", **dict.fromkeys(OWNERS, as_csv(sep="\t", ending=".xls")))
     assert np.array_equal(read(folder=folder, dataset="csv").train_x, alike.train_x)
+
+
+def test_a_spreadsheet_writes_the_same_truths_in_csv_and_xlsx(tmp_path):
+    for owner, ending, truths in (
+        ("Bonn", ".csv", ["TRUE", "FALSE"]),
+        ("Ulm", ".xlsx", [True, False]),
+    ):
+        write(
+            tmp_path / f"{owner}{ending}",
+            {"age": patients(owner).age.tolist(), "label": truths * 60},
+        )
+    data = read(folder=str(tmp_path))
+    assert (data.owner_names, data.labels) == (("Bonn", "Ulm"), ("False", "True"))
+
+
+def test_a_custom_reader_gets_the_npy_file_of_each_owner(tmp_path):
+    class LabelLast(FileReader):
+        def arrays(self, path):
+            return {"x": np.load(path)[:, :-1], "y": np.load(path)[:, -1] % 2}
+
+    for owner in OWNERS:
+        np.save(tmp_path / owner, patients(owner)[["glucose", "age"]].to_numpy())
+    assert Folder(LabelLast, tmp_path).shared().sizes == (324, 36)
+    assert "expected samples and labels" in refusal(folder=str(tmp_path))
