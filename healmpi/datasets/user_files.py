@@ -202,11 +202,10 @@ def in_parts(
 
 def noted(files: Sequence[UserFile], left: Sequence[str], reasons: Mapping[str, str]) -> UserFiles:
     """Files, with notes on those that were examined, or are left out and may be an owner's."""
-    by_format = {
-        name: f"only files like {files[0].path.name} are read"
-        for name in _of_further_owners(files, left)
-    }
-    return UserFiles(tuple(files), tuple(left)).noting({**by_format, **reasons})
+    if further := _of_further_owners(files, left):
+        other_format = f"only files like {files[0].path.name} are read"
+        reasons = {**dict.fromkeys(further, other_format), **reasons}
+    return UserFiles(tuple(files), tuple(left)).noting(reasons)
 
 
 def may_have_samples(name: str) -> bool:

@@ -42,10 +42,9 @@ class ArrayFiles(UserData):
         grouped = npy_files.with_owners(folder, files)
         # A custom reader may find samples and labels in one array, whatever its name.
         are_grouped = grouped.files if issubclass(cls, Npz) else npy_files.has_labels(files)
-        are_named_after_owners = not are_grouped and len(files.files) > 1
-        if are_named_after_owners and not uncorrected_data.tolerates(
-            uncorrected_data.OTHER_FORMATS
-        ):
+        kept = max(1, len(npy_files.one_of_each(grouped).files))
+        loses_files = not are_grouped and kept < len(files.files)
+        if loses_files and not uncorrected_data.tolerates(uncorrected_data.OTHER_FORMATS):
             return files
         return grouped if peers.is_local else npy_files.in_folder(folder, files)
 
