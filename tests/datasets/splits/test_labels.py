@@ -183,8 +183,9 @@ def test_a_column_of_names_is_left_out_unless_it_is_kept(tmp_path):
 def test_a_class_and_an_owner_that_empty_cells_remove_are_named(tmp_path):
     lines = [f"{line},{'Bonn' if at < 20 else 'Kiel'}" for at, line in enumerate(SURVEY)]
     file = table(tmp_path, "smokes,runs,label,site", *lines, *["yes,,rare,Ulm"] * 4)
-    classes, owners = read(file, "data.owner=site").notes
+    classes, owners, nodes = read(file, "data.owner=site").notes
     assert "the whole class 'rare' (4 of 34 samples)" in classes and "owner 'Ulm'" in owners
+    assert nodes == "owners without a training sample get no node: Ulm"
 
 
 @pytest.mark.parametrize("how", [("--dry-run",), ("-o", "a.h5")])
