@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.text_tables import arff, packed
-from healmpi.text_tables.recognition import format_of, kind_of
+from healmpi.text_tables.recognition import IN_WORDS, format_of, kind_of
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
 
@@ -192,7 +192,7 @@ def number(cell: str, decimal: str) -> float:
 
 def _named_format(path: Path) -> str:
     kind = format_of(path).kind
-    return f"in the format {kind}" if kind else ""
+    return IN_WORDS.get(kind, f"in the format {kind}; save its table as csv") if kind else ""
 
 
 @contextlib.contextmanager

@@ -20,6 +20,19 @@ _PACKERS: dict[bytes, tuple[str, Any]] = {
     b"\xfd7zXZ": ("xz", lzma.open),
 }
 
+IN_WORDS = {
+    "lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
+    "html": "a web page; download the data file itself",
+    "xml": "an XML file; save its table as csv",
+    "pdf": "a PDF document; save its table as csv, or its text as txt",
+    "spss": "an SPSS file; save it as csv in SPSS or PSPP",
+    "xport 8": "a SAS transport file of version 8; export its table as csv in SAS",
+    "r": "a file of R; open it in R, and save its table with write.csv",
+    "archive": "packed with 7-Zip, RAR or Zstandard; unpack it",
+    "damaged zip": "an incomplete zip archive or workbook; download or copy it again",
+}
+"""What some formats are, and what to do, whatever the table was meant for."""
+
 _ANY = {
     "lfs": rb"version https://git-lfs",
     "html": rb"(?i)(\xef\xbb\xbf)?\s*(<\?xml[^>]*>\s*)?(<!--.*?-->\s*)?<(!doctype html|html)",

@@ -100,7 +100,18 @@ def test_damaged_and_invented_bytes_are_read_or_refused(value, tree, drawn):
 @pytest.mark.slow
 def test_a_rank_without_files_knows_all_records_that_the_others_send():
     """A record is known once its module is imported."""
-    line = "import healmpi.runs.run_one, healmpi.state as s; print(len(s.RECORDS))"
-    known = subprocess.run([sys.executable, "-c", line], capture_output=True, check=True).stdout
+    program = """
+import sys, healmpi.runs.run_one
+from healmpi import state
+from healmpi.datasets.local_loading import loaded
+from healmpi.datasets.ranks import Peers
+
+def first_exchange(word):
+    print(len(state.RECORDS))
+    sys.exit()
+
+loaded(Peers(first_exchange), load=None, has_files=False)
+"""
+    known = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout
     source = Path(state.__file__).parent.rglob("*.py")
     assert int(known) == sum(path.read_text().count("\n@record\n") for path in source)

@@ -20,21 +20,13 @@ from typing import NamedTuple
 
 from healmpi.datasets.images.layout import is_image_folder
 from healmpi.settings import installing
-from healmpi.text_tables.recognition import format_of
+from healmpi.text_tables.recognition import IN_WORDS, format_of
 
 _IN_WORDS = {
-    "lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
-    "html": "a web page; download the data file itself",
-    "xml": "an XML file; save its table as csv",
-    "pdf": "a PDF document; save its table as csv, or its text as txt",
-    "spss": "an SPSS file; save it as csv in SPSS or PSPP",
-    "xport 8": "a SAS transport file of version 8; export its table as csv in SAS",
-    "r": "a file of R; open it in R, and save its table with write.csv",
+    **IN_WORDS,
     "avro": "an Avro file; export its records as JSON Lines or Parquet",
     "tfrecord": "a TFRecord file; read it with TensorFlow, and save its samples with numpy.savez",
     "safetensors": "a safetensors file; if it has the weights of a model, name it in model.start",
-    "archive": "packed with 7-Zip, RAR or Zstandard; unpack it",
-    "damaged zip": "an incomplete zip archive or workbook; download or copy it again",
     "image": "a single image; put the images into a folder for each class, and name the folder "
     "above these in data.folder",
     "scan": "a DICOM or NIfTI scan; save the scans as PNG files, in a folder for each class",

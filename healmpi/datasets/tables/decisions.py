@@ -93,7 +93,7 @@ def decided(reading: Reading, read: Callable[[Reading], Result]) -> Result:
         except UsageError as error:
             remaining = error.with_traceback(None)
     if not asked:
-        raise first
+        raise reading.settings.unusable(first.problem)
     raise _refusal(reading, asked, first.problem, _ending(reading, trial, asked, remaining))
 
 
