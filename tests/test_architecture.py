@@ -53,7 +53,7 @@ SHARED = {
 ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
     "torch": (
-        "learning/", "datasets/", "peer/model/", "peer/private_loop/", "peer/sites/",
+        "learning/", "datasets/", "demo/", "peer/model/", "peer/private_loop/", "peer/sites/",
         "api/result.py", "api/peer.py", "bench/buffers.py",
     ),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),

@@ -24,6 +24,7 @@ LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
         ("", "cli: one file for each command", "aliases: names of earlier versions"),
+        ("", "", "demo: peers that are killed"),
         ("", "api: Experiment, Suite, Result, Peer", ""),
         ("bench_runs: bench and pattern", "", "peer: a node in the user's loop"),
         ("", "runs: prepare, execute, resume", ""),

@@ -2,7 +2,7 @@
 #   mkdocs build -f docs/site/mkdocs.yml
 # Paths in `nav` start at the top of the repository (pages.py).
 site_name: healmpi
-site_description: Benchmarks decentralized learning under node failures, over MPI
+site_description: A benchmark and a library for decentralized learning on machines that fail
 docs_dir: assets
 site_dir: ../../build/site
 use_directory_urls: false
@@ -19,32 +19,33 @@ validation:
 nav:
   - Start:
       - Overview: README.md
-      - A first experiment: docs/guide.md
-      - From Python: docs/python.md
+      - Concepts: docs/concepts.md
+      - Troubleshooting: docs/troubleshooting.md
+  - Train with peers:
+      - The demo: docs/demo.md
       - Your own training loop: docs/peer.md
-      - Sites, Lightning and the Trainer: docs/sites.md
       - Restarts and spot machines: docs/restarts.md
       - Firewalls, hubs and the status: docs/firewalls.md
+      - Sites, Lightning and the Trainer: docs/sites.md
+  - Compare algorithms:
+      - A first experiment: docs/guide.md
+      - From Python: docs/python.md
       - Tutorial notebook: docs/tutorial.ipynb
-  - Concepts:
-      - Nodes, cycles and hubs: docs/concepts.md
       - Algorithms: docs/algorithms.md
+      - Faults: docs/faults.md
       - Clocks: docs/clocks.md
-      - Transcripts: docs/transcripts.md
-  - How to:
       - Your data: docs/data.md
-      - Data that stay with their owners: docs/local.md
-      - Privacy: docs/privacy.md
       - Your model: docs/models.md
       - Your algorithm: docs/extending.md
-      - Faults: docs/faults.md
+      - Reports: docs/analysis.md
+      - Reports in a notebook: docs/answers.ipynb
+      - Data that stay with their owners: docs/local.md
+      - Privacy: docs/privacy.md
       - Ledger: docs/ledger.md
-      - Compare: docs/analysis.md
-      - Compare in a notebook: docs/answers.ipynb
+  - Run on a cluster:
       - Clusters: docs/clusters.md
       - Many ranks: docs/scale.md
       - Benchmark the network: docs/bench.md
-      - Troubleshooting: docs/troubleshooting.md
   - Results:
       - The contest: docs/contest.md
       - Findings: docs/findings.md
@@ -62,6 +63,7 @@ nav:
       - The results file: docs/results.md
       - Other file formats: docs/formats.md
       - Rules: docs/rules.md
+      - Transcripts: docs/transcripts.md
   - Develop:
       - Design: docs/design.md
       - Contributing: CONTRIBUTING.md

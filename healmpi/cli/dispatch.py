@@ -43,6 +43,7 @@ COMMANDS = (
     "pattern",
     "check-reference",
     "jobs",
+    "demo",
     "key",
     "hub",
     "status",

@@ -91,6 +91,7 @@ def lowest(*extras: str) -> dict[str, str]:
 
 def test_the_conda_recipe_has_the_version_packages_and_commands_of_pyproject():
     text = (ROOT / "jobs/packaging/conda/recipe.yaml").read_text().replace("- pytorch ", "- torch ")
+    text = text.replace("- matplotlib-base ", "- matplotlib ")
     assert dict(re.findall(r"- (\S+) >=(\S+)", text)) == lowest("mpi")
     assert f'version: "{healmpi.__version__}"' in text
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]

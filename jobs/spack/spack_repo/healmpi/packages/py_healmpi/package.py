@@ -33,6 +33,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-torch@2.7:", type=("build", "run"))
     depends_on("py-h5py@3.16:", type=("build", "run"))
     depends_on("py-tqdm@4.66:", type=("build", "run"))
+    depends_on("py-matplotlib@3.8:", type=("build", "run"))
     depends_on("py-pyzmq@27:", type=("build", "run"))
     depends_on("py-networkx@3.2:", type=("build", "run"))
 
@@ -51,7 +52,6 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-mpi4py@4.1:", type=("build", "run"), when="+mpi")
     depends_on("mpi", type="run", when="+mpi")
 
-    depends_on("py-matplotlib@3.8:", type=("build", "run"), when="+analysis")
     depends_on("py-pandas@2.1:", type=("build", "run"), when="+analysis")
     depends_on("py-xarray@2024.1:", type=("build", "run"), when="+analysis")
     depends_on("py-h5netcdf@1.3:", type=("build", "run"), when="+analysis")

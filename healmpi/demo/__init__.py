@@ -1,0 +1,1 @@
+"""`healmpi demo`: four peers train on one machine, are killed, and return."""
