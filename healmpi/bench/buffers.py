@@ -7,6 +7,10 @@ included in the measured time, since a program would have to make it too.
 Every message has different bytes: a table of random numbers plus a key, which is computed from its
 sender and number. So a lost, duplicated or reordered message differs in nearly all bytes, and a
 damaged one only where it is damaged.
+
+A message of at most 256 KiB is in the core's cache. Buffers start at a page boundary, since a
+misaligned copy can take twelve times as long. The models of `average`, `healing` and `exchange` are
+not aligned.
 """
 
 from __future__ import annotations

@@ -2,6 +2,18 @@
 
 The bound is Hockney's model (Parallel Computing 20, 1994): trips x latency + bytes / rate. Both
 numbers are measured between the first rank and the last one on another machine.
+
+| benchmark | trips | bytes through the busiest link |
+|---|---|---|
+| latency, overlap | 1 | the message |
+| bandwidth | 2 | the burst |
+| bidirectional | 1 | one rank's burst |
+| sparse | 1 | those of one rank's messages that must leave its machine |
+| communicator: create | 1 | none |
+| average | 1 | 2 (m - 1) / m vectors, with m machines |
+| healing: agreement | 3 | none |
+| healing: to the first average | 5 | as average |
+| exchange | 1, divided among the models of a burst | the model |
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Neighbouring samples are correlated, since the speed of a machine changes slowly. The tests of scipy
 do not correct for that, so healmpi does not use scipy, which would also add 140 MB to each
 installation, and 0.2 s to the start of each rank.
+
+The confidence interval contains the median in at least 96 % of cases if rounds are independent.
+With a correlation of 0.6, that takes 25 rounds.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The results of `healmpi bench`: one row per case, as a file, tables and figures of merit."""
+"""The results of `healmpi bench`: one row per case, as a file, tables and figures of merit.
+
+Bounds use the fastest tenth of their samples.
+"""
 
 from __future__ import annotations
 

@@ -12,6 +12,13 @@ outer     Averages every 20 steps, with and without the outer optimizer of DiLoC
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code has
 changed. docs/performance.md explains the figures. Each team has a network namespace of its own.
 This needs Linux with user namespaces, `ip`, `tc` and scipy.
+
+The first command takes about an hour. Each process trains on its part of the data, with batches of
+8, a warm-up and a cosine. Where time matters, a step sleeps until 50 to 55 ms are over, as if for a
+GPU; with eight peers, twice as long. Each method has its best learning rate on the first seed,
+among at least three that differ by factors of two, and never one at the end of the list. On the
+slow link, local SGD has the period with which it sends as many bytes as the peers, or the best of
+10, 20, 40 and 80 steps.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@
 Each launch runs Elevator alone, and then replays a pattern of HEAL. Wall time means nothing if ranks
 outnumber cores, so mpi_meter.py counts instead. If .venv-mpich exists, all is repeated under MPICH.
 To measure another version of healmpi, put its folder into PYTHONPATH.
+
+Calls and bytes are the mean of two cycles after the hubs have emerged. What MPI forwards inside a
+collective operation is not seen. A launch of 256 ranks takes five minutes and 8 GB.
 """
 
 from __future__ import annotations

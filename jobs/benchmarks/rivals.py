@@ -9,9 +9,13 @@ kills     Processes are killed and started again, on the same schedule for all p
 first     No fault, then the kill of the first process: torchft's lighthouse, or else the founder.
 slowdown  No faults. The time of a step is divided by that of the bare loop in the same turn.
 
-A library that is not installed is left out. docs/performance.md explains the figures. torchft
-listens on all addresses, so everything runs in a network namespace that has only loopback. This
-needs Linux with user namespaces, `unshare` and `ip`.
+A library that is not installed is left out. torchft listens on all addresses, so everything runs in
+a network namespace that has only loopback. This needs Linux with user namespaces, `unshare` and `ip`.
+
+The loop trains a perceptron on digits, and averages every 20 steps; torchft uses its LocalSGD. Each
+step raises a parameter of its own by 1, so the final models show its weight. A step is *kept* as
+far as it has the weight 1/n in the models of all n processes. hivemind finds no groups in time with
+--step-ms 25, but does with 100.
 """
 
 from __future__ import annotations

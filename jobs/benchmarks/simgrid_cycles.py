@@ -5,6 +5,9 @@
 The cycle is built from the protocol, since an overlay of thousands of nodes takes long to settle;
 --recorded takes it from a run of a tiny model instead. The closing of a tick is simulated once,
 without acknowledgements, and added for each tick; --whole simulates everything.
+
+The built cycle leaves out HEAL's requests to neighbours that are no hubs. The all-reduce is SMPI's
+own collective, without the time to add the models and to create the communicator.
 """
 
 from __future__ import annotations

@@ -13,6 +13,12 @@ loop        A loop that computes, with the default options, against the same loo
 
 docs/performance.md explains the figures. Each team has a network namespace of its own. This needs
 Linux with user namespaces, `ip` and `tc`. Leave the cores idle.
+
+Times and bytes of rounds are means after a warm-up. If the peers' mean of the bytes is below 1
+without a codec, some rounds have lacked a peer. gloo sums one vector in place, without encryption,
+and torchft runs its LocalSGD (rivals.py says how to install it). Packet headers count against the
+rate of a link. The wall clock of `step()` includes waits for a core. The loop trains with SGD on 32
+tokens, in three blocks with a Peer that alternate with bare ones.
 """
 
 from __future__ import annotations

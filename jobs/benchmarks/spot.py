@@ -1,7 +1,7 @@
 """Replays a trace of spot machines with healmpi.Peer, torchft and torchrun, and compares the losses.
 
     pip install torchft==0.2.0 opentelemetry-sdk==1.39.1
-    python jobs/benchmarks/spot.py bamboo-p3-trace.csv 2> spot.log   # about 40 minutes
+    python jobs/benchmarks/spot.py healmpi/data/bamboo-p3-trace.csv 2> spot.log  # about 40 minutes
 
 The trace has rows of `milliseconds,add|remove,name`, like those of Bamboo (Thorpe et al., NSDI 2023;
 MIT licence). It is compressed to the time of --steps, and thinned to --processes machines.
@@ -14,6 +14,12 @@ ideal     What DDP would learn if arrivals and deaths took no time, computed in 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code or
 the trace has changed. docs/performance.md explains the figures. The rivals listen on all addresses,
 so each run has a network with only loopback. This needs Linux with user namespaces, `ip` and scipy.
+
+All train on the same batches, with AdamW and --beta1 0.7, which helps peers and DDP alike. A step
+sleeps for 0.5 s, as if for a GPU, and exchanges overlap with the next sleep. The learning rate
+follows the clock, so every method finishes its schedule. Each has the best of three rates on a
+further seed. torchft notices a death after 0.3 s, and gives newcomers the optimizer's state.
+torchrun polls every 50 ms, and notices a death after 0.6 s. A kill closes connections at once.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ job, and connections.py carries its messages and notices deaths.
 
 MPI_Comm_connect cannot replace this: Open MPI needs a common server for it, which can die too, and
 MPICH has no fault tolerance.
+
+Nothing in a message is unpickled. A rank needs 5 open files for each other one. A power cut loses
+the end of that host's journal for `healmpi replay`.
 """
 
 from __future__ import annotations

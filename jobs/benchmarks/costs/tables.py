@@ -2,6 +2,10 @@
 
 Each reading has a new process, whose processor time is measured after its imports. The table is
 read with pyarrow, with numpy alone, and by pandas in turn. The memory is the peak of the process.
+
+pyarrow parses on one thread, and numpy takes its place in very wide tables. Python reads each block
+that has anything unusual, such as an empty line or a cell of several lines, several times more
+slowly.
 """
 
 from __future__ import annotations
