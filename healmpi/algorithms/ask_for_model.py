@@ -11,6 +11,9 @@ Until the node has one, `Asker` takes the place of its rule. Ticks after the sta
 So one model is sent, and dead nodes do no harm. It is neither packed nor altered by an attack.
 If messages take time, the node begins its round as soon as it has the model. Otherwise it misses
 this round.
+
+The model counts in the bytes, but not among the models sent. After five rounds without one, or at
+once with the rule `isolated`, the node uses its initial model.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ and weight drains into dead nodes for ever.
 
 A sender that gives up takes its parcel back. If the peer returns and had taken it after all, the
 parcel exists twice, so the sender subtracts it again.
+
+A node that restarts without its state begins with the weight 1, so the mean is no longer exact.
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ their sum; a mean is a model, so codecs, attacks and robust averages work on it.
 
 If messages take time, a node waits for its neighbours as in peer_round.py. A message that comes too
 late counts in the next round, unless there is a newer one.
+
+Attacks alter these means themselves, not an update.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ averaging". There each entry is averaged with probability p after each optimizer
 one.
 
 All nodes compute the same choice from the seed, so only the values are sent.
+
+Attacks alter these values themselves, not an update.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Some attacks use the models that other nodes have sent in the previous cycle. When a cycle begins,
 ranks exchange them outside the protocol, and only if a behaviour needs them.
+
+`/ranks/adversary_bytes` counts that exchange. In its first cycle an attacker uses its own model.
+The attackers are chosen when the attack begins, and a newcomer that replaces one is honest.
 """
 
 from __future__ import annotations

@@ -2,6 +2,22 @@
 
 Both give outages of nodes on the time axis of their entry: seconds, or cycles, since cycle 1 began.
 They depend on the seed and the number of nodes, but not on the period, the algorithm or the ranks.
+
+In a trace, a machine that is down when the window begins crashes at once. After the window only
+repairs go on. Machines that are numbers below `run.nodes` are node ids, unless `machines` is set.
+If there are more nodes than machines, the surplus never fails.
+
+In bursts with the mean time m between faults, a fault comes together with the one before with
+probability p = `burst_share`, and otherwise after a Weibull time with the mean m / (1 - p). The
+defaults are fitted to InfiniteHBD's 584 faults in 348 days, where m is 14.2 hours:
+
+                                        the trace   100,000 drawn faults   exponential times
+    % of gaps within a minute           13.6        13.6                   0.1
+    % of gaps within an hour            27.3        28.4                   6.8
+    % of gaps within a day              82.2        82.1                   81.6
+    hours of a repair, 10th percentile  0.23        0.24
+    hours of a repair, median           20.4        20.4
+    hours of a repair, 90th percentile  324         351
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Like all faults, a restart takes effect at the beginning of a cycle. It comes before the crashes of
 that cycle, so a node can be hit again at once.
+
+A node that restarts from its state loses the round under way and what its codec remembers. A
+Byzantine node remains Byzantine. A node that an entry names while it is down stays down until both
+crashes are over.
 """
 
 from __future__ import annotations

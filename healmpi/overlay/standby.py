@@ -15,6 +15,9 @@ has no clients, so a false suspicion does not depose a server, and after a parti
 the larger part stays.
 
 No quorum is needed: each part of a partitioned network continues with a server of its own.
+
+At 5 % loss a client misses the heartbeat and the answers to all three probes once in 20,000 cycles.
+If it then claims the place, it yields in the next cycle.
 """
 
 from __future__ import annotations

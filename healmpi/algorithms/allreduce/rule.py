@@ -22,6 +22,10 @@ trainings (algorithms/eager.py). It reports as soon as its last round has ended,
 and it is between two trainings. It enters the group with the newest model that it has by then.
 
 With `codec` a group is packed (rounding.py) if all its members have the same common model.
+
+In simulated time, with a rate r_i for each of m members, a model of size S takes 2 (m - 1) S / (sum
+of r_i), but at least S / (smallest r_i): faster links get larger slices, as in hivemind. With rates
+between regions, it takes twice the slowest member's time to send a slice to each other one.
 """
 
 from __future__ import annotations

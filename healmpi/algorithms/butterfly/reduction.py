@@ -5,6 +5,8 @@ passed. Where a mean is missing, the member keeps its own values. Members averag
 changes, so the next round makes them equal again.
 
 With a codec both are rounded, and each error is added to what the node sends next in that place.
+
+Nothing is sent twice. Attacks alter a slice as if it were an update.
 """
 
 from __future__ import annotations

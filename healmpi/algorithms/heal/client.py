@@ -8,6 +8,9 @@
 A client that does not take part (`participation`, `newcomers_ask`) only requests the global model.
 One that still waits when the next cycle begins misses that round. With `trains_on` it stops waiting
 earlier, and adopts the answer when it comes: see "Late answers".
+
+In a later version of the publication a client keeps the first of several answers. Once the hubs
+agree, that is the same as their average.
 """
 
 from __future__ import annotations

@@ -7,6 +7,11 @@
 
 A model that comes after the wait counts in the next round or is dropped (`late`). With `hubs_train`
 a hub trains while it waits, and its model counts like that of a client.
+
+A hub without clients, which the publication does not specify, contributes nothing and receives the
+global model. A hub waits up to a round for other hubs. With `trains_on` it waits less if nodes
+begin together: if `clock.phases` is 'common', and the period covers a round and three overlay
+steps.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A hub takes a step from the last global model towards the average of its clients' models, before it
 averages with the other hubs. Members of a group thus end with the same model, whatever models and
 momentum they started with. The optimizers are in algorithms/outer_optimizers.py.
+
+This equals one step with the common average, for `adam` and `yogi` approximately. Buffers are
+averaged without a step. A new hub without a global model passes on the plain average.
 """
 
 from __future__ import annotations

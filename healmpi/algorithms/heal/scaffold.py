@@ -1,6 +1,10 @@
 """SCAFFOLD (`rule.control_variates`): nodes correct their gradients, which helps on skewed data.
 
 Source: Karimireddy et al. 2020 (arXiv 1910.06378).
+
+If a client crashes or its message is lost, c is the mean of the others, whereas the publication
+keeps that client's last c_i. Each group of hubs has its own c. c_i is computed from the model's
+update, which needs plain SGD; weight decay is allowed. Buffers are never corrected.
 """
 
 from __future__ import annotations

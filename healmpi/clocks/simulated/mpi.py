@@ -2,6 +2,10 @@
 
 A rank processes all events before T + lookahead (clock.py), then communicates with the
 others, in the same steps as in lockstep.
+
+The lookahead (`/ranks/lookahead_us`) is the smallest latency between a rank's nodes and those of
+others, so ranks host whole regions where possible. `/ranks/windows` counts how often ranks waited,
+and `/ranks/jobs_taken_on` the trainings that they took over meanwhile (idle_ranks.py).
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The transport in simulated time: a network model decides when messages arrive.
 
 The transport in one process is here. The one over MPI (mpi.py) shares `InTime`.
+
+Queues are unbounded up to a wait of 19 hours, and a newer model does not replace an older one in
+them. If nothing takes time, the models are those of lockstep, bit for bit.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ the algorithm. Its step is computed in three ways, which give the same bits:
   logistic regression, a cycle of HEAL then takes half the time.
 - as arrays, if no model is trained: arrays.py. With 1000 nodes it is more than ten
   times as fast, and a million nodes are possible.
+
+An earlier version of the publication asks the c most frequent ids who has contacted them, and not
+only the hubs: `backward_contacts = 'view'`. If all nodes know each other, each counts its own id
+most often, because a neighbour's id is missing from that neighbour's answer: see `counts_itself`.
 """
 
 from __future__ import annotations
