@@ -25,7 +25,7 @@ _ROWS_AT_ONCE = 4096
 
 @record
 class Sites(NamedTuple):
-    """Says that each owner has files of its own, which only one of the peers may have read.
+    """Says that each owner has files of its own, which only one of the ranks may have read.
 
     - order: the owners in the order of their training files; empty: their own order
     """

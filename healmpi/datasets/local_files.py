@@ -1,4 +1,7 @@
-"""The files of a run with `data.local`: which there are on all ranks, and who reads which."""
+"""The files of a run with `data.local`: which there are on all ranks, and who reads which.
+
+If several ranks find the same file, one of them reads it. Different files of one name are refused.
+"""
 
 from __future__ import annotations
 

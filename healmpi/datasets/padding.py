@@ -2,6 +2,10 @@
 
 All arrays have the shape [samples, positions]. `real` is bool, and false at the padding. Where an
 array is `Rows`, it may be FixedRows, and is looked at by blocks.
+
+Repeated end tokens at the edge of texts are padding too; only a mask or labels can tell a text's
+own end token from them. The shipped models give the results of the unpadded texts, on whichever
+side the padding is.
 """
 
 from __future__ import annotations

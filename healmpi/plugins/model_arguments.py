@@ -1,4 +1,8 @@
-"""Decides from its signature whether a custom model gets `(input_shape, classes)`, or nothing."""
+"""Decides from its signature whether a custom model gets `(input_shape, classes)`, or nothing.
+
+Optional parameters keep their defaults, unless they are named like `input_shape` and `num_classes`.
+The command line first tries to pass these two to others as well.
+"""
 
 from __future__ import annotations
 

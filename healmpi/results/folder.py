@@ -13,6 +13,9 @@ the run.
 
 Other modules get these names from here. On file systems without locks, which are common on
 clusters, runs are not protected from each other.
+
+A link, pipe or folder in place of a part, state, index or lock is not read, written or followed.
+Only the analysis, which writes nothing here, follows links to parts.
 """
 
 from __future__ import annotations

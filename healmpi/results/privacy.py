@@ -2,6 +2,9 @@
 
 engine/spending.py records the rows. Opacus is needed to write the figures, not to read them.
 Nodes are counted separately, since a private run refuses a partition that gives a sample out twice.
+
+A newcomer adds to what its id has spent, and a result that goes to several hubs costs once. With an
+outer optimizer, `epsilon_global` counts the average of each hub as published.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 torchvision's ImageFolder numbers the folders that it finds, so an owner without cats calls dogs 0.
 Its `class_to_idx` says so. Labels are changed only if Datasets contradict each other, and only if
 it is certain that their items follow `class_to_idx`: a program may have renumbered them itself.
+
+Subset, ConcatDataset, `target_transform` and wrappers of equal length are looked through. The
+outputs follow the first Dataset with all classes, or else the sorted names.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 They are read like the arrays of an npz file, and give the same bits. But the axes of samples stay
 in their order unless `data.channels` says otherwise, and the inputs of Datasets stay lazy.
+
+Only the test loss of very large samples can differ in its last bits. Random transforms of test
+samples get the same draws in every evaluation.
 """
 
 from __future__ import annotations

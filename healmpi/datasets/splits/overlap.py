@@ -6,6 +6,9 @@ a prompt or padding begin alike or end alike, which is no overlap.
 
 Pieces of rows are compared by polynomial hashes (Karp and Rabin 1987). The tests look at a multiple
 of the square root of all rows, so they are quick however large the data are.
+
+In ordered samples, an overlap of one token or three other values is found; in shuffled ones, about
+ten characters of English.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A learner around any other. Nodes get only the shared values, so no rule can sen
 
 A training may be computed long before it ends, or never reach its node, and when it is computed
 depends on the ranks. So its local values count only once the node has received its shared ones.
+
+`network.model_mb` remains the size of the whole model, local layers included.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 They have places in the model vector like all floating-point buffers, but averages and codecs round
 what is there. So the network keeps the true values, and ignores these places.
+
+A buffer counts as constant if a trial step does not change it, and no method that `forward` calls
+writes to it by name.
 """
 
 from __future__ import annotations
