@@ -50,6 +50,12 @@ class Experiment:
             Flower Datasets, which divides a table in `train`.
 
     In place of a class, a string names one that healmpi includes: `average="median"`.
+
+    The bits are those of the command line. The model has an output for each label that occurs, in
+    the order of `result.model().healmpi_facts["classes"]`.
+
+    Code from a cell or a script is recorded by a digest of it and of the variables that it uses.
+    An edited class therefore makes another run, and so does another version of Python.
     """
 
     def __init__(
@@ -98,6 +104,13 @@ class Experiment:
 
         `results.save_models` is true unless you set it, so that `Result.model` works.
 
+        A run ignores your seeds and torch's global switches, such as the default dtype, the number
+        of threads and `no_grad`. Afterwards these are as before, and so are signal handlers and the
+        environment. Since they belong to the process, run one experiment at a time in it.
+
+        Ctrl-C raises `KeyboardInterrupt`; with `out`, `healmpi merge` saves the completed cycles.
+        Under MPI, all ranks raise the errors below, and an uncaught exception on one ends the job.
+
         Args:
             out: The results file, such as "run.h5". Without it, nothing is left on disk.
             force: Replace an existing file, and what an unfinished run has left.
@@ -107,7 +120,7 @@ class Experiment:
             time_limit: Save the state and raise `Stopped` within this time: seconds, "30m", "2h".
             keep_state: Keep the last state, so that `resume` can add cycles.
             world: "auto" uses MPI if a launcher has started the script. With "local", each
-                process runs alone.
+                process runs alone. A notebook does so too, even inside a Slurm allocation.
 
         Returns:
             The result, also of a run that is not valid.

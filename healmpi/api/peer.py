@@ -32,7 +32,8 @@ class Peer:
     It returns when it has loaded the team's model into `model`, or has founded a team.
 
     - model: its trainable parameters and floating-point buffers are averaged, except those that
-      the option `model.local` names
+      the option `model.local` names. A tied tensor stays local if one of its names matches, and
+      names may omit the prefix of a wrapper such as DDP
     - listen: "HOST:PORT" at which other peers reach this one. With `join` alone, it only dials
       out. With neither, the peers are the ranks of mpirun or srun, which need no `key`
     - advertise: the address under which others reach it, if that is not `listen`
@@ -42,8 +43,10 @@ class Peer:
     - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among ranks
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
       until all have finished. Unless it is 0, steps that are under way get further time
-    - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address
-    - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`
+    - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address,
+      and is added among ranks if it is missing
+    - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`,
+      unless the peer only dials out. After a kill it may count one training too many
     - checkpoint: a folder in which it keeps the team's state, and from which it continues; also
       with `{peer}`
     - checkpoint_every: the seconds between two checkpoints: 60
@@ -103,6 +106,15 @@ class Peer:
 
         Batches then have random sizes, and each step clips the gradient of each sample and adds
         noise. loss_reduction: "mean" or "sum", as your loss treats a batch. Raises UsageError.
+
+        The first two steps repeat your call of the model as a trial. To pass it, use a weight only
+        by calling a layer that has it: tie an output layer to an embedding instead of calling
+        `linear` with its weight, and expand positions to one row for each sample.
+
+        A penalty on the weights is not clipped, and is refused if it depends on samples. A
+        `GradScaler` never skips a step: a sample whose gradient is not finite adds nothing. Other
+        changes of `grad` are ignored, with a warning. The sum and its noise have 32 bits, also for
+        a model in 16.
         """
         if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
@@ -114,7 +126,8 @@ class Peer:
     def epsilon(self) -> float:
         """What this peer has spent at `privacy.delta`, with the lives that `spent` remembers.
 
-        It is infinite without `privacy`.
+        It is infinite without `privacy`. With the unit "node", rounds without steps are free, and
+        `close` may spend the last training.
         """
         return self._part.status.epsilon
 
@@ -135,7 +148,8 @@ class Peer:
         changes the parameters in place, and keeps what they have learnt in the meantime.
         With `privacy`, it raises UsageError for a step that the guarantee does not cover.
 
-        - samples: how many the step has used; needed with `rule.weighting = "samples"`
+        - samples: how many the step has used; needed with `rule.weighting = "samples"`. With
+          `process_group`, each rank gives its own number, and they are added
         """
         if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
@@ -159,7 +173,7 @@ class Peer:
         """The steps of all peers together, with those before any restart.
 
         Use it for your scheduler, and to end the loop. Steps of others count about a second after
-        they are handed over.
+        they are handed over. A step of a `process_group` counts once.
         """
         return self._part.status.progress
 

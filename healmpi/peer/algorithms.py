@@ -18,7 +18,7 @@ from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
 
 ALL_REDUCE = AllReduce.name
-"""In a Peer it is the exact round with all peers as equal hubs, which needs no coordinator."""
+"""In a Peer it is the exact round with all peers as equal hubs."""
 
 CHOOSING = "name", "factory", "options"
 AVERAGES = "average", "hub_average", "client_average"

@@ -4,6 +4,8 @@ A peer is live from its first envelope until it leaves or the connection to it e
 that are not used are closed, so a peer keeps those to its view, its hubs and its clients. Addresses
 are kept much longer. A peer calls them now and then, and takes those that answer into its view. This
 is what ends a partition. A peer that only dials out is a contact only while it is connected.
+
+A connection ends after about 3 s plus three round trips without heartbeats. A busy loop keeps it.
 """
 
 from __future__ import annotations

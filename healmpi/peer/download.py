@@ -4,6 +4,10 @@ So the sender copies nothing, its queue stays short, and its rounds go on betwee
 piece has the values of the moment in which it is asked for. The outer momentum, if there is one, comes
 like a second model. The state that is carried beside the
 vector (peer/model/carried.py) follows in further pieces, all of one moment.
+
+If the sender dies, another member sends the rest. The newcomer then fetches the latest versions
+from the hubs; if that takes more than 5 s, its loop begins meanwhile. Both transfers are float32
+whatever the codec, and so is the first answer after the hubs have changed.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ class PeerCallback(Callback):
     """It takes the arguments of `healmpi.Peer` except the model. All processes are one peer.
 
     Lightning's checkpoints keep `peer.progress`, which is the default of `progress` after resuming.
+    It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
+    then stops as usual.
 
     - peer: None until the training begins
     """

@@ -2,6 +2,8 @@
 
 A peer that trains reports a weight to the leader, and the roster has the sum of all weights. Its
 share is its part of that sum *while it makes its steps*, so a change that arrives late keeps it.
+
+A dead peer keeps its share for the few seconds until the roster drops it.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Only the first rank has a Membership. It gives the others orders (peer/sites/orders.py), so all
 change their model in the same call. Each call ends with its Status, which all ranks then show.
+
+A step in which nothing is due costs one small broadcast. Waiting for the team may take longer than
+the group's timeout. An error of the first rank's peer, such as a refusal, is raised on all ranks.
 """
 
 from __future__ import annotations

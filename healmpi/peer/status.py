@@ -23,7 +23,24 @@ TEXT_COLUMNS = 2
 
 
 class TeamStatus(dict[str, Any]):
-    """Plain data, as docs/firewalls.md lists them. `print` shows a table."""
+    """The dictionary of `Peer.status` and `healmpi status --json`. `print` shows a table.
+
+    - address: the member that has answered
+    - progress, round, steps_per_s: the figures of the team
+    - members: a list of at most 1,024; empty until the member is in a team
+
+    Each member has these keys:
+
+    - address, is_hub, is_leader, is_reachable, has_data, has_finished: who it is, and its roles
+    - steps, steps_per_s: the steps that it has handed over since it joined, and its speed
+    - progress: the team's steps as it knows them
+    - since_average_s: the time since its last average; None before the first
+    - bytes_sent, bytes_received: since its start, before encryption
+    - age_s: how old these figures are
+
+    Figures are about a second old, and a dead member is listed for about 6 s. Both times grow
+    beyond 12 members.
+    """
 
     def __str__(self) -> str:
         members = self["members"]

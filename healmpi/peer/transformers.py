@@ -16,6 +16,8 @@ class PeerCallback(TrainerCallback):
     The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
     After resuming, the Trainer's `global_step` is the default of `progress`.
+    It reports samples if `rule.weighting` needs them. After an exception, the peer leaves when the
+    process ends or trains again.
 
     - peer: None until the training begins
     """
