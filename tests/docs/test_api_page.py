@@ -34,6 +34,11 @@ def test_the_page_has_the_names_that_the_manual_and_its_examples_import():
     assert "healmpi.node.Rule" in imported and imported - NAMED == set()
 
 
+def test_the_page_has_the_base_classes_that_the_manual_names_without_importing_them():
+    classes = {name.rpartition(".")[2] for name in NAMED}
+    assert {"FileReader", "Heal", "Client", "Hub"} - classes == set()
+
+
 def test_each_name_is_the_object_of_the_file_that_it_links_to():
     links = re.findall(r"\[`([\w.]+)\.(\w+)`\]\(\.\./(?:analysis/)?([\w/]+)\.py\)", PAGE)
     assert len(links) > 40
