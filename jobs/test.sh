@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Installs what is missing and runs the tests, under Open MPI and MPICH. Times are for 2 cores.
-#   bash jobs/test.sh                           all tests: about 50 minutes
-#   bash jobs/test.sh fast                      linter, types, quick tests: under 3 minutes
+# Installs what is missing and runs the tests, under Open MPI and MPICH. CONTRIBUTING.md has the times.
+#   bash jobs/test.sh                           linter, types, quick tests, and a few of whole programs
+#   bash jobs/test.sh rest                      all other tests
+#   bash jobs/test.sh all                       both
+#   bash jobs/test.sh fast                      only linter, types and quick tests
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
 #   bash jobs/test.sh soak peers [MINUTES]      peers that are killed, frozen and replaced at random
-#   bash jobs/test.sh documents [FILE ...]      the commands of the documentation: 5 minutes
+#   bash jobs/test.sh documents [FILE ...]      the commands of the documentation
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
 #   bash jobs/test.sh PYTEST-ARGUMENTS          a selection, such as tests/algorithms/heal/test_client.py
@@ -18,8 +20,11 @@ bash jobs/setup.sh "$what"
 export OPENBLAS_NUM_THREADS=1
 # Packages are compiled when they are first imported.
 unset PYTHONDONTWRITEBYTECODE
-# Two processes run the test files in the order that tests/conftest.py determines.
-together=(-n 2 --dist loadfile --no-loadscope-reorder --timeout 900)
+# Test files run in the order that tests/conftest.py determines. Slow tests often wait, so a third
+# process keeps two cores busy.
+by_file=(--dist loadfile --no-loadscope-reorder --timeout 900)
+quick="not (mpi or slurm or hosts or slow)"
+short="smoke or $quick"
 case "${1:-}" in
     soak)
         shift
@@ -28,12 +33,14 @@ case "${1:-}" in
         exec "$python" tests/support/soak.py "$@" ;;
     documents) shift; exec "$python" tests/support/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.
-    lowest) shift; exec "$python" -m pytest "${together[@]}" -W ignore::DeprecationWarning "$@" ;;
+    lowest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" -W ignore::DeprecationWarning "$@" ;;
+    rest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" -m "not ($short)" "$@" ;;
 esac
 .venv/bin/ruff check .
 case "${1:-}" in
-    fast) shift; set -- -q "${together[@]}" -m "smoke or not (mpi or slurm or hosts or slow)" "$@" ;;
-    "") set -- "${together[@]}" ;;
+    "") set -- -n 2 "${by_file[@]}" -m "$short" ;;
+    fast) shift; set -- -n 2 "${by_file[@]}" -m "$quick" "$@" ;;
+    all) shift; set -- -n 3 "${by_file[@]}" "$@" ;;
 esac
 # mypy takes half a minute in a new checkout. Meanwhile the tests start.
 types=$(mktemp)

@@ -1,0 +1,76 @@
+"""Draws docs/contest-times.png, the README's summary of the table of results in docs/contest.md.
+
+python docs/generators/contest_times.py
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from statistics import geometric_mean
+from typing import NamedTuple
+
+from matplotlib.figure import Figure
+
+DOCS = Path(__file__).resolve().parents[1]
+PICTURE = DOCS / "contest-times.png"
+ENTRANTS = {
+    "`heal-fast`": "heal-fast",
+    "`butterfly`": "all-reduce (butterfly)",
+    "server": "server with standbys",
+    "`epidemic`": "epidemic learning",
+    "`heal`": "heal, as published",
+}
+"""Column of the table -> name in the picture."""
+
+
+class Bar(NamedTuple):
+    """An entrant's mean time. It is a lower bound if a run has missed the target."""
+
+    name: str
+    seconds: float
+    is_bound: bool
+
+    @property
+    def label(self) -> str:
+        return f"{'more than ' if self.is_bound else ''}{self.seconds:.0f} s"
+
+
+def races() -> list[dict[str, str]]:
+    """The rows of the table, by column."""
+    page = (DOCS / "contest.md").read_text(encoding="utf-8")
+    (table,) = (part for part in page.split("\n\n") if part.startswith("| field | faults |"))
+    header, _, *rows = ([cell.strip() for cell in line.split("|")] for line in table.splitlines())
+    return [dict(zip(header, row, strict=True)) for row in rows]
+
+
+def bar_of(column: str) -> Bar:
+    cells = [race[column] for race in races()]
+    seconds = geometric_mean(float(cell.removeprefix(">")) for cell in cells)
+    return Bar(ENTRANTS[column], seconds, any(cell.startswith(">") for cell in cells))
+
+
+def description() -> str:
+    """The picture in words. Its file has them too, so a test can tell whether it is current."""
+    return "; ".join(f"{bar.name}: {bar.label}" for bar in map(bar_of, ENTRANTS))
+
+
+def draw() -> Figure:
+    figure = Figure(figsize=(7.5, 2.5), dpi=150, layout="constrained")
+    axes = figure.subplots()
+    for bar in map(bar_of, ENTRANTS):
+        colour = "#d95f02" if bar.name.startswith("heal") else "#8693a0"
+        drawn = axes.barh(bar.name, bar.seconds, height=0.7, color=colour)
+        axes.bar_label(drawn, [bar.label], padding=5)
+    axes.invert_yaxis()
+    axes.margins(x=0.25)
+    axes.set_xticks([])
+    axes.tick_params(left=False)
+    axes.spines[:].set_visible(False)
+    axes.set_title("Time to reach the target (shorter is better)", loc="left", weight="bold")
+    method = f'Geometric mean of {len(races())} races. "More than": some runs missed the target.'
+    axes.set_xlabel(method, loc="left", color="0.35", size="small")
+    return figure
+
+
+if __name__ == "__main__":
+    draw().savefig(PICTURE, metadata={"Description": description(), "Software": None})
