@@ -7,6 +7,7 @@ import pytest
 from launch import ROOT, finish, start
 
 SCRIPTS = {
+    "jobs/benchmark.py": ("--help", 0, "--only"),
     "jobs/differences.py": ("", 1, "FOLDER BASE"),
     "jobs/federated_rate.py": ("--help", 0, "--rounds"),
     "jobs/gossipy_rate.py": ("--help", 0, "--rounds"),
