@@ -52,8 +52,26 @@ RESULTS, RECORD, LENGTH, NOTHING = "results", "record", "length", "nothing"
 - NOTHING: nothing in the results file
 """
 
+RENAMED_VALUES = {
+    "clock.kind": ("virtual", "simulated"),
+    "elevator.backward_contacts": ("peers", "neighbours"),
+    "network.profile": ("peers", "homes"),
+}
+"""Option -> the earlier name of one of its values, and today's.
+
+Users may write either (config/earlier_names.py), and read today's. Sections, results and hashes of
+configurations contain the earlier one.
+"""
 
 _LIST = "a list in brackets"
+
+
+def shown_value(name: str, value: Any) -> Any:
+    """A value of the option 'section.field' as users read it."""
+    if name not in RENAMED_VALUES or not isinstance(value, str):
+        return value
+    stored, shown = RENAMED_VALUES[name]
+    return shown if value == stored else value
 
 
 class UsageError(ValueError):
@@ -70,6 +88,7 @@ class UsageError(ValueError):
         name, value, allowed = self.args
         if allowed is None:
             return name
+        value = shown_value(name, value)
         return f"{name} = {value!r} is not allowed: {allowed}{_quotes_missing(value, allowed)}"
 
 
@@ -322,9 +341,8 @@ def _check_limits(name: str, value: Any, limits: types.MappingProxyType) -> None
     ranges = [(*how, limits[one]) for one, how in _RANGES.items() if limits.get(one) is not None]
     for one in value if isinstance(value, tuple) else (value,):
         if "choices" in limits and one not in limits["choices"]:
-            raise UsageError(
-                name, one, "expected one of " + ", ".join(map(repr, limits["choices"]))
-            )
+            choices = [repr(shown_value(name, choice)) for choice in limits["choices"]]
+            raise UsageError(name, one, f"expected one of {', '.join(choices)}")
         if not all(holds(one, limit) for _, holds, limit in ranges):
             allowed = " and ".join(f"{word} {limit}" for word, _, limit in ranges)
             raise UsageError(name, one, allowed)
@@ -464,7 +482,7 @@ def toml_lines(
     lines = [*_said_of(section), f"[{title}]"]
     for item in fields(section):
         if item.name not in inner:
-            lines += _option_lines(item, getattr(section, item.name))
+            lines += _option_lines(f"{title}.{item.name}", item, getattr(section, item.name))
     lines.append("")
     for name, settings in inner.items():
         lines += toml_lines(settings, f"{title}.{name}")
@@ -477,15 +495,16 @@ def _broken(text: str, first: str = "", others: str = "") -> tuple[str, ...]:
     return tuple(textwrap.wrap(text, COLUMNS - 2, initial_indent=first, subsequent_indent=others))
 
 
-def _option_lines(item: dataclasses.Field, value: Any) -> list[str]:
+def _option_lines(name: str, item: dataclasses.Field, value: Any) -> list[str]:
     """An option as TOML. Its explanation follows on the same line if it fits, else precedes it."""
+    value = shown_value(name, value)
     line, doc = f"{item.name} = {toml_value(value)}", item.metadata["doc"]
     meanings = item.metadata.get("meanings", {})
     if not meanings and len(line) + len(doc) + 4 <= COLUMNS:
         return [f"{line}  # {doc}"]
     lines = [*_broken(doc)]
-    for name, text in meanings.items():
-        lines += _broken(f"{name}: {text}", "  ", "      ")
+    for choice, text in meanings.items():
+        lines += _broken(f"{shown_value(name, choice)}: {text}", "  ", "      ")
     return [*(f"# {one}" for one in lines), line]
 
 

@@ -33,6 +33,20 @@ _OFF = ("", "none", "start", "random", "state")
 _DETAIL_OF = {"newcomer": "churn"}
 """First word of an option's name -> the fault without which the option has no effect."""
 
+RENAMED_VALUES = {
+    "clock.kind": ("virtual", "simulated"),
+    "elevator.backward_contacts": ("peers", "neighbours"),
+    "network.profile": ("peers", "homes"),
+}
+"""Option -> a value as results store it, and as users write it; the same as in healmpi.settings."""
+
+
+def shown_option(config: dict, name: str) -> object:
+    """Return the value of an option in a flat configuration as users write it; None if absent."""
+    stored, shown = RENAMED_VALUES.get(name, (None, None))
+    value = config.get(name)
+    return shown if value == stored else value
+
 
 def flatten(config: dict, prefix: str = "") -> dict:
     """Return 'section.field' -> value.

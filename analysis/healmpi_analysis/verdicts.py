@@ -21,7 +21,7 @@ times StoredScore.scale of the fault-free runs. The first verdict that applies c
     fails        the score became worse by more than SWING since the fault, for the whole interval,
                  and a loss of more than a point is seen
     loses        a loss of more than a point is seen, but there is no score before the fault
-    open         none of these
+    open         none of these; sentences call it undecided
 
 Cost is compared with the cheapest algorithm that survives the same fault.
 """
@@ -428,7 +428,7 @@ _WORDS = {
     LEVEL: ("{} survives", "Survives, no difference found"),
     UNHARMED: ("{} survives unharmed", "Survives unharmed"),
     HAD_LITTLE: ("{} learns little even without the fault", "Learns little even without the fault"),
-    OPEN: ("it is unclear whether {} survives", "Unclear, more seeds are needed for a verdict"),
+    OPEN: ("it is undecided whether {} survives", "Undecided, more seeds are needed for a verdict"),
     NOT_HIT: ("{} was not hit", "Not hit"),
     FEW: ("{}", "Too few runs"),
     ALONE: ("{}", "No fault-free run to compare with"),

@@ -24,7 +24,7 @@ from healmpi.faults.plan import FaultEvent
 from healmpi.network import profiles
 from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
 from healmpi.runs import suite_file
-from healmpi.settings import Section, hints_of, toml_value
+from healmpi.settings import RENAMED_VALUES, Section, hints_of, shown_value, toml_value
 
 DOCUMENT = Path(__file__).resolve().parents[1] / "reference.md"
 
@@ -42,6 +42,9 @@ OPTIONS = """An option is set in a TOML file (`[section]`, `option = value`) or 
 prints all options with the values that a run would use. An option has an effect only if all conditions in the column
 *applies to* are met. If it is set otherwise, the run is refused or prints a note, as it does for a fault that hits nothing. A suite
 notes an option only if it has an effect in none of the experiments that set it. An option at its default counts as not set.
+
+Some values have an earlier name, which may be written too. Results files have that name, and so do the columns of options in
+data frames and CSV files.
 """
 
 DATASETS_TEXT = """[The results file](results.md) explains units, missing values, booleans and strings. Each dimension is also a dataset of
@@ -57,6 +60,7 @@ def page() -> str:
     options = ", ".join(f"[{title}](#section-{title.replace('.', '')})" for title in sections)
     groups = ", ".join(f"[/{name}](#group-{name})" for name in TABLES if name != "summary")
     lines = [INTRODUCTION.format(options=options, groups=groups), "## Options", "", OPTIONS]
+    lines += _renamed_values()
     for title, kind in sections.items():
         lines += _section(title, kind)
     lines += [
@@ -99,6 +103,14 @@ def _title(name: str) -> str:
 # Options.
 
 
+def _renamed_values() -> list[str]:
+    rows = [
+        (f"`{option}`", f"`{shown}`", f"`{stored}`")
+        for option, (stored, shown) in RENAMED_VALUES.items()
+    ]
+    return _table(("option", "value", "earlier name"), rows)
+
+
 def _section(title: str, kind: type[Section]) -> list[str]:
     items, hints = dataclasses.fields(kind), hints_of(kind)
     only = {item.name: _applies_to(title, item.name) for item in items}
@@ -116,7 +128,7 @@ def _section(title: str, kind: type[Section]) -> list[str]:
             f"`{item.name}`",
             _type(hints[item.name]),
             f"`{_default(item)}`",
-            _allowed(item.metadata),
+            _allowed(f"{title}.{item.name}", item.metadata),
         ]
         rows.append([*cells, *([only[item.name]] if len(head) > 5 else []), item.metadata["doc"]])
     lines = [
@@ -127,10 +139,11 @@ def _section(title: str, kind: type[Section]) -> list[str]:
         *_table(head, rows),
     ]
     for item in items:
-        if values := item.metadata.get("meanings") or _values(f"{title}.{item.name}"):
+        option = f"{title}.{item.name}"
+        if values := item.metadata.get("meanings") or _values(option):
             lines += _table(
-                (f"`{title}.{item.name}`", "meaning"),
-                ((f"`{name}`", text) for name, text in values.items()),
+                (f"`{option}`", "meaning"),
+                ((f"`{shown_value(option, name)}`", text) for name, text in values.items()),
             )
     return lines
 
@@ -163,12 +176,13 @@ def _type(hint: Any) -> str:
     return plain.get(hint, "table")
 
 
-def _allowed(limits: Mapping[str, Any]) -> str:
+def _allowed(option: str, limits: Mapping[str, Any]) -> str:
     if "choices" in limits:
+        choices = [shown_value(option, choice) for choice in limits["choices"]]
         return (
             "see below"
             if "meanings" in limits
-            else ", ".join(f"`{one}`" if one else '`""`' for one in limits["choices"])
+            else ", ".join(f"`{one}`" if one else '`""`' for one in choices)
         )
     low, high, above = (limits.get(name) for name in ("low", "high", "above"))
     if low is not None and high is not None:
@@ -201,7 +215,7 @@ def _applies_to(title: str, name: str) -> str:
 
 def _condition(title: str, need: Condition) -> str:
     if isinstance(need, OneOf):
-        return f"`{need.option.removeprefix(f'{title}.')}`: {', '.join(need.values)}"
+        return f"`{need.option.removeprefix(f'{title}.')}`: {', '.join(need.shown_values)}"
     return need.text
 
 

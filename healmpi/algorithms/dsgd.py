@@ -18,7 +18,7 @@ from healmpi.node import Action
 
 
 class DecentralizedSGD(PeerRound):
-    """Train, wait for the models of peers, and average with the weights of the topology."""
+    """Train, wait for the models of neighbours, and average with the weights of the topology."""
 
     name: ClassVar[str] = "dsgd"
     unsaved: ClassVar[frozenset[str]] = frozenset(("_weights",))

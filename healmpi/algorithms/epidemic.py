@@ -41,7 +41,7 @@ class EpidemicSettings(Section):
 
 
 class Epidemic(Rule):
-    """Train, then average with the models of peers."""
+    """Train, then average with the models of neighbours."""
 
     name: ClassVar[str] = "epidemic"
     Settings: ClassVar[type[Section]] = EpidemicSettings

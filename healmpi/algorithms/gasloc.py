@@ -37,7 +37,7 @@ class GASLoCSettings(Section):
 
 
 class GASLoC(PeerRound):
-    """Average with peers, and take an outer step with Nesterov's momentum."""
+    """Average with neighbours, and take an outer step with Nesterov's momentum."""
 
     name: ClassVar[str] = "gasloc"
     Settings: ClassVar[type[Section]] = GASLoCSettings

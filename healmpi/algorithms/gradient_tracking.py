@@ -35,7 +35,7 @@ SILENT_ROUNDS = 8
 
 
 class GradientTracking(PeerRound):
-    """Train with corrected gradients, then average models and balance corrections with peers."""
+    """Train with corrected gradients; average models and balance corrections with neighbours."""
 
     name: ClassVar[str] = "gradient-tracking"
     message_vectors: ClassVar[tuple[str, ...]] = ("model", "flow")

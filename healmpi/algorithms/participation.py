@@ -114,8 +114,8 @@ def fanout_option() -> Any:
     """Return the option `rule.fanout`."""
     return option(
         0,
-        "s: number of hubs or peers to which a node sends its model. 0: the algorithm's default, "
-        "which is either 1 or all peers (10 if there are many).",
+        "s: number of hubs or neighbours to which a node sends its model. 0: the algorithm's "
+        "default, which is either 1 or all neighbours (10 if there are many).",
         low=0,
         high=1_000_000,
     )

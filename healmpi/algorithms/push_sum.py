@@ -49,7 +49,7 @@ INQUIRIES = 8
 
 
 class PushSum(Rule):
-    """Train, then push equal shares of the model and its weight to all peers."""
+    """Train, then push equal shares of the model and its weight to all neighbours."""
 
     name: ClassVar[str] = "push-sum"
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL, INQUIRY, RECEIPT)

@@ -44,7 +44,7 @@ def chosen(seed: int, cycle: int, size: int, count: int) -> np.ndarray:
 
 
 class Sparta(PeerRound):
-    """Average a few random entries with all peers."""
+    """Average a few random entries with all neighbours."""
 
     name: ClassVar[str] = "sparta"
     Settings: ClassVar[type[Section]] = SpartaSettings

@@ -27,7 +27,7 @@ from healmpi.runs.preparation import prepare
 from healmpi.runs.process import FAULT, INVALID, USAGE, VALID
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.stored_config import rebuilt
-from healmpi.settings import UsageError, plural
+from healmpi.settings import UsageError, plural, shown_value
 from healmpi.transport.interface import Transport
 
 MOST_MESSAGES = 10_000_000
@@ -80,7 +80,8 @@ def _finished_run(results: Path, ranks: int) -> tuple[Config, Counter[tuple[int,
         raise UsageError("OUT.h5", str(results), str(error)) from None
     clock = identity.config.get("clock", {}).get("kind", LOCKSTEP)
     if clock != LOCKSTEP or not complete:
-        found = f"this one has clock.kind = {clock!r}" if complete else "this one is incomplete"
+        kind = shown_value("clock.kind", clock)
+        found = f"this one has clock.kind = {kind!r}" if complete else "this one is incomplete"
         raise UsageError("OUT.h5", str(results), f"expected a complete run in lockstep; {found}")
     if messages > MOST_MESSAGES:
         allowed = f"at most {MOST_MESSAGES} messages, but it has {messages}; use fewer run.cycles"

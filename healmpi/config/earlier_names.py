@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from healmpi.settings import UsageError
+from healmpi.settings import RENAMED_VALUES, UsageError
 
 SECTIONS = {"heal": "rule"}
 OPTIONS = {"elevator.view_size": "topology.view_size"}
@@ -14,6 +14,9 @@ OPTIONS = {"elevator.view_size": "topology.view_size"}
 
 HEAL, STORED_HEAL = "heal", "central"
 """Both are names of HEAL's rule. Results and hashes of configurations contain the earlier one."""
+
+VALUES = RENAMED_VALUES | {"rule.name": (STORED_HEAL, HEAL)}
+"""Option -> the stored name of one of its values, and the other name."""
 
 EXPERIMENTS = {
     "S": (r"(spambase-\w+-\w+)-s1", r"\1"),
@@ -48,7 +51,7 @@ def option_name(name: str) -> str:
 
 
 def renamed(table: Mapping[str, Any]) -> dict[str, Any]:
-    """A configuration's tables with today's names. `table` is not changed.
+    """A configuration's tables with today's names, and values as stored. `table` is not changed.
 
     Raises UsageError if an option has different values under its two names.
     """
@@ -72,9 +75,17 @@ def renamed(table: Mapping[str, Any]) -> dict[str, Any]:
             del found[title][name]
         if title in SECTIONS:
             del found[title]
-    if isinstance(rule := found.get("rule"), dict) and rule.get("name") == HEAL:
-        rule["name"] = STORED_HEAL
+    _use_stored_values(found)
     return found
+
+
+def _use_stored_values(table: dict[str, Any]) -> None:
+    """Give each value that has two names the one that results and hashes contain."""
+    for option, (stored, written) in VALUES.items():
+        title, _, name = option.partition(".")
+        values = table.get(title)
+        if isinstance(values, dict) and values.get(name) == written:
+            values[name] = stored
 
 
 def experiment_name(suite: str, name: str) -> str:

@@ -23,6 +23,7 @@ from healmpi.settings import (
     defaults_of,
     full_name,
     hints_of,
+    shown_value,
 )
 
 Table = Mapping[str, Mapping[str, Any]]
@@ -146,7 +147,9 @@ class Identity:
                 if _decides_the_end(self.config, title, name):
                     why = ", and run.until_goal depends on it"
                 if why or effect not in passed_over:
-                    yield f"{title}.{name} was {there_is!r} but is now {here_is!r}{why}"
+                    option = f"{title}.{name}"
+                    was, now = shown_value(option, there_is), shown_value(option, here_is)
+                    yield f"{option} was {was!r} but is now {now!r}{why}"
         for name, digest in self.sources.items():
             known = there.sources.get(name)
             if name.endswith(DIGEST) and digest and known not in (digest, "", None):

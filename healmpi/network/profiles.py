@@ -30,7 +30,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
-from healmpi.settings import Section, UsageError, from_table, option, read_toml
+from healmpi.settings import Section, UsageError, from_table, option, read_toml, shown_value
 from healmpi.text_tables import dialect
 
 SHIPPED = resources.files("healmpi") / "network" / "shipped"
@@ -199,6 +199,7 @@ NAMES = (NONE, UNIFORM, *shipped())
 
 def load(name: str, path: Path) -> Network:
     """The shipped profile with this name, or the one in the file `path`. Raises UsageError."""
+    name = shown_value("network.profile", name)
     place: Any = SHIPPED / f"{name}.toml" if name in shipped() else path
     allowed = (
         f"expected {NONE!r}, {UNIFORM!r}, one of {', '.join(shipped())}, or a TOML file ({{}})"

@@ -114,7 +114,7 @@ class BaseKSettings(Section):
 
 
 class BaseK(Periodic):
-    """The Base-(k+1) graph: at most k peers, and the exact mean after a few cycles.
+    """The Base-(k+1) graph: at most k neighbours, and the exact mean after a few cycles.
 
     Groups of consecutive nodes average as `_Blocks`, then the groups as a `_Cube`. If it takes
     fewer steps, all nodes are one group.

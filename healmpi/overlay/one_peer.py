@@ -12,7 +12,7 @@ from healmpi.overlay.periodic import Periodic
 
 
 class OnePeer(Periodic):
-    """Each node sends to one peer, at distance 1, 2, 4 and so on in turn."""
+    """Each node sends to one partner, at distance 1, 2, 4 and so on in turn."""
 
     name: ClassVar[str] = "one-peer"
 

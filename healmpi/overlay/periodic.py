@@ -30,7 +30,7 @@ class Periodic(Topology):
         return None
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
-        return self.view_size, f"expected at most {self.view_size}: a node has no more peers"
+        return self.view_size, f"expected at most {self.view_size}: a node has no more neighbours"
 
     def most_senders(self) -> int:
         return self.view_size

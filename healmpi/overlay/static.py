@@ -189,7 +189,7 @@ def degree_option() -> Any:
     return option(
         0,
         "'random-regular': links per node; 0 selects 10, or fewer if there are too few nodes. "
-        "'base-k': k, the largest number of peers in a cycle; 0 selects 1.",
+        "'base-k': k, the largest number of neighbours in a cycle; 0 selects 1.",
         low=0,
         high=100_000,
         section="topology",

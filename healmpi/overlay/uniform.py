@@ -47,7 +47,7 @@ class UniformSettings(Section):
     view_size: int = view_size_option()
     sampling: str = option(
         LOCAL,
-        "How 'uniform' samples peers: 'local', each node samples its peers independently "
+        "How 'uniform' samples neighbours: 'local', each node samples its own independently "
         "(EL-Local); 'oracle', all nodes send and receive equally often (EL-Oracle); 'pairs', "
         "each node meets view_size random partners, by default one.",
         choices=(LOCAL, ORACLE, PAIRS),
@@ -74,7 +74,7 @@ class UniformNode(Overlay):
 
 
 class Uniform(Topology):
-    """Random peers, new ones in each cycle."""
+    """Random neighbours, new ones in each cycle."""
 
     name: ClassVar[str] = "uniform"
     Settings: ClassVar[type[Section]] = UniformSettings

@@ -19,7 +19,9 @@ RULE_MESSAGES = "rule_messages"
 - fewest_floats: if all payloads are shorter, nodes wait needlessly
 """
 
-DECLARE = "return the number of floats that a peer gets in a round from the rule's `vector_size`"
+DECLARE = (
+    "return the number of floats that a neighbour gets in a round from the rule's `vector_size`"
+)
 
 
 def notes(file: h5py.File) -> list[str]:

@@ -113,7 +113,7 @@ def test_of_two_equal_runs_the_one_with_more_evaluations_is_used(
     ("changes", "scenario", "reason"),
     [
         ({"run__nodes": 50}, FAULT_FREE, "run.nodes is 50, not 100"),
-        ({"clock__kind": "virtual"}, FAULT_FREE, "clock.kind is virtual, not lockstep"),
+        ({"clock__kind": "virtual"}, FAULT_FREE, "clock.kind is simulated, not lockstep"),
         ({"learner__learning_rate": 0.2}, FAULT_FREE, "learner.learning_rate is 0.2, not 0.1"),
         (
             {"run__algorithm": "mine"},
@@ -291,7 +291,7 @@ def test_a_claim_is_evaluated_by_the_interval_over_pairs_with_equal_seeds(tmp_pa
     (epidemic,) = claim_rows(
         text, "With 20 to 50 % of the nodes crashed, HEAL is better than epidemic"
     )
-    assert epidemic[2:4] == ["open", "+0.040 [-0.010, +0.090]"]
+    assert epidemic[2:4] == ["undecided", "+0.040 [-0.010, +0.090]"]
     (worse,) = claim_rows(text, "HEAL ends lower with 50 %")
     assert worse[2:4] == ["**does not hold**", "+0.000 in all seeds"]
     (fedlay,) = claim_rows(text, "With 30 to 50 % of the nodes crashed, FedLay")
@@ -309,9 +309,9 @@ def test_a_claim_is_evaluated_by_the_interval_over_pairs_with_equal_seeds(tmp_pa
     ("values", "verdict"),
     [
         ((), "not run"),
-        ((0.0, 0.0), "open: too few runs"),
+        ((0.0, 0.0), "undecided: too few runs"),
         ((0.0, 0.001, -0.001), "**holds**"),
-        ((0.0, 0.01, -0.01), "open"),
+        ((0.0, 0.01, -0.01), "undecided"),
         ((0.1, 0.11, 0.12), "**does not hold**"),
     ],
 )

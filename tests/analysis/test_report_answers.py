@@ -273,9 +273,9 @@ def test_an_open_verdict_says_what_is_missing(tmp_path):
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
     (sentence,) = sentences(task, matrix(task))
-    assert sentence.text.startswith("it is unclear whether heal survives")
+    assert sentence.text.startswith("it is undecided whether heal survives")
     assert sentence.text.endswith("; more seeds are needed for a verdict.")
-    assert sentence.others.startswith("Unclear, more seeds are needed for a verdict: gaia")
+    assert sentence.others.startswith("Undecided, more seeds are needed for a verdict: gaia")
 
 
 def test_tasks_are_named_after_the_data_file_and_the_custom_model(tmp_path):

@@ -150,7 +150,7 @@ def test_only_a_run_in_lockstep_is_recorded(tmp_path):
     job = sets("run.algorithm=elevator", "run.cycles=2", "clock.kind=virtual")
     assert healmpi("run", *job, "-o", "a.h5", cwd=tmp_path).code == 0
     done = healmpi("pattern", "record", "a.h5", "-o", "a.csv", cwd=tmp_path)
-    assert done.code == 2 and "clock.kind = 'virtual'" in done.err, done
+    assert done.code == 2 and "clock.kind = 'simulated'" in done.err, done
 
 
 @pytest.mark.slow

@@ -27,11 +27,11 @@ class Effect:
     def verdict(self, low: float, high: float) -> str:
         """Return the verdict. If the claim is true, the effect lies between `low` and `high`."""
         if len(self.values) < FEWEST_SEEDS:
-            return "open: too few runs" if self.values else "not run"
+            return "undecided: too few runs" if self.values else "not run"
         least, most, _ = statistics.of_mean(self.values)
         if low <= least and most <= high:
             return HOLDS
-        return FAILS if most < low or least > high else "open"
+        return FAILS if most < low or least > high else "undecided"
 
     def text(self, digits: int, signed: bool) -> str:
         """Format the mean and its interval."""

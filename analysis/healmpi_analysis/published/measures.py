@@ -14,7 +14,7 @@ from healmpi_analysis.published.runs import Run, Value, agrees
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.results.scores import ACCURACY
-from healmpi_analysis.scenario import FAULT_FREE
+from healmpi_analysis.scenario import FAULT_FREE, shown_option
 
 CHURN = "churn"
 """Kind of the faults that replace nodes."""
@@ -58,11 +58,9 @@ def _refused(record: Record, data: dict) -> str:
         return f"is scored by its {record.score.name}, not by its accuracy"
     task, differing = _task(record, data)
     if differing:
-        name, value = next(iter(differing.items()))
-        return (
-            f"does not belong to a published experiment: {name} is {record.config.get(name)}, not "
-            f"{value}"
-        )
+        name = next(iter(differing))
+        found, wanted = shown_option(record.config, name), shown_option(differing, name)
+        return f"does not belong to a published experiment: {name} is {found}, not {wanted}"
     if data["tasks"][task].get("overlay"):
         unknown = "is a run of the overlay without recorded views or hub counts"
         return "" if can_be_measured(record) else unknown

@@ -37,7 +37,7 @@ from healmpi.faults.kinds import Byzantine
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, field_names, table_of, title_of
+from healmpi.settings import NoSettings, field_names, shown_value, table_of, title_of
 
 
 def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
@@ -82,10 +82,16 @@ def _in_effect(draft: Draft) -> dict[str, Any]:
     return found
 
 
+def _unless_timed() -> str:
+    """The end of a sentence that refuses an option in lockstep."""
+    kinds = [repr(shown_value("clock.kind", kind)) for kind in TIMED]
+    return f" unless clock.kind is {' or '.join(kinds)}; lockstep does not simulate time"
+
+
 def _check_clock(draft: Draft, chosen: Chosen) -> None:
     """Raise UsageError for options without effect, or classes that need another clock."""
-    kind, timed = draft.sections["clock"].kind, f"clock.kind is {' or '.join(map(repr, TIMED))}"
-    no_time = f" unless {timed}; lockstep does not simulate time"
+    kind = draft.sections["clock"].kind
+    no_time = _unless_timed()
     if kind == LOCKSTEP:
         for title in ("clock", "network", "compute"):
             for name in field_names(SECTIONS[title]):
@@ -111,9 +117,7 @@ def _check_budget(draft: Draft) -> None:
     run, learner, compute = (draft.sections[title] for title in ("run", "learner", "compute"))
     kind = draft.sections["clock"].kind
     if run.seconds and kind == LOCKSTEP:
-        timed = " or ".join(map(repr, TIMED))
-        allowed = f"expected 0 unless clock.kind is {timed}; lockstep does not simulate time"
-        raise run.refusal("seconds", allowed)
+        raise run.refusal("seconds", f"expected 0{_unless_timed()}")
     if run.megabytes and kind == REALTIME:
         why = "ranks do not meet after a cycle to add up their bytes"
         raise run.refusal("megabytes", f"expected 0 if clock.kind is {REALTIME!r}: {why}")
@@ -189,7 +193,7 @@ def _check_network(draft: Draft) -> Sequence[str]:
     availability = draft.sections["compute"].availability
     found = profiles.chosen(draft.sections["network"], path_of(profile))
     for name, option, text, known in (
-        ("network", "network.profile", profile, profiles.NAMES),
+        ("network", "network.profile", shown_value("network.profile", profile), profiles.NAMES),
         ("absences", "compute.availability", availability, ABSENCES),
     ):
         if text not in known and path_of(text).is_file():

@@ -520,7 +520,7 @@ class Dissensus(ModelAttack):
     @classmethod
     def refusal(cls, rule: Any) -> str:
         return super().refusal(rule) or (
-            "" if rule.needs == PEERS else "a rule in which peers exchange models"
+            "" if rule.needs == PEERS else "a rule in which neighbours exchange models"
         )
 
     def altered_model(self, message: Message) -> np.ndarray:

@@ -57,7 +57,7 @@ KINDS = (CACHE_REQUEST, CACHE_REPLY, BACKWARD_REQUEST, BACKWARD_REPLY)
 ASK_HUBS = "hubs"
 ASK_VIEW = "view"
 ASK_PEERS = "peers"
-"""Which peers are asked for the nodes that have contacted them (`elevator.backward_contacts`)."""
+"""Which nodes are asked for the nodes that have contacted them (`elevator.backward_contacts`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,21 +77,21 @@ class ElevatorSettings(Section):
     )
     backward_age: int = option(
         5,
-        "Number of cycles after which a peer that has not sent a request is removed "
+        "Number of cycles after which a node that has not sent a request is removed "
         "from the backward list.",
         low=1,
         high=1_000_000,
     )
     backward_contacts: str = option(
         ASK_HUBS,
-        "Which peers are asked for their backward lists: 'hubs', the h most frequent "
-        "ids; 'view', the c most frequent; 'peers', all in the view.",
+        "Which nodes are asked for their backward lists: 'hubs', the h most frequent "
+        "ids; 'view', the c most frequent; 'neighbours', all in the view.",
         choices=(ASK_HUBS, ASK_VIEW, ASK_PEERS),
     )
     counts_itself: bool = option(
         False,
         "Whether a node also counts its own view when it chooses hubs in its first cycle, or "
-        "when peers do not answer. If false (as published), all nodes of a small run consider "
+        "when neighbours do not answer. If false (as published), all nodes of a small run consider "
         "themselves hubs in the first cycle and after a hub crashes.",
     )
     confirms_hubs: bool = option(
@@ -114,7 +114,7 @@ class ElevatorSettings(Section):
     )
     misses: int = option(
         1,
-        "Number of consecutive cycles without an answer after which a peer counts as dead.",
+        "Number of consecutive cycles without an answer after which a node counts as dead.",
         low=1,
         high=1000,
     )

@@ -227,7 +227,7 @@ def test_options_without_effect_or_with_endless_runs_are_rejected(settings, sent
 )
 def test_a_network_profile_is_rejected_in_lockstep(override, tmp_path):
     done = healmpi("run", "--dry-run", *sets(override), "-o", "x.h5", cwd=tmp_path)
-    assert done.code == 2 and "unless clock.kind is 'virtual'" in " ".join(done.err.split())
+    assert done.code == 2 and "unless clock.kind is 'simulated'" in " ".join(done.err.split())
 
 
 @pytest.mark.parametrize("network", ["none", "lan"])

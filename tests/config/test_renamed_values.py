@@ -1,0 +1,71 @@
+"""Values such as `homes` and `simulated` describe the same runs as their earlier names."""
+
+import tomllib
+
+import h5py
+import healmpi_analysis
+import numpy as np
+import pytest
+from healmpi_analysis import scenario
+from simulate import execute, until
+
+from healmpi.config.configuration import Config
+from healmpi.runs import suite_file
+from healmpi.settings import RENAMED_VALUES, UsageError
+
+SMALL = ["run.nodes=8", "run.cycles=4", "data.dataset=spambase", "model.name=logistic"]
+EARLIER = ["clock.kind=virtual", "network.profile=peers", "elevator.backward_contacts=peers"]
+TODAY = ["clock.kind=simulated", "network.profile=homes", "elevator.backward_contacts=neighbours"]
+
+
+def test_both_names_are_stored_as_the_earlier_one():
+    config = Config.load(None, TODAY)
+    assert config == Config.load(None, EARLIER)
+    assert (config.clock.kind, config.network.profile) == ("virtual", "peers")
+
+
+def test_a_printed_configuration_has_todays_names_and_can_be_read():
+    config = Config.load(None, EARLIER)
+    text = config.to_toml()
+    assert 'kind = "simulated"' in text and 'profile = "homes"' in text
+    assert "peers" not in text and "virtual:" not in text
+    assert Config.from_table(tomllib.loads(text)) == config
+
+
+@pytest.mark.parametrize(
+    ("overrides", "expected"),
+    [
+        (["clock.kind=fast"], "one of 'lockstep', 'simulated', 'realtime'"),
+        (["clock.kind=[1]"], "expected a string"),
+        (["network.profile=homes"], "= 'homes' is not allowed.*unless clock.kind is 'simulated'"),
+        ([*TODAY, "network.profile=home"], "one of aws, homes, lan, phones, or"),
+    ],
+)
+def test_refusals_have_todays_names(overrides, expected):
+    with pytest.raises(UsageError, match=expected):
+        Config.load(None, overrides).resolve()
+
+
+def test_a_suite_keeps_the_names_and_hashes_of_its_runs():
+    (experiment,) = suite_file.load("networks", only=["heal-*peers*"]).experiments
+    assert experiment.name == "heal-peers-none-s1"
+    assert experiment.config.hash() == "ec41e0fd1aa323bc"
+
+
+def test_a_stopped_run_continues_under_todays_names_with_the_same_bits(tmp_path):
+    whole = execute([*SMALL, *EARLIER], tmp_path / "whole.h5")
+    resumed = tmp_path / "resumed.h5"
+    until([*SMALL, *EARLIER], resumed, 2)
+    until([*SMALL, *TODAY], resumed, None)
+    with h5py.File(whole) as one, h5py.File(resumed) as other:
+        for name in ("cycles/loss", "cycles/ticks", "cycles/bytes_out"):
+            np.testing.assert_array_equal(one[name], other[name])
+
+
+def test_the_analysis_labels_runs_with_todays_names_and_keeps_stored_values(tmp_path):
+    assert scenario.RENAMED_VALUES == RENAMED_VALUES
+    execute([*SMALL, *EARLIER], tmp_path / "a.h5")
+    execute([*SMALL, *EARLIER, "network.profile=lan"], tmp_path / "b.h5")
+    runs = healmpi_analysis.runs(tmp_path)
+    assert runs["label"].tolist() == ["heal network=homes", "heal network=lan"]
+    assert runs["network.profile"].tolist() == ["peers", "lan"]
