@@ -6,6 +6,10 @@ It runs the experiments of the suite `realtime` that have no faults, with a real
 faults in place of the emulated ones, and simulates the same. Then it prints a table. A scenario
 takes eight minutes, and the given ones run at the same time. Results that exist are kept. It needs
 root, and the packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+
+HEAL's timing differs for two reasons. Real nodes wait longer for each message, so new hubs average
+later after a kill. And real models arrive one by one, so some miss the hub's `rule.quorum`. Also, a
+simulated partition loses messages, whereas TCP delivers them afterwards.
 """
 
 from __future__ import annotations

@@ -58,6 +58,7 @@ ELSEWHERE = {
     r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
+    r"healmpi-report (\w+ )?out/(deaths|whole|same|slack|harder|spared|reference)\b": "its suite is only listed",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
     r"healmpi ledger (verify|anchor)": "exit code 3, or needs a chain; tested by test_ledger.py",
@@ -81,7 +82,8 @@ SHORTER = (
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
     (r"run --preset main", "run --preset main --set run.cycles=10"),
     (r"suite (mine|\S+/lost_messages)\.toml", r"\g<0> --set run.cycles=10 --only '*-s1'"),
-    (r"suite docs/findings/(language|fast_|fedavg_)\S*", r"\g<0> --list"),
+    (r"suite docs/findings/(?!lost_messages)\S*", r"\g<0> --list"),
+    (r"(findings/table\.py) \S+", r"\1 out/given"),
     (r"healmpi-report out/mine", "healmpi-report out/mine --no-figures"),
     (r"suite networks (?!.*--list)", "suite networks --only 'gossip-lan-*' "),
     (r"-n HealmpiSuite ", "-n HealmpiSuite -S HealmpiSuite.only=spambase-heal-none-s1 "),
@@ -161,6 +163,7 @@ ENDINGS = {"python": r"\.py", "toml": r"\.toml"}
 GIVEN_RESULTS = {
     "docs/contest.md": ("out/contest/a.h5",),
     "docs/analysis.md": ("a.h5", "b.h5", "results/a.h5", "before/a.h5", "after/a.h5"),
+    "docs/findings.md": ("out/given/a.h5",),
     "docs/results.md": ("out.h5",),
     **{
         f"docs/reproduction/{name}.md": ("out/a.h5",)
