@@ -5,7 +5,8 @@
     between, ratio(ones, others)   of two samples that are not paired
 
 The interval of a mean is Student's t. It is accurate for symmetric distributions, even with 2
-values, and a little too narrow for skewed ones (numbers in docs/analysis.md). The interval of a
+values, and a little too narrow for skewed ones. With 3 to 10 values it covers the true mean in 92 %
+of cases for lognormal ones (sigma 0.5), and in 89 to 91 % for exponential ones. The interval of a
 median uses order statistics; it assumes no distribution but needs 6 values. Rates are averaged by
 the harmonic mean, which is the total work divided by the total time for runs of equal work.
 

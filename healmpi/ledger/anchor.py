@@ -1,7 +1,7 @@
 """Anchors the root of a ledger in a contract of an Ethereum chain. Needs the extra `anchor`.
 
 The contract stores when each root was first given to it. After that time nobody can change, add or
-remove a record without changing the root.
+remove a record without changing the root. The chain needs the London upgrade.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 A block is a byte string. Its CID (version 1, SHA-256) is 36 bytes here. A model is a tree of
 blocks: the leaves are its little-endian float32 bytes, and each inner block is the DAG-CBOR map
-{"floats": number of floats below it, "parts": CIDs}. Formats: https://ipld.io/specs/
+{"floats": number of floats below it, "parts": CIDs}. A leaf is a raw block of 16 KiB, and an inner
+block has at most 64 parts. Formats: https://ipld.io/specs/
 """
 
 from __future__ import annotations

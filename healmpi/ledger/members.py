@@ -12,6 +12,9 @@ proof. So a run in which no node is dropped has the same messages and bits as wi
 
 A node reads only records that were written before a message that it has received was sent, or
 before the current cycle. So its results do not depend on how far other ranks have got.
+
+A hub signs a group's average only after recomputing it. If inputs cannot be fetched, a check rejects
+the model but drops nobody. Byzantine nodes sign what they send, and neither check nor pass on proofs.
 """
 
 from __future__ import annotations

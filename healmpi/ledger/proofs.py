@@ -1,7 +1,7 @@
 """Proofs that a node has signed something false: how they are found, and how they are verified.
 
 A proof is a CAR file. It can be verified with the description of the run and nothing else. Its root
-names the claim and the records:
+is the map {claim, records, leaf}. The claims are:
 
     false average    one record, and one leaf of its output and of each input, with their Merkle
                      paths. If the averaging rule compares whole models, it has all leaves.

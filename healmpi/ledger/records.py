@@ -1,6 +1,16 @@
 """What nodes sign: the description of a run with its keys, and the record of a step.
 
-Both are DAG-CBOR maps, which docs/ledger.md lists. Signatures are Ed25519.
+Both are DAG-CBOR maps. A record takes about 370 bytes plus 115 per input, and has these fields:
+
+    run                 link to run.cbor
+    node, incarnation   who has signed
+    cycle, tick         when
+    index, previous     position in the node's log; link to the record before, or null
+    step                "trained"; "averaged", over a hub's clients; "answered", over hubs
+    inputs              each {node, record, model, weight}; for "trained", the global models received
+    model, weight       link to the output; its weight in the next average
+    group               epoch of the hub group that got the output, or null
+    signature           Ed25519, hexadecimal, over the DAG-CBOR of the record without this field
 """
 
 from __future__ import annotations
