@@ -1,6 +1,5 @@
 """butterfly learns on four hosts by the wall clock. A busy machine may make the run INVALID."""
 
-import time
 from pathlib import Path
 
 import h5py
@@ -14,7 +13,7 @@ pytestmark = pytest.mark.hosts
 RUN = (
     *("run.algorithm=butterfly", "data.dataset=synthetic", "data.samples=600", "run.nodes=4"),
     *("model.name=logistic", "learner.optimizer=sgd", "learner.learning_rate=0.1"),
-    *("clock.kind=realtime", "clock.slack_ms=30", "clock.period_s=0.5", "run.cycles=16"),
+    *("clock.kind=realtime", "clock.slack_ms=100", "clock.period_s=0.6", "run.cycles=16"),
 )
 
 
@@ -23,8 +22,7 @@ def test_learning_continues_when_the_host_with_the_coordinator_dies(tmp_path: Pa
     path = tmp_path / "x.h5"
     with Hosts(4) as hosts:
         ranks = hosts.start(["run", *sets(*RUN), "-o", path.name], tmp_path)
-        realtime_runs.wait_for_start(path)
-        time.sleep(1.5)
+        realtime_runs.wait_for_cycle(path, 4)
         hosts.crash("h1")
         dead, *survivors = (finish(rank, 120) for rank in ranks)
     assert dead.code == -9

@@ -20,7 +20,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import launch
@@ -211,7 +211,12 @@ class Hosts:
             subprocess.run([*self.on(where), *add, *shaper], check=True)
 
     def delay(self, host: str, ms: float) -> None:
-        """Delay all packets from and to a host. Can be called once for each host.
+        """Delay all packets from and to a host. Can be called once for each host."""
+        begin = self.prepare_delay(host, ms)
+        begin()
+
+    def prepare_delay(self, host: str, ms: float) -> Callable[[], None]:
+        """Do the slow part of `delay`, and return a function that makes the delay begin.
 
         Not every kernel has netem, so packets take a detour through the program wirefilter:
         host - bridge - tap - vde_switch - wirefilter - tap - the bridge of all hosts.
@@ -244,7 +249,7 @@ class Hosts:
 
         start("vde_switch", "--hub", "--tap", near, "--sock", socket)
         launch.wait_until(is_ready, 30, "wirefilter has started")
-        self.ip(SWITCH, f"link set {host} master {bridge}")
+        return lambda: self.ip(SWITCH, f"link set {host} master {bridge}")
 
     def _is_up(self, link: str) -> bool:
         command = [*self.on(SWITCH), "bridge", "link", "show", "dev", link]

@@ -27,6 +27,11 @@ LEARNS = [
 ]
 """All nodes know each other, so nodes 0 to 2 become the hubs. They are on rank 0."""
 
+UNHURRIED = "clock.slack_ms=100", "clock.period_s=0.6"
+"""For runs in which models must arrive, also on a busy machine."""
+
+IN_LOCKSTEP = [*LEARNS, "run.cycles=4", "faults.crash_hubs=all", "faults.crash_cycle=3"]
+
 HEALMPI = ["-m", "mpi4py", "-m", "healmpi"]
 
 
@@ -49,53 +54,109 @@ def of_ranks(path, name):
         return file["ranks"][name][:]
 
 
+def journal(path, rank):
+    return entries(PartsFolder(path).journal(rank))
+
+
+def messages_of(entry):
+    """The rank of the sender and the time under way, for each message that an entry records."""
+    sent = zip(entry.more[::5], entry.more[2::5], strict=True)
+    return [(source // 4, entry.tick - tick) for source, tick in sent]
+
+
+@pytest.fixture(scope="module")
+def alone(tmp_path_factory):
+    return tables(execute(IN_LOCKSTEP, tmp_path_factory.mktemp("alone") / "x.h5"))
+
+
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
-def test_lockstep_on_three_hosts_has_the_bits_of_one_process(hosts, flavour, tmp_path):
-    settings = [*LEARNS, "run.cycles=4", "faults.crash_hubs=all", "faults.crash_cycle=3"]
-    command = [*hosts.mpirun(flavour, 3), *HEALMPI, "run", *sets(*settings), "-o", "x.h5"]
+def test_lockstep_on_three_hosts_has_the_bits_of_one_process(hosts, flavour, alone, tmp_path):
+    command = [*hosts.mpirun(flavour, 3), *HEALMPI, "run", *sets(*IN_LOCKSTEP), "-o", "x.h5"]
     done = run_command(command, tmp_path)
     assert done.code == 0 and "on h1, h2, h3" in done.out, done.err
-    assert_same(tables(tmp_path / "x.h5"), tables(execute(settings, tmp_path / "one.h5")), flavour)
+    assert_same(tables(tmp_path / "x.h5"), alone, flavour)
 
 
 # A slow network.
 
 
+def hops(path, rank):
+    """How long the nodes of a rank waited for a message, after each change."""
+    return [one.more[0] for one in journal(path, rank) if one.code is Code.PACED]
+
+
+def punctual(path, rank):
+    """The times under way of the messages from other ranks that came within a hop.
+
+    The first messages after a change of the hop are left out: they may have come before it.
+    """
+    times = []
+    for one in journal(path, rank):
+        if one.code is Code.PACED:
+            hop, first_tick = one.more[0], None
+        elif one.code is Code.RECEIVED:
+            first_tick = first_tick or one.tick
+            crossed = [took for sender, took in messages_of(one) if sender != rank]
+            if one.tick != first_tick:
+                times += [took for took in crossed if took <= hop]
+    return times
+
+
+def assert_slow_messages_are_not_late(path, slow_us):
+    """No message that came within a hop counts as late, although some took longer than this."""
+    times = [punctual(path, rank) for rank in range(3)]
+    not_late = of_ranks(path, "messages_crossed") - of_ranks(path, "messages_late")
+    assert (not_late >= [len(of_rank) for of_rank in times]).all()
+    assert any(took > slow_us for of_rank in times for took in of_rank)
+
+
 @pytest.mark.mpi
 def test_nodes_wait_as_long_as_the_real_network_needs(hosts, tmp_path):
-    """A round trip takes twice as long as nodes would wait without the measurement."""
+    """A round trip takes twice as long as nodes would wait without the measurement.
+
+    tests/clocks/realtime/test_measured_pace.py checks what they learn with these timeouts.
+    """
     hosts.delay("h3", 40)
     arguments = real("x.h5", "clock.slack_ms=20", "run.cycles=8")
     done = run_command([*hosts.mpirun("openmpi", 3), *HEALMPI, *arguments], tmp_path)
     path = tmp_path / "x.h5"
     assert done.code in (0, 3) and realtime_runs.complaints(path) == [], done.err
-    assert (
-        of_ranks(path, "round_trip_us")[0] >= 80_000 and of_ranks(path, "timeout_us")[0] >= 80_000
-    )
-    assert figures(path)["accuracy_min"] > 0.9 and figures(path)["late_share"] <= 0.05
+    round_trip = of_ranks(path, "round_trip_us")[0]
+    assert round_trip >= 80_000 and of_ranks(path, "timeout_us")[0] >= 80_000
+    for rank in range(3):
+        assert min(hops(path, rank)) >= 20_000 + 3 * round_trip // 4
+    assert_slow_messages_are_not_late(path, 40_000)
 
 
-def test_timeouts_follow_a_network_that_slows_down_as_far_as_the_period_allows(hosts, tmp_path):
-    started = {
-        name: hosts.start(real(name, "clock.slack_ms=10", *more), tmp_path, port=port)
-        for name, port, more in (
-            ("long.h5", 7001, ["clock.period_s=0.7", "run.cycles=9"]),
-            ("short.h5", 7002, ["clock.period_s=0.1", "run.cycles=60"]),
-        )
-    }
-    for name in started:
-        realtime_runs.wait_for_start(tmp_path / name)
-    hosts.delay("h3", 60)
-    ended = {name: [finish(one, 120) for one in ranks] for name, ranks in started.items()}
+def slowed_down(hosts, path, *settings):
+    """Execute a run in which h3 gets a delay of 60 ms. Return how each rank has ended."""
+    begin_delay = hosts.prepare_delay("h3", 60)
+    ranks = hosts.start(real(path.name, "clock.slack_ms=10", *settings), path.parent)
+    realtime_runs.wait_for_start(path)
+    begin_delay()
+    ended = [finish(one, 120) for one in ranks]
+    assert realtime_runs.complaints(path) == []
+    return ended
 
-    path = tmp_path / "long.h5"
-    hops = [one.more[0] for one in entries(PartsFolder(path).journal(0)) if one.code is Code.PACED]
-    assert hops[0] < 60_000 < hops[-1] and realtime_runs.complaints(path) == []
-    assert figures(path)["late_share"] < figures(tmp_path / "short.h5")["late_share"]
 
-    assert [one.code for one in ended["short.h5"]] == [3, 3, 3]
-    assert "% of the messages between ranks came too late" in ended["short.h5"][0].out
+def test_timeouts_follow_a_network_that_slows_down(hosts, tmp_path):
+    """In a ring, nodes keep sending to neighbours whose messages were late."""
+    path = tmp_path / "x.h5"
+    slowed_down(hosts, path, "run.algorithm=ring", "clock.period_s=0.7", "run.cycles=9")
+    for rank in range(3):
+        first, *_, last = hops(path, rank)
+        assert first < 60_000 < last
+    assert_slow_messages_are_not_late(path, 60_000)
+
+
+def test_timeouts_follow_the_network_only_as_far_as_the_period_allows(hosts, tmp_path):
+    """The four hops of an overlay step must fit into the period."""
+    path = tmp_path / "x.h5"
+    ended = slowed_down(hosts, path, "clock.period_s=0.2", "run.cycles=20")
+    assert max(hops(path, 0)) == 49_999
+    assert [one.code for one in ended] == [3, 3, 3]
+    assert "% of the messages between ranks came too late" in ended[0].out
 
 
 # Hosts that die or are cut off.
@@ -103,10 +164,9 @@ def test_timeouts_follow_a_network_that_slows_down_as_far_as_the_period_allows(h
 
 def test_learning_continues_when_the_host_with_all_hubs_dies(hosts, tmp_path):
     """It also has rank 0, which would have written the results."""
-    arguments = real("x.h5", "clock.slack_ms=30", "clock.period_s=0.25", "run.cycles=24")
+    arguments = real("x.h5", *UNHURRIED, "run.cycles=13")
     ranks, path = hosts.start(arguments, tmp_path, ["h3", "h1", "h2"]), tmp_path / "x.h5"
-    realtime_runs.wait_for_start(path)
-    time.sleep(1.5)
+    realtime_runs.wait_for_cycle(path, 5)
     hosts.crash("h3")
     dead, first, other = (finish(one, 120) for one in ranks)
     assert dead.code == -9 and first.code == other.code in (0, 3), first.err
@@ -126,55 +186,55 @@ def test_learning_continues_when_the_host_with_all_hubs_dies(hosts, tmp_path):
     )
     assert "rank 0 on h3 has died" in first.err
     assert trace in first.out and trace in info.describe(path)
-    assert report([str(path), "-o", str(tmp_path / "r")]) == 0
+    assert report([str(path), "--no-figures", "-o", str(tmp_path / "r")]) == 0
     assert trace in (tmp_path / "r" / "index.html").read_text()
 
 
 def across_the_cut(path, rank, least_us):
     """How many messages between rank 2 and the others took this long, by a rank's journal."""
-    received = [
-        one for one in entries(PartsFolder(path).journal(rank)) if one.code is Code.RECEIVED
-    ]
     return sum(
-        (source >= 8) != (one.node >= 8) and one.tick - sent >= least_us
-        for one in received
-        for source, sent in zip(one.more[::5], one.more[2::5], strict=True)
+        (sender == 2) != (rank == 2) and took >= least_us
+        for one in journal(path, rank)
+        if one.code is Code.RECEIVED
+        for sender, took in messages_of(one)
     )
 
 
-def test_a_host_that_is_cut_off_returns_or_counts_as_dead_after_the_timeout(hosts, tmp_path):
-    """The run that returns must outlast the start of the other, its timeout and its end."""
-    timing = "clock.slack_ms=30", "clock.period_s=0.25"
-    started = {
-        name: hosts.start(
-            [*real(name, *timing, f"run.cycles={cycles}"), "--host-timeout", timeout],
-            tmp_path,
-            port=port,
-        )
-        for name, port, timeout, cycles in (("gone.h5", 7002, "3", 36), ("back.h5", 7001, "60", 56))
-    }
-    for name in started:
-        realtime_runs.wait_for_start(tmp_path / name)
-    time.sleep(0.5)
+def test_a_host_that_is_cut_off_returns(hosts, tmp_path):
+    """The run must outlast the cut and TCP's next attempt, which may take as long again."""
+    path = tmp_path / "x.h5"
+    arguments = [*real(path.name, *UNHURRIED, "run.cycles=20"), "--host-timeout", "60"]
+    ranks = hosts.start(arguments, tmp_path)
+    realtime_runs.wait_for_cycle(path, 2)
     with hosts.cut_off("h3"):
-        cut_off = finish(started["gone.h5"].pop(), 120)
-    ended = {name: [finish(one, 120) for one in ranks] for name, ranks in started.items()}
-    for name, ranks in ended.items():
-        assert {one.code for one in ranks} in ({0}, {3}), ranks
-        assert realtime_runs.complaints(tmp_path / name) == []
+        time.sleep(3.5)
+    ended = [finish(one, 120) for one in ranks]
+    assert {one.code for one in ended} in ({0}, {3}), ended
+    assert realtime_runs.complaints(path) == []
 
-    assert re.findall(r"rank \d on h\d (?=was silent|lost contact)", ended["back.h5"][0].out) == [
-        "rank 2 on h3 "
-    ]
-    assert "rank 2 on h3 was silent for" in ended["back.h5"][0].out
+    named = re.findall(r"rank \d on h\d (?=was silent|lost contact)", ended[0].out)
+    assert named == ["rank 2 on h3 "]
+    assert "rank 2 on h3 was silent for" in ended[0].out
     # Nodes that have given up on a rank just before the cut send it nothing.
-    waited = [across_the_cut(tmp_path / "back.h5", rank, 2_500_000) for rank in range(3)]
-    assert any(waited) and (of_ranks(tmp_path / "back.h5", "messages_held") >= waited).all()
-    assert figures(tmp_path / "back.h5")["live_nodes"] == 12
+    waited = [across_the_cut(path, rank, 2_500_000) for rank in range(3)]
+    assert any(waited) and (of_ranks(path, "messages_held") >= waited).all()
+    assert figures(path)["live_nodes"] == 12
+
+
+def test_a_host_that_is_cut_off_counts_as_dead_after_the_timeout(hosts, tmp_path):
+    path = tmp_path / "x.h5"
+    arguments = [*real(path.name, *UNHURRIED, "run.cycles=15"), "--host-timeout", "3"]
+    *others, last = hosts.start(arguments, tmp_path)
+    realtime_runs.wait_for_cycle(path, 2)
+    with hosts.cut_off("h3"):
+        cut_off = finish(last, 120)
+    ended = [finish(one, 120) for one in others]
+    assert {one.code for one in ended} in ({0}, {3}), ended
+    assert realtime_runs.complaints(path) == []
 
     assert cut_off.code == 1 and "2 of the 3 ranks are silent" in cut_off.err
-    assert "rank 2 on h3 died in cycle" in ended["gone.h5"][0].out
-    assert figures(tmp_path / "gone.h5")["live_nodes"] == 8
+    assert "rank 2 on h3 died in cycle" in ended[0].out
+    assert figures(path)["live_nodes"] == 8
 
 
 # Mistakes that are named at the start.

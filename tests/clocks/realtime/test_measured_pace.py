@@ -1,0 +1,39 @@
+"""The timeouts that real time derives from a measured round trip suffice on such a network.
+
+The network is simulated, so that other work on the machine changes nothing.
+"""
+
+import pytest
+from simulate import simulate
+
+from healmpi.clocks import timeouts
+from healmpi.clocks.timeouts import Needs, durations_of
+
+RUN = [
+    *("data.dataset=synthetic", "data.samples=600", "model.name=logistic"),
+    *("learner.optimizer=sgd", "learner.learning_rate=0.1", "run.nodes=12", "elevator.hub_count=3"),
+    *("clock.kind=virtual", "clock.slack_ms=20", "run.cycles=8"),
+    *("network.profile=uniform", "network.latency_ms=40"),
+]
+
+
+def with_measurement(round_trip_us):
+    """A run whose timeouts know of the network only this round trip."""
+
+    def as_in_real_time(config, load, links, machines, needs, hosted):
+        return durations_of(config, load, None, machines, Needs(round_trip=round_trip_us), hosted)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(timeouts, "durations_of", as_in_real_time)
+        return simulate(*RUN)
+
+
+def test_with_the_measurement_all_nodes_learn_from_the_same_hubs():
+    run = with_measurement(80_000)
+    assert run.column("accuracy")[-1].min() > 0.9
+    assert run.column("is_hub")[-1].sum() == 3
+    assert (run.column("staleness")[5:] == 1).all(), "each round ends in the following cycle"
+
+
+def test_without_the_measurement_no_node_gets_a_global_model():
+    assert (with_measurement(0).column("staleness") == -1).all()
