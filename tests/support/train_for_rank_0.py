@@ -6,6 +6,8 @@ Rank 0 trains twice, each time after the helping ranks are ready, and compares t
 state of the optimizer with those of serial training. Prints how many jobs each rank has taken over.
 """
 
+import time
+
 import numpy as np
 
 from healmpi.clocks.simulated.idle_ranks import TAKEN_ON, WorkStealing
@@ -59,7 +61,7 @@ def train_twice(world, sharing, learner) -> None:
     found = []
     for some in jobs:
         while len(world.idle_ranks.free()) < min(world.size - 1, 4):
-            pass
+            time.sleep(0.001)
         later, kept = iter(some[WANTED:]), []
         results = sharing.train(some[:WANTED], lambda later=later: next(later, None), kept.append)
         kept += learner.train(list(later))  # one for each rank that had no work

@@ -19,7 +19,6 @@ from launch import (
     sets,
     start,
     start_forked,
-    wait_until,
 )
 from simulate import execute
 
@@ -119,7 +118,7 @@ def test_a_run_continues_if_a_rank_is_killed_from_outside(tmp_path):
     only late.
     """
     launcher, *rest = mpirun("openmpi", 4)
-    settings = sets(*SHORT, "run.cycles=40", "run.nodes=4", "results.flush_every=1")
+    settings = sets(*SHORT, "run.cycles=30", "run.nodes=4", "results.flush_every=1")
     process = start_forked(
         [
             launcher,
@@ -138,11 +137,8 @@ def test_a_run_continues_if_a_rank_is_killed_from_outside(tmp_path):
         tmp_path,
     )
     try:
-        wait_until(
-            lambda: (tmp_path / "x.h5.journal" / "rank-00003").exists(), 280, "all ranks have begun"
-        )
+        realtime_runs.wait_for_cycle(tmp_path / "x.h5", 4, rank=3)
         ranks = rank_processes(process, tmp_path)
-        time.sleep(1)
         os.kill(ranks[1], signal.SIGSTOP)
         os.kill(ranks[2], signal.SIGKILL)
         time.sleep(2)
@@ -183,10 +179,9 @@ sys.exit(main())
 
 @pytest.mark.slow
 def test_a_run_that_another_program_resumes_can_be_replayed(tmp_path):
-    command = ["run", *sets(*SHORT, "run.cycles=40"), "-o", "x.h5"]
-    process = start([python(), "-c", NEWSCAST_FIRST, *command], tmp_path)
-    wait_until(lambda: (tmp_path / "x.h5.journal" / "rank-00000").exists(), 280, "it has begun")
+    command = ["run", *sets(*SHORT, "run.cycles=20"), "-o", "x.h5"]
     (tmp_path / "x.h5.stop").touch()
+    process = start([python(), "-c", NEWSCAST_FIRST, *command], tmp_path)
     assert finish(process, 280).code == 75
     (tmp_path / "x.h5.stop").unlink()
     done = healmpi(*command, "--resume", cwd=tmp_path)

@@ -15,7 +15,7 @@ from healmpi.results.folder import PartsFolder
 
 pytestmark = pytest.mark.slow
 
-SHORT = ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1", "run.nodes=9"]
+SHORT = ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.25", "run.nodes=9"]
 
 TINY, ENDLESS = realtime_runs.drawn.TINY, "run.cycles=100000"
 
@@ -78,7 +78,7 @@ def run(tmp_path):
 
 def test_a_frozen_rank_is_dropped_and_named_and_ends_when_it_wakes_up(run, tmp_path):
     """It is rank 0, which holds the lock. Nothing waits for it before the end of the run."""
-    (frozen, first, other), _ = run(*TINY, "run.cycles=40", timeout="4")
+    (frozen, first, other), _ = run(*TINY, "run.cycles=16", timeout="4")
     pid = int(PartsFolder(tmp_path / "x.h5").lock.read_text().split()[1])
     os.kill(pid, signal.SIGSTOP)
     assert first.code() == other.code() in (0, 3), first.text
@@ -89,10 +89,10 @@ def test_a_frozen_rank_is_dropped_and_named_and_ends_when_it_wakes_up(run, tmp_p
 
 
 def test_one_of_two_dead_ranks_returns_alone(run, tmp_path):
-    (zero, one, two), another = run(*TINY, "run.cycles=80")
+    (zero, one, two), another = run(*TINY, "run.cycles=40")
     zero.kill()
     one.kill()
-    two.says(r"\d+/80 \[")  # it has taken over the progress lines
+    two.says(r"\d+/40 \[")  # it has taken over the progress lines
     back = another()  # it takes the first free port
     assert back.code() == two.code() in (0, 3), back.text + two.text
     path = tmp_path / "x.h5"

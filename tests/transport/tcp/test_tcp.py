@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import shutil
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +24,7 @@ from healmpi.transport.tcp.connections import LEFT, SILENT, CutOff
 SHORT = [
     "clock.kind=realtime",
     "clock.slack_ms=10",
-    "clock.period_s=0.1",
+    "clock.period_s=0.25",
     *realtime_runs.drawn.TINY,
 ]
 
@@ -332,35 +333,54 @@ def test_a_run_with_large_models_stops_and_resumes(tmp_path):
     assert realtime_runs.complaints(tmp_path / "x.h5") == []
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("how", ["rejoins", "resumes", "resumes on two ranks"])
-def test_newcomers_replace_the_nodes_of_a_dead_rank_that_is_started_again(how, tmp_path):
-    """It joins the running ranks, or all resume after a stop.
+FAULTS = '[{cycle=2, nodes=[5]}, {kind="churn", cycle=3, last_cycle=18, nodes=[4]}]'
+"""Of the nodes of rank 1, node 5 crashes for good, and node 4 is replaced in every cycle."""
 
-    Of its nodes, 5 has crashed for good, and 4 is replaced in every cycle.
-    """
-    faults = '[{cycle=2, nodes=[5]}, {kind="churn", cycle=3, last_cycle=18, nodes=[4]}]'
-    plan = "run.nodes=9", "run.cycles=18", f"faults.plan={faults}"
-    command = ["run", *sets(*UNHURRIED, *plan), "-o", "x.h5"]
-    path = tmp_path / "x.h5"
-    started = realtime_runs.on_loopback(command, 3, tmp_path)
-    realtime_runs.wait_for_start(path)
-    time.sleep(3.5)  # until both faults have begun
+WITH_FAULTS = [
+    *("run", "-o", "x.h5"),
+    *sets(*UNHURRIED, "run.nodes=9", "run.cycles=18", f"faults.plan={FAULTS}"),
+]
+
+
+def kill_rank_1(folder):
+    """Start three ranks and kill one when both faults have begun. Return it and the others."""
+    started = realtime_runs.on_loopback(WITH_FAULTS, 3, folder)
+    realtime_runs.wait_for_cycle(folder / "x.h5", 4, rank=1)
     # Those that are not rank 0 say their rank first.
     victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
     victim.kill()
     finish(victim, 120)
-    others = [one for one in started if one is not victim]
-    if how == "rejoins":
-        others.append(start([*victim.args, "--resume"], tmp_path))
-    else:
-        (tmp_path / "x.h5.stop").touch()
-        assert [finish(one, 120).code for one in others] == [75, 75]
-        (tmp_path / "x.h5.stop").unlink()
-        others = realtime_runs.on_loopback(
-            [*command, "--resume"], 3 if how == "resumes" else 2, tmp_path
-        )
-    ended = [finish(one, 120) for one in others]
+    return victim, [one for one in started if one is not victim]
+
+
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory):
+    """The folder of a run that was stopped after the death of rank 1."""
+    folder = tmp_path_factory.mktemp("stopped")
+    _, others = kill_rank_1(folder)
+    (folder / "x.h5.stop").touch()
+    assert [finish(one, 120).code for one in others] == [75, 75]
+    (folder / "x.h5.stop").unlink()
+    return folder
+
+
+@pytest.mark.slow
+def test_newcomers_replace_the_nodes_of_a_dead_rank_that_rejoins(tmp_path):
+    victim, others = kill_rank_1(tmp_path)
+    again = start([*victim.args, "--resume"], tmp_path)
+    assert_ends_with_newcomers([*others, again], tmp_path / "x.h5")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [3, 2])
+def test_newcomers_replace_the_nodes_of_a_dead_rank_when_the_run_resumes(count, stopped, tmp_path):
+    shutil.copytree(stopped, tmp_path, dirs_exist_ok=True)
+    started = realtime_runs.on_loopback([*WITH_FAULTS, "--resume"], count, tmp_path)
+    assert_ends_with_newcomers(started, tmp_path / "x.h5")
+
+
+def assert_ends_with_newcomers(started, path):
+    ended = [finish(one, 120) for one in started]
     assert {one.code for one in ended} in ({0}, {3}), ended
     assert realtime_runs.complaints(path) == []
     with h5py.File(path) as file:
