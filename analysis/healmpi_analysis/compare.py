@@ -31,7 +31,6 @@ from healmpi_analysis.formatting import number, plural
 from healmpi_analysis.groups import Group, differences, group_records
 from healmpi_analysis.records import Reading, Record, harmonized, read_all
 from healmpi_analysis.results.scores import ACCURACY
-from healmpi_analysis.scenario import shown_option
 
 TIME_TOLERANCE = 0.05
 """Largest relative change of the time per cycle that is ignored."""
@@ -267,7 +266,8 @@ def _changed(
 ) -> tuple[tuple[str, str, str], ...]:
     """List options, ranks, versions, CPU and files that differ between all of A and all of B."""
     found = [
-        (name, _option_text(groups_a[0], name), _option_text(groups_b[0], name)) for name in outer
+        (name, _text(groups_a[0].config.get(name)), _text(groups_b[0].config.get(name)))
+        for name in outer
     ]
     sides = [[run for group in groups for run in group.runs] for groups in (groups_a, groups_b)]
     known = [[_outside(run) for run in side] for side in sides]
@@ -339,10 +339,6 @@ def _first(groups: Sequence[Group]) -> str:
     return f"{groups[0].label!r}" + (f" and {len(groups) - 1} more" if len(groups) > 1 else "")
 
 
-def _option_text(group: Group, name: str) -> str:
-    return _text(shown_option(group.config, name))
-
-
 def _text(value: object) -> str:
     return "-" if value is None else str(value)
 
@@ -352,7 +348,7 @@ def _text(value: object) -> str:
 
 def _pair(a: Group, b: Group, inner: Sequence[str], rules: Rules) -> Pair:
     notes = [
-        f"{name}: {_option_text(a, name)} -> {_option_text(b, name)}"
+        f"{name}: {_text(a.config.get(name))} -> {_text(b.config.get(name))}"
         for name in inner
         if _key(a, [name]) != _key(b, [name])
     ]

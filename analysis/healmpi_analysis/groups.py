@@ -25,7 +25,7 @@ from pathlib import Path
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import Record, by, options_of
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
-from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, shown_option
+from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 
 SEED = "run.seed"
 """The option that does not separate groups."""
@@ -169,7 +169,7 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
         skewed = record.config.get(PARTITION) != IID and record.facts.nodes > 1
         if partitions and skewed and PARTITION not in named:
             named.append(PARTITION)
-        options = [f"{_short(name)}={shown_option(record.config, name)}" for name in named]
+        options = [f"{_short(name)}={record.config.get(name)}" for name in named]
         variant = " ".join([record.algorithm, *options])
         found.append((f"{variant}, {scenarios[record.path]}" if several else variant, variant))
     if len(set(found)) < len(found):

@@ -42,7 +42,11 @@ RENAMED_VALUES = {
 
 
 def shown_option(config: dict, name: str) -> object:
-    """Return the value of an option in a flat configuration as users write it; None if absent."""
+    """Return the value of an option in a flat configuration as users write it; None if absent.
+
+    This is only for text that people read. Programs select by labels, data frames, CSV and JSON, so
+    those keep the stored value.
+    """
     stored, shown = RENAMED_VALUES.get(name, (None, None))
     value = config.get(name)
     return shown if value == stored else value

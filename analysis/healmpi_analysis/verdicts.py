@@ -26,7 +26,7 @@ times StoredScore.scale of the fault-free runs. The first verdict that applies c
 Cost is compared with the cheapest algorithm that survives the same fault.
 
 The thresholds are conventions that suit suite S. There HEAL's accuracy on skewed data moves by up to
-6.7 points between cycles without any fault, and a SWING of 3 would leave its survival unclear.
+6.7 points between cycles without any fault, and a SWING of 3 would leave its survival undecided.
 """
 
 from __future__ import annotations

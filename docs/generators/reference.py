@@ -43,8 +43,8 @@ prints all options with the values that a run would use. An option has an effect
 *applies to* are met. If it is set otherwise, the run is refused or prints a note, as it does for a fault that hits nothing. A suite
 notes an option only if it has an effect in none of the experiments that set it. An option at its default counts as not set.
 
-Some values have an earlier name, which may be written too. Results files have that name, and so do the columns of options in
-data frames and CSV files.
+Some values have an earlier name, which may be written too. Results files have that name, and so do labels of runs, data frames,
+and CSV and JSON files.
 """
 
 DATASETS_TEXT = """[The results file](results.md) explains units, missing values, booleans and strings. Each dimension is also a dataset of

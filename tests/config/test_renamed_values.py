@@ -1,12 +1,13 @@
 """Values such as `homes` and `simulated` describe the same runs as their earlier names."""
 
+import json
 import tomllib
 
 import h5py
 import healmpi_analysis
 import numpy as np
 import pytest
-from healmpi_analysis import scenario
+from healmpi_analysis import cli, scenario
 from simulate import execute, until
 
 from healmpi.config.configuration import Config
@@ -62,10 +63,17 @@ def test_a_stopped_run_continues_under_todays_names_with_the_same_bits(tmp_path)
             np.testing.assert_array_equal(one[name], other[name])
 
 
-def test_the_analysis_labels_runs_with_todays_names_and_keeps_stored_values(tmp_path):
+def test_the_analysis_knows_the_same_names():
     assert scenario.RENAMED_VALUES == RENAMED_VALUES
-    execute([*SMALL, *EARLIER], tmp_path / "a.h5")
-    execute([*SMALL, *EARLIER, "network.profile=lan"], tmp_path / "b.h5")
+
+
+def test_what_programs_read_from_the_analysis_has_the_earlier_names(tmp_path):
+    homes = execute([*SMALL, *TODAY], tmp_path / "a.h5")
+    lan = execute([*SMALL, *TODAY, "network.profile=lan"], tmp_path / "b.h5")
     runs = healmpi_analysis.runs(tmp_path)
-    assert runs["label"].tolist() == ["heal network=homes", "heal network=lan"]
+    assert runs["label"].tolist() == ["heal network=peers", "heal network=lan"]
     assert runs["network.profile"].tolist() == ["peers", "lan"]
+
+    comparison = tmp_path / "comparison.json"
+    cli.main(["compare", str(homes), str(lan), "--json", str(comparison)])
+    assert ["network.profile", "peers", "lan"] in json.loads(comparison.read_text())["differences"]

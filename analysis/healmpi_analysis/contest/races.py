@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from healmpi_analysis.groups import Group, Task, differences, group_records, is_central
 from healmpi_analysis.records import CHURN, Record, by, options_of
 from healmpi_analysis.recovery import HIT_NOBODY, RESTART
-from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, shown_option
+from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 
 UNREACHABLE = "network.unreachable"
 
@@ -147,8 +147,7 @@ def _with_loss(scenario: str, config: dict) -> str:
 
 
 def _network(config: dict) -> str:
-    profile = str(shown_option(config, _PROFILE))
-    parts = ["no network" if profile == "none" else profile]
+    parts = ["no network" if config.get(_PROFILE) == "none" else str(config.get(_PROFILE))]
     if config.get(_SIZE):
         parts.append(f"{config[_SIZE]:g} MB")
     if config.get(UNREACHABLE):
