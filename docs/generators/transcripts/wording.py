@@ -212,10 +212,10 @@ class Wording:
         views = [message.payload for message in replies]
         views += [self._view] if self._node in self._view else []
         silent = set(self._asked) - {message.source for message in replies}
-        counts = Counter(peer for view in views for peer in view if peer not in silent)
+        counts = Counter(other for view in views for other in view if other not in silent)
         text = " ".join(
-            f"{peer}x{count}"
-            for peer, count in sorted(counts.items(), key=lambda item: (-item[1], item[0]))
+            f"{other}x{count}"
+            for other, count in sorted(counts.items(), key=lambda item: (-item[1], item[0]))
         )
         own = "including its own view: " if self._node in self._view else ""
         return f"{own}{text}" + (f"; no answer from {ids(sorted(silent))}" if silent else "")
