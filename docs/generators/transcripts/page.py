@@ -197,7 +197,7 @@ def _standing(node: Any, wording: Wording, cycle: int | None) -> list[str]:
         ]
     else:
         phrases = [
-            f"view {' '.join(f'{other}@{stamps[other]}' for other in view) if stamps else ids(view)}"
+            f"view {' '.join(f'{one}@{stamps[one]}' for one in view) if stamps else ids(view)}"
         ]
     if hubs and not first:
         phrases.append(f"hubs {ids(hubs)}")
