@@ -472,17 +472,23 @@ def override(table: dict[str, Any], text: str, sections: Mapping[str, type[Secti
 
 
 def toml_lines(
-    section: Section, title: str, inner: Mapping[str, Section] | None = None
+    section: Section,
+    title: str,
+    inner: Mapping[str, Section] | None = None,
+    as_stored: bool = False,
 ) -> list[str]:
     """The section as lines of TOML with an explanation of each option.
 
     - inner: options that are tables of custom options, as sections
+    - as_stored: whether RENAMED_VALUES have their earlier names
     """
     inner = inner or {}
     lines = [*_said_of(section), f"[{title}]"]
     for item in fields(section):
         if item.name not in inner:
-            lines += _option_lines(f"{title}.{item.name}", item, getattr(section, item.name))
+            name = f"{title}.{item.name}"
+            value = getattr(section, item.name)
+            lines += _option_lines(name, item, value if as_stored else shown_value(name, value))
     lines.append("")
     for name, settings in inner.items():
         lines += toml_lines(settings, f"{title}.{name}")
@@ -497,7 +503,6 @@ def _broken(text: str, first: str = "", others: str = "") -> tuple[str, ...]:
 
 def _option_lines(name: str, item: dataclasses.Field, value: Any) -> list[str]:
     """An option as TOML. Its explanation follows on the same line if it fits, else precedes it."""
-    value = shown_value(name, value)
     line, doc = f"{item.name} = {toml_value(value)}", item.metadata["doc"]
     meanings = item.metadata.get("meanings", {})
     if not meanings and len(line) + len(doc) + 4 <= COLUMNS:

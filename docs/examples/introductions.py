@@ -1,4 +1,4 @@
-"""In each cycle a node sends its id, and a few that it knows, to a random neighbour."""
+"""In each cycle a node sends its id, and a few that it knows, to a random peer."""
 
 from dataclasses import dataclass
 

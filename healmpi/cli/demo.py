@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import signal
 import time
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
 from healmpi.runs.process import VALID, say
-from healmpi.settings import UsageError, installing
+from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
     from healmpi.demo.story import Outcome
@@ -78,8 +77,6 @@ def _check(output: Path, seconds: int, seed: int) -> None:
         raise UsageError(
             "--output", str(output), f"expected one of the endings {', '.join(ENDINGS)}"
         )
-    if importlib.util.find_spec("matplotlib") is None:
-        raise UsageError(f"the picture needs matplotlib: {installing('analysis')}")
     try:
         output.touch(exist_ok=False)
     except OSError as error:

@@ -236,14 +236,14 @@ class Config:
         """
         return Identity(self.to_table(), self.chosen.sources() | self.chosen.file_sources())
 
-    def to_toml(self) -> str:
+    def to_toml(self, as_stored: bool = False) -> str:
         """The configuration as a TOML file that `Config.load` can read.
 
-        It contains an explanation of each field.
+        It contains an explanation of each field. as_stored: values are named as in results.
         """
         lines = []
         for title, section in self.sections.items():
-            lines += toml_lines(section, title, self._own_settings(title))
+            lines += toml_lines(section, title, self._own_settings(title), as_stored)
         return "\n".join(lines)
 
     def _own_settings(self, title: str) -> dict[str, Section]:

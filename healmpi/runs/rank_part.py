@@ -102,7 +102,7 @@ def _texts(prepared: Prepared) -> dict[str, str]:
     config = prepared.config
     return {
         "json": config.to_json(),
-        "toml": config.to_toml(),
+        "toml": config.to_toml(as_stored=True),
         "changed": text_of(config.to_table()),
     }
 

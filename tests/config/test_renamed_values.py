@@ -59,6 +59,7 @@ def test_a_stopped_run_continues_under_todays_names_with_the_same_bits(tmp_path)
     until([*SMALL, *EARLIER], resumed, 2)
     until([*SMALL, *TODAY], resumed, None)
     with h5py.File(whole) as one, h5py.File(resumed) as other:
+        assert 'kind = "virtual"' in other["config"].attrs["toml"]
         for name in ("cycles/loss", "cycles/ticks", "cycles/bytes_out"):
             np.testing.assert_array_equal(one[name], other[name])
 

@@ -54,6 +54,7 @@ ELSEWHERE = {
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
     r"with healmpi\.Peer\(model": "part of a loop; the examples in docs/examples are tested",
+    r"healmpi demo|python train\.py 127": "tested by test_demo.py and test_readme.py",
     r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_death_of_all.py",
     r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
