@@ -18,6 +18,8 @@ bash jobs/setup.sh "$what"
 . jobs/mpi-env.sh
 # pytest loads numpy before healmpi can set this. With several threads, OpenBLAS gives other last bits.
 export OPENBLAS_NUM_THREADS=1
+# Idle threads of torch would spin, and take the cores from the other tests.
+export OMP_WAIT_POLICY=PASSIVE
 # Packages are compiled when they are first imported.
 unset PYTHONDONTWRITEBYTECODE
 # Test files run in the order that tests/conftest.py determines. Slow tests often wait, so a third
