@@ -1,5 +1,6 @@
 """Teams of healmpi.Peer in this process, on loopback, with models whose progress can be counted."""
 
+import collections
 import contextlib
 import socket
 import time
@@ -14,10 +15,23 @@ QUICK = {"learner.local_steps": 2, "clock.period_s": 0.1}
 
 DEADLINE_S = 90
 
+HELD_PORTS = 32
+_holders = collections.deque()
+
 
 def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as one:
-        return f"127.0.0.1:{one.getsockname()[1]}"
+    """An address that refuses calls until a server with SO_REUSEADDR listens at it.
+
+    A bound socket holds each of the latest ports, so that the system gives it to no other program.
+    """
+    if len(_holders) >= HELD_PORTS:
+        socket.close(_holders.popleft())
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    host, port = holder.getsockname()
+    _holders.append(holder.detach())
+    return f"{host}:{port}"
 
 
 class Tally(torch.nn.Module):
@@ -38,13 +52,14 @@ class Team(contextlib.ExitStack):
         super().__init__()
         self.key, self.options = folder / "team.key", options
         write_key(self.key)
-        self.peers, self.models, self.addresses = {}, {}, {}
+        self.peers, self.models = {}, {}
+        self.addresses = collections.defaultdict(free_address)
         self.callback(lambda: [self.remove(number) for number in [*self.peers]])
 
     def add(self, number, through=(), model=None, **arguments):
         """Start a peer. through: the numbers of the peers that it names in `join`."""
-        listen = self.addresses.setdefault(number, free_address())
-        join = [self.addresses.setdefault(one, free_address()) for one in through]
+        listen = self.addresses[number]
+        join = [self.addresses[one] for one in through]
         model = Tally() if model is None else model
         arguments = {"key": self.key, "options": self.options, "timeout": DEADLINE_S} | arguments
         self.peers[number] = healmpi.Peer(model, **{"listen": listen, "join": join} | arguments)
