@@ -92,6 +92,8 @@ class Envelope(NamedTuple):
 
     def within_limits(self) -> Envelope:
         """A peer counts on from the numbers of others. A huge one must not silence it for good."""
+        if max(self.age, self.round, self.speed) <= LARGEST and self.cycle <= LAST_CYCLE:
+            return self
         return self._replace(
             age=min(self.age, LARGEST),
             round=min(self.round, LARGEST),
@@ -106,13 +108,15 @@ TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict, int
 ALWAYS = 13
 """Zeros after so many are left out, so that peers of all releases can tell each other why they differ."""
 
+COMPACT_JSON = json.JSONEncoder(separators=(",", ":"))
+
 
 def buffers_of(envelope: Envelope) -> tuple[Any, ...]:
     """The bytes of an envelope in a row of buffers. A vector is one of them, and is not copied."""
     fields = [VERSION, *envelope[:-1]]
     while len(fields) > ALWAYS and not fields[-1]:
         fields.pop()
-    head = json.dumps(fields, separators=(",", ":")).encode()
+    head = COMPACT_JSON.encode(fields).encode()
     head += b" " * (-len(head) % ALIGNMENT)
     length = len(head).to_bytes(LENGTH_BYTES, "little")
     message = envelope.message

@@ -548,15 +548,18 @@ class Member:
 
     def _head(self, says: int) -> Envelope:
         """What it says of itself in each envelope."""
-        letter = Envelope(says, self._post.address, self._mark, has_finished=self._has_finished)
         if (runner := self.runner) is None:
-            return letter
-        return letter._replace(
+            return Envelope(says, self._post.address, self._mark, has_finished=self._has_finished)
+        return Envelope(
+            says,
+            self._post.address,
+            self._mark,
             team=self._team,
             age=self._now - self._founded,
             round=runner.round,
             cycle=runner.cycle,
             work=runner.work(self._now),
+            has_finished=self._has_finished,
             progress=self.progress.total,
             speed=self.progress.speed,
         )
