@@ -1,5 +1,6 @@
 """With `rule.codec` peers send fewer bytes, each step counts once, and all end with the same bits."""
 
+import functools
 import random
 
 import numpy as np
@@ -26,6 +27,7 @@ def settled_team(codec: str, fragments: int) -> MarkedTeam:
     return team
 
 
+@functools.cache
 def bytes_in_average(codec: str) -> float:
     team = Network({"rule": {"codec": codec}}, size=100_000, fragments=2)
     for number in range(PEERS):

@@ -43,10 +43,11 @@ def test_two_sites_learn_from_each_other_and_their_ranks_stay_equal(sites, kinds
     results = [sites.results(0), sites.results(1)]
     models = [Network(seed).to(getattr(torch, dtype)) for seed in (0, 1)]
     models[0].norm.num_batches_tracked += 100
+    initial = [*map(digests_of, models)]
     for site, ranks in enumerate(results):
         for rank in ranks:
-            assert shared(rank["first"]) == shared(digests_of(models[0]))
-            assert rank["first"]["home.weight"] == digests_of(models[site])["home.weight"]
+            assert shared(rank["first"]) == shared(initial[0])
+            assert rank["first"]["home.weight"] == initial[site]["home.weight"]
             assert rank["trace"] == ranks[0]["trace"]
             assert rank["last"] == ranks[0]["last"]
             assert rank["losses"][0] == rank["losses"][1]

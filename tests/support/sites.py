@@ -55,7 +55,7 @@ class Sites(contextlib.ExitStack):
             process = launch.start_forked(
                 [launch.python(), __file__, *words],
                 self.folder,
-                FORK_SERVER_IMPORTS="torch._dynamo torch.distributed.fsdp",
+                FORK_SERVER_IMPORTS="pytest torch._dynamo torch.distributed.fsdp",
                 **LOOPBACK,
             )
             self.callback(end, process)
@@ -153,7 +153,8 @@ def whole(tensor):
 
 
 def digest_of(tensor):
-    return hashlib.sha256(whole(tensor.detach()).double().numpy().tobytes()).hexdigest()[:12]
+    octets = whole(tensor.detach()).contiguous().view(-1).view(torch.uint8)
+    return hashlib.sha256(octets.numpy()).hexdigest()[:12]
 
 
 def digests_of(model):
