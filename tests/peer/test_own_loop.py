@@ -12,6 +12,8 @@ from torch import nn
 
 PLAIN, PEER = (ROOT / "docs/examples" / name for name in ("own_loop.py", "own_loop_peer.py"))
 
+FOR_OPTIMIZERS = {"FORK_SERVER_IMPORTS": "torch._dynamo"}
+
 
 def lines_of(path):
     return [line.strip() for line in path.read_text().splitlines() if line.strip()]
@@ -43,7 +45,7 @@ def accuracy(done):
 
 @pytest.mark.slow
 def test_the_plain_script_learns(arguments, tmp_path):
-    assert accuracy(run_command([python(), PLAIN, *arguments], tmp_path)) > 0.9
+    assert accuracy(run_command([python(), PLAIN, *arguments], tmp_path, **FOR_OPTIMIZERS)) > 0.9
 
 
 @pytest.mark.slow
@@ -53,7 +55,7 @@ def test_the_script_as_a_peer_teaches_a_peer_that_has_no_data(arguments, tmp_pat
     with Team(tmp_path, options=None) as team:
         peer = team.add(0, model=net, linger=DEADLINE_S)
         addresses = "--listen", free_address(), "--join", team.addresses[0]
-        process = start_forked([python(), PEER, *arguments, *addresses], tmp_path)
+        process = start_forked([python(), PEER, *arguments, *addresses], tmp_path, **FOR_OPTIMIZERS)
         try:
             team.until(lambda: process.poll() is not None or net[2].weight.any())
             peer.close()

@@ -14,7 +14,8 @@ on_each_mpi = pytest.mark.parametrize("flavour", PREFIXES)
 
 
 def found_by_ranks(flavour, ranks, scene, folder):
-    done = run_command([*mpirun(flavour, ranks), SUPPORT / "peer_ranks.py", scene], folder)
+    command = [*mpirun(flavour, ranks), SUPPORT / "peer_ranks.py", scene]
+    done = run_command(command, folder, FORK_SERVER_IMPORTS="pytest")  # launch.py imports it
     assert (done.code, done.err) == (0, ""), done.err
     return json.loads(done.out)
 

@@ -339,23 +339,27 @@ def test_a_trainer_can_train_again_at_the_same_address_after_an_exception(tmp_pa
     assert trainer.train().global_step == 2
 
 
-def run_two_sites(folder, example, arguments_of):
+def run_two_sites(folder, example, arguments_of, forks_ranks):
     """Run an example under torchrun with two ranks, and beside it with one process.
 
     Asserts that the ranks agree after each step, and that all end with the same new model.
+    Forked ranks start sooner. Only new ones show that gloo lets the interpreter shut down.
     """
     write_key(folder / "team.key")
     addresses = [free_address(), free_address()]
     host, port = free_address().split(":")
     torchrun = ["-m", "torch.distributed.run", "--nproc-per-node", 2]
     torchrun += ["--master-addr", host, "--master-port", port]
+    if forks_ranks:
+        torchrun += ["--no-python", launch.python()]
+    environment = {"GLOO_SOCKET_IFNAME": "lo", "FORK_SERVER_IMPORTS": launch.HUGGING_FACE}
     places = {"pair": ["--listen", addresses[0]]}
     places["single"] = ["--listen", addresses[1], "--join", addresses[0]]
     processes = []
     for name, launcher in ("pair", torchrun), ("single", []):
         traced = [launch.SUPPORT / "traced_example.py", name, EXAMPLES / example]
         command = [launch.python(), *launcher, *traced, *arguments_of(name), *places[name]]
-        processes.append(launch.start(command, folder, GLOO_SOCKET_IFNAME="lo"))
+        processes.append(launch.start_forked(command, folder, **environment))
     ends = [launch.finish(process, 280) for process in processes]
     assert [done.code for done in ends] == [0, 0], "\n".join(done.err for done in ends)
     first, second, single = (
@@ -379,7 +383,7 @@ def test_the_example_for_lightning_runs_under_torchrun(tmp_path):
     def arguments_of(name):
         return ["data.npz", f"{name}.ckpt", "--epochs", 20, "--devices", devices[name]]
 
-    run_two_sites(tmp_path, "lightning_peer.py", arguments_of)
+    run_two_sites(tmp_path, "lightning_peer.py", arguments_of, forks_ranks=True)
     pair, single = (torch.load(tmp_path / f"{name}.ckpt")["state_dict"] for name in devices)
     torch.testing.assert_close(pair, single, rtol=0, atol=0)
 
@@ -396,7 +400,7 @@ def test_the_example_for_the_trainer_runs_under_torchrun(tmp_path):
     def arguments_of(name):
         return ["tiny", "text.txt", name, "--tokens", 8, "--steps", 40]
 
-    run_two_sites(tmp_path, "trainer_peer.py", arguments_of)
+    run_two_sites(tmp_path, "trainer_peer.py", arguments_of, forks_ranks=False)
     # The Trainer has written these checkpoints before the end of the training.
     pair, single = (load(CAUSAL, tmp_path / name / "checkpoint-40") for name in ("pair", "single"))
     torch.testing.assert_close(pair.state_dict(), single.state_dict(), rtol=0, atol=0)

@@ -12,6 +12,7 @@ import runpy
 import sys
 from pathlib import Path
 
+import torch
 from launch import wait_until
 from peers import DEADLINE_S
 
@@ -44,6 +45,7 @@ def note(peer):
     trace.append([hashlib.sha256(values).hexdigest(), peer.round])
 
 
+torch.set_num_threads(1)
 Peer.__init__ = making
 Peer.step = noting(Peer.step)
 Peer.close = noting(Peer.close)
