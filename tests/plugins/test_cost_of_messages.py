@@ -184,8 +184,15 @@ def test_a_run_that_began_without_a_rehearsal_keeps_its_period(tmp_path, monkeyp
     assert_same(tables(whole), tables(in_pieces(overrides, tmp_path, [4])), "resumed")
 
 
+ON_RANKS = [job(share=0.01), job(form="subclass", marked=False), job(form="ids", share=0.01)]
+
+
+@pytest.fixture(scope="module")
+def alone():
+    return [bits(run) for run in ON_RANKS]
+
+
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
-def test_the_bits_are_the_same_on_two_ranks(flavour, tmp_path):
-    runs = [job(share=0.01), job(form="subclass", marked=False), job(form="ids", share=0.01)]
-    assert_same_on_ranks(flavour, 2, runs, [bits(run) for run in runs], tmp_path)
+def test_the_bits_are_the_same_on_two_ranks(flavour, alone, tmp_path):
+    assert_same_on_ranks(flavour, 2, ON_RANKS, alone, tmp_path)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from pathlib import Path
 
 import h5py
 import pytest
-from launch import finish, healmpi, healmpi_mpi, python, sets, shell, start
+from launch import ROOT, finish, healmpi, healmpi_mpi, python, sets, start
 
 from healmpi.plugins.finding import PREFIX, find
 from healmpi.settings import UsageError
@@ -29,19 +30,6 @@ def folder_of_namesakes(tmp_path_factory) -> Path:
     for name in ("test", "statistics"):
         (folder / f"{name}.py").write_text(MODEL)
     return folder
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("how", ["healmpi", "python -m mpi4py -m healmpi"])
-def test_a_custom_module_has_precedence_over_a_standard_one_without_replacing_it(
-    how, folder_of_namesakes
-):
-    small = "--set data.dataset=synthetic --set run.nodes=3 --set run.cycles=1"
-    out = how.replace(" ", "_") + ".h5"
-    done = shell(f"{how} run {small} --set model.factory=test:f -o {out}", folder_of_namesakes)
-    assert done.code == 0, done
-    with h5py.File(folder_of_namesakes / out) as file:
-        assert file["provenance"].attrs["model_file"] == str(folder_of_namesakes / "test.py")
 
 
 @pytest.mark.slow
@@ -95,23 +83,27 @@ def test_a_named_file_must_exist(here):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["script", "-m healmpi", "-m mpi4py -m healmpi"])
-def test_custom_files_do_not_replace_standard_modules_for_other_code(way, tmp_path):
+def test_custom_files_have_precedence_and_replace_no_module_for_other_code(way, tmp_path):
+    """Python's path differs between these ways to start, so each needs a new process."""
     for name in ("random", "statistics", "fractions"):
         (tmp_path / f"{name}.py").write_text("raise ImportError('not for everybody')\n")
     (tmp_path / "late.py").write_text("")
     # Imports inside the function also work when it is called.
-    (tmp_path / "test.py").write_text(
-        "def f(shape, classes):\n    import late\n    return ['no module']\n"
-    )
+    (tmp_path / "test.py").write_text(MODEL.replace("    return", "    import late\n    return"))
+    shutil.copy(ROOT / "docs" / "examples" / "tree.py", tmp_path / "numpy.py")
     begin = [python().parent / "healmpi"] if way == "script" else [python(), *way.split()]
-    command = [
-        *begin,
-        "run",
-        *SMALL,
-        *sets("model.name=custom", "model.factory=test:f"),
-        "-o",
-        "a.h5",
-    ]
-    done = finish(start(command, tmp_path), 280)
+    own = sets("model.factory=test:f", "topology.factory=numpy:Tree", "rule.name=epidemic")
+    done = finish(start([*begin, "run", *SMALL, *own, "-o", "a.h5"], tmp_path), 280)
+    assert done.code == 0, done
+    with h5py.File(tmp_path / "a.h5") as file:
+        assert file["provenance"].attrs["model_file"] == str(tmp_path / "test.py")
+        assert file["provenance"].attrs["topology_file"] == str(tmp_path / "numpy.py")
+
+
+@pytest.mark.slow
+def test_a_custom_function_that_returns_no_network_is_refused(tmp_path):
+    (tmp_path / "test.py").write_text("def f(shape, classes):\n    return ['no module']\n")
+    own = sets("model.name=custom", "model.factory=test:f")
+    done = healmpi("run", *SMALL, *own, "-o", "a.h5", cwd=tmp_path)
     assert done.code == 2 and "it must return a torch.nn.Module, not list" in done.err, done.err
-    assert not Path(tmp_path / "a.h5.parts").exists()
+    assert not (tmp_path / "a.h5.parts").exists()
