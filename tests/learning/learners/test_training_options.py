@@ -10,7 +10,9 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from launch import healmpi, healmpi_mpi, sets
+from compare import bits_on_ranks
+from launch import healmpi, sets
+from simulate import execute
 from torch import nn
 
 from healmpi import streams
@@ -303,11 +305,15 @@ def test_a_custom_data_set_can_name_its_classes_with_numbers():
     assert found.summary().endswith("2 classes: 0 (4), 1 = 5 (4)")
 
 
-def run_of(*options: str) -> list[str]:
+def overrides_of(*options: str) -> list[str]:
     """A small run with these options."""
     own_data = any(one.startswith("data.factory") for one in options)
     data = "data.options.samples=300" if own_data else "data.dataset=synthetic"
-    return ["run", *sets("run.nodes=5", "run.cycles=3", "model.name=mlp", data, *options)]
+    return ["run.nodes=5", "run.cycles=3", "model.name=mlp", data, *options]
+
+
+def run_of(*options: str) -> list[str]:
+    return ["run", *sets(*overrides_of(*options))]
 
 
 OWN = """
@@ -358,19 +364,10 @@ class Single(Synthetic):
 
 
 @pytest.fixture
-def own(tmp_path):
+def own(here, monkeypatch):
     """A file with custom tasks and data sets in the current folder."""
-    (tmp_path / "own.py").write_text(OWN)
-
-
-def assert_same_bits_on_three_ranks(tmp_path, *options: str) -> None:
-    run = run_of(*options)
-    assert healmpi(*run, "-o", "a.h5", cwd=tmp_path).code == 0
-    done = healmpi_mpi("mpich", 3, *run, "-o", "b.h5", cwd=tmp_path)
-    assert done.code == 0, done
-    with h5py.File(tmp_path / "a.h5") as one, h5py.File(tmp_path / "b.h5") as other:
-        for name in ("model_crc32", "loss"):
-            assert np.array_equal(one["cycles"][name][:], other["cycles"][name][:]), name
+    (here / "own.py").write_text(OWN)
+    monkeypatch.setenv("FORK_SERVER_IMPORTS", "torch._dynamo")  # torch's optimizers import it
 
 
 @pytest.mark.slow
@@ -387,17 +384,20 @@ def test_a_task_derived_from_classification_has_its_accuracy(tmp_path, own):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize(
-    "options",
-    [
+def test_runs_have_the_same_bits_on_any_number_of_ranks(tmp_path, own):
+    cases = [
         ["learner.schedule=linear", "learner.warmup=0.2", "faults.crash_cycle=2"],
         ["learner.clip_norm=0.1", "learner.precision=bfloat16", "learner.weight_decay_on=matrices"],
         ["task.factory=own:Own", "learner.schedule=cosine"],
         ["data.factory=own:Noisy", "data.validation_fraction=0.2"],
-    ],
-)
-def test_runs_have_the_same_bits_on_any_number_of_ranks(tmp_path, own, options):
-    assert_same_bits_on_three_ranks(tmp_path, *options)
+    ]
+    runs = [overrides_of(*options) for options in cases]
+    on_three = bits_on_ranks("mpich", 3, runs, tmp_path, tmp_path)
+    for number, run in enumerate(runs):
+        with h5py.File(execute(run, tmp_path / f"{number}.h5")) as alone:
+            assert alone["summary"].attrs["verdict"] == "VALID", run
+            for name in ("model_crc32", "loss"):
+                assert np.array_equal(alone["cycles"][name][:], on_three[number][name]), (name, run)
 
 
 @pytest.mark.slow

@@ -8,9 +8,11 @@ import numpy as np
 import pytest
 import torch
 from digests import digests
-from launch import HUGGING_FACE, healmpi, healmpi_mpi, sets
+from launch import HUGGING_FACE, healmpi, healmpi_mpi, run_many, sets
+from simulate import execute
 
 from healmpi import streams
+from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import dataset
 from healmpi.learning.learners.kinds import LEARNERS
@@ -19,6 +21,7 @@ from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.tasks.next_token import NextToken
+from healmpi.results import info
 
 
 def texts(samples: int = 120, positions: int = 9, tokens: int = 11) -> np.ndarray:
@@ -179,21 +182,20 @@ def test_texts_must_fit_the_pretrained_model(pretrained):
 
 
 @pytest.mark.slow
-def test_a_model_that_cannot_be_downloaded_ends_the_run_before_it_starts(pretrained, tmp_path):
-    np.savez(tmp_path / "texts.npz", tokens=texts(60), y=texts(60))
-    done = healmpi(
-        "run",
-        *sets("data.file=texts.npz", "task.name=next-token", "model.name=huggingface"),
-        *sets("model.pretrained=owner/model"),
-        *("-o", "out.h5"),
-        cwd=tmp_path,
-        HF_HUB_OFFLINE="1",
-        HF_HOME=str(tmp_path / "cache"),
-    )
-    first, last = done.err.splitlines()[0], done.err.splitlines()[-1]
-    assert done.code == 2 and not (tmp_path / "out.h5").exists()
+def test_a_model_that_cannot_be_downloaded_ends_the_run_before_it_starts(
+    pretrained, here, monkeypatch, capsys
+):
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(here / "cache"))
+    np.savez("texts.npz", tokens=texts(60), y=texts(60))
+    data = sets("data.file=texts.npz", "task.name=next-token")
+    model = sets("model.name=huggingface", "model.pretrained=owner/model")
+    code = main(["run", *data, *model, "-o", "out.h5"])
+    printed = capsys.readouterr().err
+    first, *_, last = printed.splitlines()
+    assert code == 2 and not (here / "out.h5").exists()
     assert "'owner/model' will be downloaded from Hugging Face" in first
-    assert "model.pretrained = 'owner/model' is not allowed" in done.err and last
+    assert "model.pretrained = 'owner/model' is not allowed" in printed and last
 
 
 def test_a_run_is_another_one_with_changed_weights(pretrained, tmp_path):
@@ -212,20 +214,19 @@ def test_a_run_is_another_one_with_changed_weights(pretrained, tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("initial", ["common", "independent"])
-def test_lora_gives_the_same_bits_on_three_ranks(pretrained, initial, tmp_path, monkeypatch):
+def test_lora_gives_the_same_bits_on_three_ranks(pretrained, here, monkeypatch):
     monkeypatch.setenv("FORK_SERVER_IMPORTS", HUGGING_FACE)
-    np.savez(tmp_path / "texts.npz", tokens=texts(300, 8), y=texts(300, 8)[:, 0] % 3)
-    run = [
-        "run",
-        *sets("data.file=texts.npz", "model.name=huggingface", "model.lora_rank=2"),
-        *sets(f"model.pretrained={pretrained / 'gpt2'}", f"model.initial={initial}"),
-        *sets("run.nodes=4", "run.cycles=2"),
-    ]
-    one = healmpi(*run, "-o", "one.h5", cwd=tmp_path)
-    three = healmpi_mpi("openmpi", 3, *run, "-o", "three.h5", cwd=tmp_path)
-    assert (one.code, three.code) == (0, 0), one.err + three.err
-    assert digests(tmp_path / "one.h5") == digests(tmp_path / "three.h5")
+    np.savez("texts.npz", tokens=texts(300, 8), y=texts(300, 8)[:, 0] % 3)
+    options = ["data.file=texts.npz", "model.name=huggingface", "model.lora_rank=2"]
+    options += [f"model.pretrained={pretrained / 'gpt2'}", "run.nodes=4", "run.cycles=2"]
+    runs = [[*options, f"model.initial={initial}"] for initial in ("common", "independent")]
+    run_many("openmpi", 3, runs, here, here)
+    for number, run in enumerate(runs):
+        one = execute(run, here / f"one-{number}.h5")
+        three = here / f"{number}.h5"
+        assert info.conclusion(one, verify=False)[0] == [], run
+        assert info.conclusion(three, verify=False)[0] == [], run
+        assert digests(one) == digests(three), run
 
 
 def test_a_model_that_reads_in_both_directions_does_not_predict_tokens(tmp_path):

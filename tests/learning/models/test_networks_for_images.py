@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 
+import h5py
 import numpy as np
 import pytest
 import torch
@@ -114,7 +115,8 @@ def test_the_exported_network_has_the_loss_of_the_run(small, network, tmp_path):
     mean, std = (torch.tensor(saved["metadata"][one]) for one in ("mean", "std"))
     scores = net((torch.from_numpy(data.test_x) - mean) / std)
     loss = functional.cross_entropy(scores, torch.from_numpy(data.test_y)).item()
-    assert loss == pytest.approx(simulate(*options[1::2]).column("loss")[-1, 0], rel=1e-4)
+    with h5py.File(run) as results:
+        assert loss == pytest.approx(results["cycles/loss"][-1, 0], rel=1e-4)
 
 
 @pytest.mark.slow
