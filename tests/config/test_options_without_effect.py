@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import itertools
 import logging
+from collections import defaultdict
 from collections.abc import Iterator
 
 import numpy as np
@@ -127,20 +129,53 @@ def other_value(option: str, base: Config) -> object:
     return [1] if isinstance(value, tuple) and "low" in field.metadata else None
 
 
-def trials(base: tuple[str, ...]) -> Iterator[tuple[str, bool, bool]]:
-    """For each option that is accepted: whether it adds a note, and whether it changes the run."""
+def accepted(base: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
+    """For each option that resolves with another value: its override, and whether it adds a note."""
     plain = resolved(*TINY, *base)
     for option in OPTIONS:
         value = None if option in NOT_TRIED else other_value(option, plain)
         if value is None or decides(*option.split(".")) != RESULTS:
             continue
-        options = *base, f"{option}={toml_value(value)}"
+        override = f"{option}={toml_value(value)}"
         try:
-            config = resolved(*TINY, *options)
-            is_changed = outcome(*options) != outcome(*base)
+            config = resolved(*TINY, *base, override)
         except (UsageError, Refused):
             continue
-        yield option, unmet_conditions(config).get(option) is not None, is_changed
+        yield override, unmet_conditions(config).get(option) is not None
+
+
+def changes_run(base: tuple[str, ...], *overrides: str) -> bool | None:
+    """Whether these overrides change the run. None if they are refused."""
+    try:
+        return outcome(*base, *overrides) != outcome(*base)
+    except (UsageError, Refused):
+        return None
+
+
+def idle_together(base: tuple[str, ...], overrides: list[str]) -> set[str]:
+    """Try several overrides in each run, and return those whose run keeps all its bits.
+
+    Options of one section could undo each other, so they never share a run.
+    """
+    by_section = defaultdict(list)
+    for override in overrides:
+        by_section[override.partition(".")[0]].append(override)
+    idle = set()
+    for row in itertools.zip_longest(*by_section.values()):
+        group = [override for override in row if override]
+        if changes_run(base, *group) is False:
+            idle.update(group)
+    return idle
+
+
+def trials(base: tuple[str, ...]) -> Iterator[tuple[str, bool, bool]]:
+    """For each option that is accepted: whether it adds a note, and whether it changes the run."""
+    candidates = list(accepted(base))
+    idle = idle_together(base, [override for override, is_noted in candidates if is_noted])
+    for override, is_noted in candidates:
+        is_changed = False if override in idle else changes_run(base, override)
+        if is_changed is not None:
+            yield override.partition("=")[0], is_noted, is_changed
 
 
 ELEVATOR_AT_REST = ("backward_limit", "backward_age", "confirms_hubs", "misses")
