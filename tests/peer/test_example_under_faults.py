@@ -47,7 +47,8 @@ def accuracy_of(process):
 
 def without_peer(folder):
     script = [EXAMPLES / "own_loop.py", "data.npz", "bare.pt", "--epochs", "15"]
-    return launch.start([launch.python(), *script], folder, OMP_NUM_THREADS="1")
+    command = [launch.python(), *script]
+    return launch.start_forked(command, folder, FORK_SERVER_IMPORTS="torch._dynamo")
 
 
 @contextlib.contextmanager
