@@ -159,7 +159,7 @@ class Section:
 
     def __post_init__(self) -> None:
         hints = hints_of(type(self))
-        for item in fields(self):
+        for item in fields_of(type(self)).values():
             given = getattr(self, item.name)
             if given is item.default and item in _VALID_DEFAULTS:
                 continue
@@ -176,7 +176,7 @@ class Section:
         - allowed: what is allowed
         - value: the value to report; None: that of the option
         """
-        item = next(one for one in fields(self) if one.name == name)
+        item = fields_of(type(self))[name]
         return UsageError(
             full_name(type(self), item), getattr(self, name) if value is None else value, allowed
         )
@@ -200,10 +200,18 @@ def full_name(kind: type[Section], item: dataclasses.Field) -> str:
 
 def field_names(kind: type) -> list[str]:
     """The names of a section's options."""
-    return [item.name for item in fields(kind)]
+    return list(fields_of(kind))
 
 
+_FIELDS: dict[type, dict[str, dataclasses.Field]] = {}
 _HINTS: dict[type, dict[str, Any]] = {}
+
+
+def fields_of(kind: type) -> Mapping[str, dataclasses.Field]:
+    """The options by name. Cached, since each configuration asks hundreds of times."""
+    if kind not in _FIELDS:
+        _FIELDS[kind] = {item.name: item for item in fields(kind)}
+    return _FIELDS[kind]
 
 
 def hints_of(kind: type) -> dict[str, Any]:
@@ -537,7 +545,8 @@ def _toml_key(name: str) -> str:
 
 def table_of(section: Section) -> dict[str, Any]:
     """The section as a dictionary that JSON and TOML can represent."""
-    return json.loads(json.dumps(dataclasses.asdict(section)))
+    values = {name: getattr(section, name) for name in fields_of(type(section))}
+    return json.loads(json.dumps(values, default=dataclasses.asdict))
 
 
 def as_text(data: bytes) -> str:

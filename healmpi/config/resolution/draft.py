@@ -8,7 +8,16 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
-from healmpi.settings import Section, UsageError, full_name, pick, put_back, table_of, title_of
+from healmpi.settings import (
+    Section,
+    UsageError,
+    fields_of,
+    full_name,
+    pick,
+    put_back,
+    table_of,
+    title_of,
+)
 
 if TYPE_CHECKING:
     from healmpi.datasets.local_files import LocalFiles
@@ -156,7 +165,7 @@ def refuse_changed(section: Any, name: str, why: str) -> None:
 
     - why: end of the message, after the default
     """
-    item = next(item for item in dataclasses.fields(section) if item.name == name)
+    item = fields_of(type(section))[name]
     is_table = item.default_factory is not dataclasses.MISSING
     default = {} if is_table else item.default
     if getattr(section, name) != default:
