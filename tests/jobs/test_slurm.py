@@ -13,7 +13,7 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start
+from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start, start_forked
 from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
@@ -305,9 +305,8 @@ def test_scaling_fills_one_machine_after_another_with_every_launcher(slurm, tmp_
 @on_slurm
 def test_the_tasks_of_srun_are_peers_that_end_with_the_same_bits(slurm, tmp_path):
     script = ROOT / "tests/support/peer_ranks.py"
-    done = slurm.tool(
-        "srun", "--mpi=pmi2", "-N3", python("mpich"), script, "together", cwd=tmp_path
-    )
+    program = interpreter(tmp_path, "mpich")
+    done = slurm.tool("srun", "--mpi=pmi2", "-N3", program, script, "together", cwd=tmp_path)
     first, *others = json.loads(done.out)
     assert others == [first, first]
     assert first["start"] == 0
@@ -623,6 +622,7 @@ from pathlib import Path
 
 import numpy, torch, healmpi
 
+sys.stdout.reconfigure(line_buffering=True)  # a forked process ignores PYTHONUNBUFFERED
 attempt = os.environ.get("SLURM_RESTART_COUNT", "0")
 
 class Peer(healmpi.Peer):
@@ -658,14 +658,14 @@ def hub(tmp_path):
     assert healmpi("key", "team.key", cwd=tmp_path).code == 0
     address = free_address()
     arguments = ["--listen", address, "--key", "team.key", "--checkpoint", "hub"]
-    process = start([python(), "-m", "healmpi", "hub", *arguments], tmp_path)
+    process = start_forked([python(), "-m", "healmpi", "hub", *arguments], tmp_path)
     yield address
     finish(process, 0)
 
 
 def train_first_shift(slurm, folder: Path, hub: str) -> str:
     """Submit the example from a new folder. Return the job's number once it has made its steps."""
-    checkout(folder, "openmpi", f"python={python()}")
+    checkout(folder, "openmpi", "export FORK_SERVER_IMPORTS=torch._dynamo")
     shutil.copy(folder.parent / "team.key", folder)
     (folder / "in_shifts.py").write_text(IN_SHIFTS)
     x = np.random.default_rng(0).normal(size=(256, 4))
@@ -724,10 +724,8 @@ def test_the_job_of_a_peer_is_not_requeued_after_an_error_or_scancel(slurm, tmp_
 # ReFrame.
 
 
-def reframe(folder: Path, system: str, *settings: str, run=start, test="HealmpiSuite"):
-    """Run a shipped ReFrame test with the shipped settings. Its exit code is 0 if the test
-    passed.
-    """
+def reframe(folder: Path, system: str, run=start, **tests: list[str]):
+    """Run shipped ReFrame tests, each with its variables. The exit code is 0 if all have passed."""
     command = shutil.which(
         "reframe", path=f"{PREFIXES['openmpi']}-reframe/bin:{os.environ['PATH']}"
     )
@@ -735,7 +733,11 @@ def reframe(folder: Path, system: str, *settings: str, run=start, test="HealmpiS
         pytest.skip(
             "no ReFrame: python3 -m venv .venv-reframe && .venv-reframe/bin/pip install ReFrame-HPC"
         )
-    options = ["-n", test, *(part for setting in settings for part in ("-S", f"{test}.{setting}"))]
+    options = []
+    for test, settings in tests.items():
+        options += ["-n", test]
+        for setting in settings:
+            options += ["-S", f"{test}.{setting}"]
     shipped = [
         "-C",
         ROOT / "jobs/reframe/settings.py",
@@ -773,48 +775,53 @@ def small_suite(folder: Path) -> list[str]:
 def assert_figures(done, system: str) -> None:
     assert done.code == 0, f"{done.out}\n{done.err}"
     assert "PASSED" in done.out and f"@{system}" in done.out
-    assert re.search(r"s1\.accuracy_mean .* 0\.7", done.out), done.out
-    assert re.search(r"s1\.wall_s +│ s ", done.out) and "s2.wall_s" not in done.out, done.out
+    assert re.search(r" s1\.accuracy_mean .* 0\.7", done.out), done.out
+    assert re.search(r" s1\.wall_s +│ s ", done.out) and "s2.wall_s" not in done.out, done.out
 
 
 @on_slurm
 def test_reframe_passes_a_valid_suite_on_slurm_and_reads_its_figures(slurm, tmp_path):
-    done = reframe(tmp_path, "cluster", *small_suite(tmp_path), "ranks=2", run=slurm.start)
-    assert_figures(done, "cluster")
+    suite = [*small_suite(tmp_path), "ranks=2"]
+    assert_figures(reframe(tmp_path, "cluster", slurm.start, HealmpiSuite=suite), "cluster")
 
 
-def test_reframe_passes_a_valid_suite_without_a_scheduler_and_reads_its_figures(tmp_path):
-    assert_figures(reframe(tmp_path, "laptop", *small_suite(tmp_path), "ranks=1"), "laptop")
+def quick_bench(folder: Path, earlier_us: float) -> list[str]:
+    """Write the latency of an earlier job, and return the settings that compare with it."""
+    baseline = folder / "figures.txt"
+    baseline.write_text(f"FOM cases 9 case\nFOM latency_host_8B_2r {earlier_us} us\nVALID\n")
+    return ["names=latency", "options=--time .2 --sizes 8,1K", f"baseline={baseline}"]
 
 
-def test_reframe_fails_a_suite_that_could_not_run(tmp_path):
-    done = reframe(tmp_path, "laptop", "suite=absent", "ranks=1")
-    assert done.code == 1, done.out
-    assert "FAILED" in done.out
+def checks_with(verdict: str, done) -> set[str]:
+    return set(re.findall(rf"^\[ +{verdict} \] \(\d/3\) Healmpi(\w+)", done.out, re.MULTILINE))
 
 
-def test_reframe_fails_a_valid_suite_unless_it_agrees_with_its_reference(tmp_path):
-    one = ("only=spambase-heal-hubs-s1", "ranks=1")
-    done = reframe(tmp_path, "laptop", *one, test="HealmpiReference")
-    assert done.code == 0 and "runs_with_same_bits" in done.out, f"{done.out}\n{done.err}"
-    done = reframe(tmp_path, "laptop", *small_suite(tmp_path), "ranks=1", test="HealmpiReference")
-    assert done.code == 1 and "no reference" in " ".join(done.out.split()), done.out
-
-
-def test_reframe_compares_bench_with_the_figures_of_an_earlier_job(tmp_path):
-    quick = (
-        "names=latency",
-        "options=--time .2 --sizes 8,1K",
-        f"baseline={tmp_path / 'figures.txt'}",
+def test_reframe_passes_a_suite_a_reference_and_bench_without_a_scheduler(tmp_path):
+    done = reframe(
+        tmp_path,
+        "laptop",
+        HealmpiSuite=[*small_suite(tmp_path), "ranks=1"],
+        HealmpiReference=["only=spambase-heal-hubs-s1", "ranks=1"],
+        HealmpiBench=quick_bench(tmp_path, earlier_us=1e6),
     )
-    baseline = "FOM cases 9 case\nFOM latency_host_8B_2r {} us\nVALID\n"
-    (tmp_path / "figures.txt").write_text(baseline.format(1e6))
-    done = reframe(tmp_path, "laptop", *quick, test="HealmpiBench")
-    assert done.code == 0 and "PASSED" in done.out, f"{done.out}\n{done.err}"
+    assert_figures(done, "laptop")
+    assert checks_with("OK", done) == {"Suite", "Reference", "Bench"}, done.out
+    assert "runs_with_same_bits" in done.out
     assert re.search(r"valid_cases +│ case +│ +2 ", done.out), done.out
-    (tmp_path / "figures.txt").write_text(baseline.format(1e-6))
-    done = reframe(tmp_path, "laptop", *quick, test="HealmpiBench")
-    assert done.code == 1 and re.search(r"latency_host_8B_2r.*expected 1e-06", done.out), done.out
+
+
+def test_reframe_fails_an_absent_suite_one_without_a_reference_and_a_slower_bench(tmp_path):
+    done = reframe(
+        tmp_path,
+        "laptop",
+        HealmpiSuite=["suite=absent", "ranks=1"],
+        HealmpiReference=[*small_suite(tmp_path), "ranks=1"],
+        HealmpiBench=quick_bench(tmp_path, earlier_us=1e-6),
+    )
+    assert done.code == 1 and "FAILED" in done.out, done.out
+    assert checks_with("FAIL", done) == {"Suite", "Reference", "Bench"}, done.out
+    assert "no reference" in " ".join(done.out.split()), done.out
+    assert re.search(r"latency_host_8B_2r.*expected 1e-06", done.out), done.out
 
 
 # The ends of the jobs that have waited for Slurm.

@@ -154,7 +154,13 @@ def interpreter(folder: Path, flavour: str = "openmpi") -> Path:
         return python(flavour)
     client = shlex.join(map(str, [python(flavour), "-I", "-S", launch.SERVER, launch._server()]))
     path = folder / "python"
-    path.write_text(f'#!/bin/sh\nexec {client} "$@"\n')
+    # The server knows neither -c nor -u.
+    lines = [
+        "#!/bin/sh",
+        f'case "$1" in -c) exec {shlex.quote(str(python(flavour)))} "$@" ;; -u) shift ;; esac',
+        f'exec {client} "$@"',
+    ]
+    path.write_text("\n".join(lines) + "\n")
     path.chmod(0o755)
     return path
 
