@@ -34,6 +34,9 @@ from hosts import Hosts
 
 RANK_PROGRAM = Path(__file__).with_name("two_sites_rank.py")
 
+PYTHON = os.environ.get("PYTHON_EXEC", sys.executable)
+"""The interpreter of the sites. torchrun reads the same variable for its ranks."""
+
 HOSTS = {"single": "h1", "pair": "h2"}
 
 PORT = 7460
@@ -58,7 +61,7 @@ class Run:
         self._lives = 0
 
     def start(self, site: str, name: str) -> None:
-        command: list[Any] = [*self._hosts.on(HOSTS[site]), sys.executable]
+        command: list[Any] = [*self._hosts.on(HOSTS[site]), PYTHON]
         if site == "pair":
             command += ["-m", "torch.distributed.run", "--nproc-per-node", 2]
             command += ["--master-addr", "127.0.0.1", "--master-port", PORT + 1]

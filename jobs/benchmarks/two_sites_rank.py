@@ -78,6 +78,7 @@ def main() -> None:
     parser.add_argument("--batch", type=int)
     parser.add_argument("--seed", type=int)
     args = parser.parse_args()
+    torch.set_num_threads(1)
     logging.basicConfig(format="%(asctime)s %(message)s")
     logging.getLogger("healmpi").setLevel(logging.INFO)
 

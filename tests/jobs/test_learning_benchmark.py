@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from launch import ROOT, Done, finish, python, start
+from launch import ROOT, Done, python, run_command
 from learners.runs import Outcome, Results, Run
 from learners.tables import Series, Study, interval, period_for_bytes, share_of_gain
 
@@ -34,7 +34,7 @@ SMALL = "--models cnn --seeds 1 --usual-rate --steps 20 --step-ms 10 --side-by-s
 
 def learning(folder: Path, arguments: str) -> Done:
     command = [python(), SCRIPT, *arguments.split()]
-    return finish(start(command, folder, PYTHONPATH=str(ROOT)), 280)
+    return run_command(command, folder, FORK_SERVER_IMPORTS="torch._dynamo")
 
 
 def tables(done: Done) -> list[list[dict[str, str]]]:
@@ -84,11 +84,11 @@ def test_half_the_bytes_leave_local_sgd_the_time_of_an_average_and_a_period_for_
     assert [period_for_bytes(sent, known) for sent in (2e6, 4e6, 1e9)] == [30, 10, 1]
 
 
-def test_all_methods_train_on_loopback_on_a_slow_link_and_through_kills(tmp_path):
+def test_all_methods_train_on_loopback_on_a_slow_link_through_kills_and_with_8_bits(tmp_path):
     if not can_shape_links():
         pytest.skip("learning.py needs ip, tc and the permission to create namespaces")
-    done = learning(tmp_path, f"loopback link kills --processes 2 --link-mbit 20 {SMALL}")
-    loopback, link, kills = tables(done)
+    done = learning(tmp_path, f"loopback link kills codec --processes 2 --link-mbit 20 {SMALL}")
+    loopback, link, kills, (plain, packed) = tables(done)
     assert [row["method"] for row in loopback] == [
         "one process",
         "DDP",
@@ -100,12 +100,6 @@ def test_all_methods_train_on_loopback_on_a_slow_link_and_through_kills(tmp_path
     assert float(loopback[1]["loss"]) < float(loopback[0]["loss"])
     assert [float(row["MB sent"]) > 0 for row in link] == [False] + [True] * 7
     assert [row["restarts"] for row in kills] == ["0", "4"]
-
-
-def test_peers_with_8_bits_are_compared_with_float32(tmp_path):
-    if not can_shape_links():
-        pytest.skip("learning.py needs ip, tc and the permission to create namespaces")
-    ((plain, packed),) = tables(learning(tmp_path, f"codec {SMALL}"))
     assert (plain["codec"], packed["codec"]) == ("none", "int8")
     difference = float(packed["loss"]) - float(plain["loss"])
     assert float(packed["above float32"]) == pytest.approx(difference, abs=0.002)

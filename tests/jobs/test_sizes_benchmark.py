@@ -12,7 +12,7 @@ import pytest
 import torch
 from large.loops import bytes_in_round
 from large.model import Transformer
-from launch import ROOT, Done, finish, python, start
+from launch import ROOT, Done, python, run_command
 
 TINY = "--millions 0.1 --rounds 20 --least-s 1 --blocks 1"
 
@@ -27,7 +27,7 @@ def sizes(folder: Path, arguments: str) -> Done:
     if subprocess.call(["unshare", "-rn", "sh", "-c", link], timeout=60):
         pytest.skip("sizes.py needs the permission to create namespaces and slow links")
     command = [python(), ROOT / "jobs/benchmarks/sizes.py", *arguments.split()]
-    return finish(start(command, folder, PYTHONPATH=str(ROOT)), 280)
+    return run_command(command, folder, FORK_SERVER_IMPORTS="torch._dynamo")
 
 
 def cells(done: Done) -> dict[str, float]:

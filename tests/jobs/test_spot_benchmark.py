@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 from fleet import trace
-from launch import ROOT, finish, python, start
+from launch import ROOT, python, run_command
 
 RELAY = "0,add,a\n0,add,b\n40,remove,a\n50,add,c\n100,remove,b\n"
 
@@ -48,7 +48,7 @@ def test_all_installed_methods_learn_in_a_replay_with_a_kill(tmp_path):
     (tmp_path / "trace.csv").write_text(RELAY)
     arguments = "trace.csv --processes 2 --seeds 1 --steps 70 --step-ms 100 --rate 0.008"
     command = [python(), ROOT / "jobs/benchmarks/spot.py", *arguments.split()]
-    done = finish(start(command, tmp_path, PYTHONPATH=str(ROOT)), 280)
+    done = run_command(command, tmp_path, FORK_SERVER_IMPORTS="torch._dynamo")
     assert done.code == 0, done.err
 
     lines = [line.strip("| ").split(" | ") for line in done.out.splitlines() if line[:1] == "|"]
