@@ -1,5 +1,6 @@
 """Suites are read correctly, run in one process or several, and resume after a kill."""
 
+import functools
 import gc
 import itertools
 import shutil
@@ -302,6 +303,7 @@ def test_the_suite_reproduction_has_every_published_experiment():
     ] >= {"workers20", "hubs"}
 
 
+@functools.cache
 def suite_of_this_name(name: str) -> suites.Suite:
     return suites.load(str(ROOT / name) if "/" in name else name)
 
@@ -337,7 +339,7 @@ def test_in_crashes_of_hubs_all_algorithms_lose_equally_many_nodes_in_the_same_c
 
 
 def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
-    suite = suites.load("S")
+    suite = suite_of_this_name("S")
     found = {
         (one.config.run.algorithm, bool(one.config.fault_events())) for one in suite.experiments
     }
@@ -432,9 +434,16 @@ def test_the_median_of_some_runs_is_shown_with_their_number():
     assert "brackets" not in table(rows)
 
 
-def test_a_repeated_suite_runs_nothing_again(tmp_path):
-    done = healmpi("suite", written(tmp_path), "-o", "out/tiny", cwd=tmp_path)
-    assert done.code == 0, done.err
+def test_two_processes_share_a_suite_and_a_repetition_runs_nothing_again(tmp_path):
+    command = [python(), "-m", "healmpi", "suite", written(tmp_path), "-o", "out/tiny"]
+    processes = [start_forked(command, tmp_path) for _ in range(2)]
+    both = [finish(process, 280) for process in processes]
+    for one in both:
+        assert one.code == 0, one
+        assert "8 experiments: " in one.out and ", 0 invalid, 0 failed" in one.out, one
+    complete = [one for one in both if "8 experiments: 8 valid" in one.out]
+    assert complete, "the last process prints the whole table"
+    done = complete[0]
     assert "8 experiments: 8 valid, 0 invalid, 0 failed" in done.out.splitlines()[-1]
     lines = done.out.splitlines()
     row = next(line for line in lines if line.startswith("heal-half"))
@@ -506,16 +515,29 @@ def test_a_data_file_that_cannot_be_used_is_reported_once(tmp_path):
     assert done.out.splitlines()[-1] == "2 experiments: 1 valid, 0 invalid, 1 failed"
 
 
+def fatal_suite(folder: Path) -> str:
+    """Write a suite whose model can kill its process."""
+    shutil.copy(ROOT / "tests/support/extensions/fatal.py", folder)
+    text = TINY.replace('"logistic"', '"custom"\nfactory = "fatal:make"')
+    return written(folder, text.replace("seed = [1, 2]", "seed = [1]"))
+
+
+@pytest.fixture(scope="module")
+def uninterrupted(tmp_path_factory) -> Path:
+    """Return the folder with results of that suite in one process that is not killed."""
+    folder = tmp_path_factory.mktemp("uninterrupted")
+    done = healmpi("suite", fatal_suite(folder), "-o", "out", "--only", "*-half-s1", cwd=folder)
+    assert done.code == 0, done
+    return folder / "out"
+
+
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", FLAVOURS)
-def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path):
+def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path, uninterrupted):
     """The ranks are killed in the second of four experiments. The files equal those of an
     uninterrupted suite, and finished experiments are not repeated.
     """
-    shutil.copy(ROOT / "tests/support/extensions/fatal.py", tmp_path)
-    text = TINY.replace('"logistic"', '"custom"\nfactory = "fatal:make"')
-    text = text.replace("seed = [1, 2]", "seed = [1]")
-    command = ["suite", written(tmp_path, text), "-o", "killed"]
+    command = ["suite", fatal_suite(tmp_path), "-o", "killed"]
     first = tmp_path / "killed" / "heal-none-s1.h5"
     (tmp_path / "armed").write_text(str(first))
     killed = healmpi_mpi(flavour, 2, *command, cwd=tmp_path)
@@ -531,12 +553,8 @@ def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path):
     assert "1 of them done already" in resumed.out and "4 valid" in resumed.out
     assert first.stat().st_mtime_ns == written_at
     assert not list((tmp_path / "killed").glob("*.parts"))
-    alone = healmpi(
-        "suite", str(tmp_path / "tiny.toml"), "-o", "whole", "--only", "*-half-s1", cwd=tmp_path
-    )
-    assert alone.code == 0
     for name in ("heal-half-s1", "ring-half-s1"):
-        assert digests(tmp_path / f"killed/{name}.h5") == digests(tmp_path / f"whole/{name}.h5")
+        assert digests(tmp_path / f"killed/{name}.h5") == digests(uninterrupted / f"{name}.h5")
 
 
 def test_a_suite_keeps_the_parts_of_a_longer_run_that_was_killed(tmp_path):
@@ -625,25 +643,6 @@ PAIR = (
     "algorithm = ['heal', 'ring']\n"
     "seed = [1, 2, 3]\n"
 )
-
-
-def test_two_processes_share_a_suite(tmp_path):
-    (tmp_path / "s.toml").write_text(PAIR)
-    command = [python(), "-m", "healmpi", "suite", "s.toml", "-o", "out"]
-    both = [
-        finish(one, 280)
-        for one in [start_forked(command, tmp_path), start_forked(command, tmp_path)]
-    ]
-    assert [one.code for one in both] == [0, 0], both
-    assert all(
-        "6 experiments: " in one.out and ", 0 invalid, 0 failed" in one.out for one in both
-    ), both
-    assert any("6 experiments: 6 valid" in one.out for one in both), (
-        "the last process prints the whole table"
-    )
-    assert sorted(path.name for path in (tmp_path / "out").iterdir()) == [
-        f"{name}-s{seed}.h5" for name in ("heal", "ring") for seed in (1, 2, 3)
-    ]
 
 
 def test_an_experiment_running_elsewhere_is_skipped_and_resumed_later(tmp_path):

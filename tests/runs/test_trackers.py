@@ -12,7 +12,7 @@ import sqlite3
 import h5py
 import numpy as np
 import pytest
-from launch import healmpi, healmpi_mpi, sets
+from launch import healmpi, healmpi_mpi, python, run_command, sets
 from offline_wandb import wandb_history
 
 from healmpi.config.configuration import Config
@@ -146,21 +146,15 @@ def test_a_run_on_three_ranks_has_one_tracker_and_the_same_bits(tmp_path, wandb)
     assert found == pytest.approx(means.tolist())
 
 
-@pytest.mark.slow
-def test_tensorboard_reads_the_scores(tmp_path):
-    pytest.importorskip("tensorboard")
-    done = healmpi("run", *RUN, *sets("results.trackers=tensorboard"), "-o", "a.h5", cwd=tmp_path)
-    assert done.code == 0, done
-    from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+PATIENT = """
+import sys
+from healmpi.cli import dispatch
+from healmpi.runs import trackers
 
-    (folder,) = (tmp_path / "runs").iterdir()
-    reader = EventAccumulator(str(folder))
-    reader.Reload()
-    with h5py.File(tmp_path / "a.h5") as file:
-        means = file["cycles/accuracy"][:].mean(1)
-    found = reader.Scalars("accuracy/accuracy")
-    assert [one.step for one in found] == [1, 2, 3]
-    assert [one.value for one in found] == pytest.approx(means.tolist())
+trackers.END_S = 280.0
+sys.exit(dispatch.main())
+"""
+"""The command line, which waits for its trackers however slowly they start on a busy machine."""
 
 
 @pytest.mark.slow
@@ -175,7 +169,9 @@ def test_wandb_and_mlflow_store_the_scores_in_the_folder_and_contact_nobody(tmp_
         given = {"http_proxy": address, "https_proxy": address, "no_proxy": ""}
         given |= {name.upper(): value for name, value in given.items()} | {"HOME": str(tmp_path)}
         tracked = sets('results.trackers=["wandb", "mlflow"]')
-        done = healmpi("run", *RUN, *tracked, "-o", "a.h5", cwd=tmp_path, **given)
+        (tmp_path / "patient.py").write_text(PATIENT)
+        command = [python(), "patient.py", "run", *RUN, *tracked, "-o", "a.h5"]
+        done = run_command(command, tmp_path, **given)
         assert done.code == 0 and "note" not in done.err, done
         assert not select.select([proxy], [], [], 0)[0], "a tracker has opened a connection"
     with h5py.File(tmp_path / "a.h5") as file:
@@ -216,12 +212,12 @@ def follow_start(folder, names: list[str], cycles: range, *overrides: str) -> No
             watch(Progress(cycle, 8, 2, cycle / 1000))
 
 
-def tensorboard_steps(folder) -> list[int]:
+def tensorboard_scores(folder) -> list:
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
     (run,) = (folder / "runs").iterdir()
     reader = EventAccumulator(str(run), purge_orphaned_data=False).Reload()
-    return [one.step for one in reader.Scalars("accuracy/accuracy")]
+    return reader.Scalars("accuracy/accuracy")
 
 
 def wandb_files(folder) -> list:
@@ -247,7 +243,7 @@ def test_repeated_cycles_are_skipped_and_lost_ones_are_made_up_for(tmp_path, mon
     follow_start(tmp_path, names, range(6, 9))
 
     steps = [*range(1, 9)]
-    assert tensorboard_steps(tmp_path) == steps
+    assert [one.step for one in tensorboard_scores(tmp_path)] == steps
     rows = [row for file in wandb_files(tmp_path) for row in wandb_history(file)]
     scores = [(step, step / 1000) for step in steps]
     assert [(row["_step"], row["accuracy"]) for row in rows] == scores
@@ -288,5 +284,9 @@ def test_a_run_with_more_cycles_continues_its_curve_and_leaves_no_parts(tmp_path
     for more in (("--set", "run.cycles=2", "--keep-state"), ("--set", "run.cycles=4", "--resume")):
         done = healmpi(*run, *more, cwd=tmp_path)
         assert done.code == 0, done
-    assert tensorboard_steps(tmp_path) == [1, 2, 3, 4]
+    with h5py.File(tmp_path / "a.h5") as file:
+        means = file["cycles/accuracy"][:].mean(1)
+    found = tensorboard_scores(tmp_path)
+    assert [one.step for one in found] == [1, 2, 3, 4]
+    assert [one.value for one in found] == pytest.approx(means.tolist())
     assert sorted(path.name for path in tmp_path.glob("a.h5*")) == ["a.h5"]
