@@ -45,8 +45,9 @@ def check_depth(table: dict[str, Any]) -> None:
     for _ in range(DEEPEST):
         contents = (outer.values() if isinstance(outer, dict) else outer for outer in level)
         level = [value for value in itertools.chain(*contents) if isinstance(value, dict | list)]
-    if level:
-        raise TooDeep
+        if not level:
+            return
+    raise TooDeep
 
 
 def parse_json(text: str | bytes) -> Any:
