@@ -130,6 +130,21 @@ def _inner(rows: np.ndarray) -> slice:
     return slice(int(varied[0]), int(varied[-1]) + 1) if len(varied) else slice(0, 1)
 
 
+def _may_join(rows: np.ndarray) -> bool:
+    """Whether the first values of rows recur in later columns, as they do wherever rows overlap.
+
+    This rules out most tables of real numbers, without a step for each column.
+    """
+    first_values = _mixed(rows[:, 0])
+    recurrences = 0
+    for block in _blocks(rows):
+        later_values = _mixed(block[:, 1:]).ravel()
+        recurrences += int(np.count_nonzero(are_among(later_values, first_values)))
+        if recurrences >= _FEWEST_JOINS:
+            return True
+    return False
+
+
 def _in_order(rows: np.ndarray, following: np.ndarray, shortest: int) -> int:
     """The length of the overlap of most rows with their following rows; 0 if there is none.
 
@@ -139,6 +154,8 @@ def _in_order(rows: np.ndarray, following: np.ndarray, shortest: int) -> int:
     length = 0
     most_hits = 0
     both = np.concatenate([rows, following])
+    if not _may_join(both):
+        return 0
     ends = Edges(both, at_end=True)
     starts = Edges(both, at_end=False)
     is_new = np.not_equal(*np.split(_figures(both), 2))
@@ -166,6 +183,8 @@ def _certain(rows: np.ndarray, count: int, shortest: int) -> int:
     resemble each other when shifted, so a piece must have enough information to name a row; and to
     name a pair of rows, unless most rows have a successor.
     """
+    if not _may_join(rows):
+        return 0
     share = len(rows) / count
     naming_bits = math.log2(len(rows)) + 2
     _, different = np.unique(_figures(rows), return_index=True)
