@@ -28,7 +28,7 @@ import sys
 import types
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -396,6 +396,9 @@ PLAIN = (
     *(type(None), bool, int, float, complex, str, bytes, bytearray),
     *(torch.dtype, torch.device, torch.Size),
 )
+EMPTY_AT_FIRST = {"_non_persistent_buffers_set", "_is_full_backward_hook"}
+"""Private attributes that torch gives to every module."""
+
 TENSORS = {"_parameters", "_buffers", "_modules", "training"}
 STATELESS = (types.ModuleType, weakref.ref, RemovableHandle)
 """Types whose contents are not hashed, like those of `digests.is_display`.
@@ -410,7 +413,8 @@ def _attribute_hashes(module: nn.Module) -> dict[str, str]:
 
     A hash covers everything that the attribute refers to. Buffers and parameters are left out.
     """
-    found, custom = {}, _custom_names() | _session_names(module).used
+    found = {}
+    custom = _CustomNames(module)
     arrays: dict[int, tuple[Any, bytes]] = {}
     for path, part in module.named_modules():
         for name, value in _attributes(part, custom):
@@ -441,7 +445,7 @@ def frozen_hashes(module: nn.Module) -> dict[str, str]:
     }
 
 
-def _attributes(part: nn.Module, custom: frozenset[str]) -> Iterator[tuple[str, Any]]:
+def _attributes(part: nn.Module, custom: Container[str]) -> Iterator[tuple[str, Any]]:
     """Attributes and methods that can store something between calls.
 
     Libraries may set private attributes on any module, so a private attribute counts only if a
@@ -451,9 +455,9 @@ def _attributes(part: nn.Module, custom: frozenset[str]) -> Iterator[tuple[str, 
     """
     computed = _computed(part)
     for name, value in vars(part).items():
-        if name.startswith("_") and "hooks" not in name and name not in custom:
+        if name in TENSORS or name in computed or (name in EMPTY_AT_FIRST and not value):
             continue
-        if name not in TENSORS and name not in computed:
+        if not name.startswith("_") or "hooks" in name or name in custom:
             # Hooks are numbered across the process, so equal modules have different keys.
             is_numbered = "hooks" in name and isinstance(value, dict)
             yield name, list(value.values()) if is_numbered else value
@@ -471,9 +475,22 @@ def _file_of(module: str) -> str:
     return getattr(sys.modules.get(module), "__file__", None) or ""
 
 
-def _custom_names() -> frozenset[str]:
-    """The names of all attributes that the loaded custom files use."""
-    return frozenset[str]().union(*(_names_in(file).used for file in _custom_files()))
+class _CustomNames:
+    """The names of all attributes that the loaded custom files and a network's session use.
+
+    The files are read only if a name is looked up, which many networks do not need.
+    """
+
+    def __init__(self, module: nn.Module):
+        self._module = module
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._names
+
+    @functools.cached_property
+    def _names(self) -> frozenset[str]:
+        of_files = (_names_in(file).used for file in _custom_files())
+        return _session_names(self._module).used.union(*of_files)
 
 
 def _counters(module: nn.Module) -> set[str]:
