@@ -73,8 +73,13 @@ class Conversion:
     data_differ: bool
 
 
-def read(prepared: Prepared, folder: PartsFolder, index: Index) -> Conversion:
-    """Build the state of this rank. Nothing is written. Raises Unusable."""
+def read(
+    prepared: Prepared, folder: PartsFolder, index: Index, examined: Mapping[Path, Part]
+) -> Conversion:
+    """Build the state of this rank. Nothing is written. Raises Unusable.
+
+    - examined: parts that need not be examined again
+    """
     nodes, count = prepared.nodes, prepared.config.run.nodes
     try:
         recorded = hosting.recorded(index.sources, count, index.ranks)
@@ -86,7 +91,12 @@ def read(prepared: Prepared, folder: PartsFolder, index: Index) -> Conversion:
     mine = [rank for rank, one in enumerate(before) if not wanted.isdisjoint(one or (0,))]
     # A rank may need a thousandth of a state, so only what it uses is read into memory.
     states = {rank: checkpoint.read_state(folder, index, rank, mapped=True) for rank in mine}
-    parts = [checkpoint.part_of(folder, index, rank, states[rank]["rows"]) for rank in mine]
+    parts = [
+        checkpoint.part_of(
+            folder, index, rank, states[rank]["rows"], examined.get(folder.part(rank))
+        )
+        for rank in mine
+    ]
     hosts = {rank: state["host"] for rank, state in states.items()}
     for rank in range(index.ranks):  # what all ranks share is only in the state of a survivor
         if not all(map(has_died, hosts.values())):

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -30,6 +30,7 @@ from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.stop_conditions import stop_path
 from healmpi.results import merge, preflight
 from healmpi.results.folder import PartsFolder, refusal, refusing
+from healmpi.results.parts import Part
 from healmpi.runs import conversion
 from healmpi.runs.conversion import Conversion
 from healmpi.runs.options import Options
@@ -149,7 +150,7 @@ class OutputPath:
                 if self.disks.apart:
                     why = "without a shared folder, it needs the ranks and version that wrote it"
                     raise checkpoint.Unusable(self.folder.path, why)
-                return plan, conversion.read(prepared, self.folder, plan.index)
+                return plan, conversion.read(prepared, self.folder, plan.index, self._examined())
         except Refused:
             if options.force:
                 return replace(plan, index=None, converts=False), None
@@ -168,10 +169,13 @@ class OutputPath:
         with ranks.refuse_together():
             saved = checkpoint.read_state(self.folder, index, ranks.rank)
         with ranks.refuse_together():
-            examined = self._found.parts.examined if self._found and self._found.parts else {}
-            known = examined.get(self.folder.part(ranks.rank))
+            known = self._examined().get(self.folder.part(ranks.rank))
             checkpoint.part_of(self.folder, index, ranks.rank, saved["rows"], known)
         return saved
+
+    def _examined(self) -> Mapping[Path, Part]:
+        """The parts that this rank has examined when it last looked."""
+        return self._found.parts.examined if self._found and self._found.parts else {}
 
     def facts_of_absent(self, ranks: Ranks) -> dict[int, dict[str, Any]]:
         """After `plan`: what the checkpoint says about the death of each absent rank."""
