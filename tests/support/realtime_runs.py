@@ -28,6 +28,7 @@ import numpy as np
 from launch import finish, mpirun, python, run_command, run_many, sets, start_forked, wait_until
 from simulate import execute
 
+from healmpi.clocks.realtime.journal import Code, entries
 from healmpi.config.catalogue import ALGORITHMS
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
@@ -142,6 +143,18 @@ def wait_for_start(path: Path) -> None:
         return False
 
     wait_until(has_events, 120, f"the run of {path.name} has begun")
+
+
+def wait_for_cycle(path: Path, cycle: int, rank: int = 0) -> None:
+    """Wait until a rank of the run that writes this file has begun this cycle."""
+
+    def has_begun() -> bool:
+        with contextlib.suppress(FileNotFoundError):
+            events = entries(PartsFolder(path).journal(rank))
+            return any(one.code is Code.BEGUN and one.more[0] >= cycle for one in events)
+        return False
+
+    wait_until(has_begun, 120, f"rank {rank} has begun cycle {cycle} of {path.name}")
 
 
 def on_loopback(arguments: Sequence[str | Path], ranks: int, folder: Path) -> list[Popen]:

@@ -191,11 +191,11 @@ def entries(path: Path, length: tuple[int, int] | None = None) -> Iterator[Entry
         path, np.int64, -1 if length is None else (length[0] - 1) * CHUNK + length[1]
     )
     for start in range(0, len(numbers), CHUNK):
-        chunk = numbers[start : start + CHUNK].tolist()
+        chunk = numbers[start : start + CHUNK].data
         place = 0
         while place < len(chunk) and (size := chunk[place]) >= HEAD:
             code, node, tick = chunk[place + 1 : place + HEAD]
-            yield Entry(Code(code), node, tick, chunk[place + HEAD : place + size])
+            yield Entry(Code(code), node, tick, chunk[place + HEAD : place + size].tolist())
             place += size
 
 
