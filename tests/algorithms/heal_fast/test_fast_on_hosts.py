@@ -1,7 +1,5 @@
 """heal-fast learns on four hosts by the wall clock. A busy machine may make the run INVALID."""
 
-import time
-
 import h5py
 import pytest
 import realtime_runs
@@ -13,7 +11,7 @@ pytestmark = pytest.mark.hosts
 RUN = (
     *("run.algorithm=heal-fast", "data.dataset=synthetic", "data.samples=600", "run.nodes=12"),
     *("model.name=logistic", "learner.optimizer=sgd", "learner.learning_rate=0.1"),
-    *("clock.kind=realtime", "clock.slack_ms=30", "clock.period_s=0.25", "run.cycles=24"),
+    *("clock.kind=realtime", "clock.slack_ms=100", "clock.period_s=0.75", "run.cycles=24"),
 )
 
 
@@ -22,8 +20,7 @@ def test_learning_continues_when_the_host_with_the_leader_dies(tmp_path):
     path = tmp_path / "x.h5"
     with Hosts(4) as hosts:
         ranks = hosts.start(["run", *sets(*RUN), "-o", "x.h5"], tmp_path)
-        realtime_runs.wait_for_start(path)
-        time.sleep(1.5)
+        realtime_runs.wait_for_cycle(path, 6)
         hosts.crash("h1")
         dead, *others = (finish(one, 120) for one in ranks)
     assert dead.code == -9 and {one.code for one in others} <= {0, 3}, others[0].err
