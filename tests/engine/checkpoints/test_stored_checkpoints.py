@@ -4,6 +4,7 @@ If one of these tests fails after a change of healmpi, the change alters either 
 holds (engine/checkpoints/migrations.py) or what a run computes (runs/computation.py).
 """
 
+import functools
 import json
 import shutil
 import tarfile
@@ -19,6 +20,7 @@ from realtime_runs import overload
 from simulate import until
 from stored_checkpoints import FAST_RUNS, RUNS, STOP, expected
 
+from healmpi import state
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
@@ -27,7 +29,7 @@ from healmpi.runs import computation
 from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
@@ -61,21 +63,58 @@ def runs(wanted) -> list[tuple[str, str]]:
 
 
 @pytest.fixture(scope="module")
-def resumed(tmp_path_factory):
-    """Return a function that resumes a stored run in one process, once, and returns its results."""
+def folder(tmp_path_factory):
+    """Return a folder with the files of each archive, below its name."""
     folder = tmp_path_factory.mktemp("stored")
     for name, path in ARCHIVES.items():
         with tarfile.open(path) as packed:
             packed.extractall(folder / name, filter="data")
+    yield folder
+    shutil.rmtree(folder)
+
+
+def saved_in(out: Path) -> tuple:
+    """Return what a checkpoint holds, apart from durations and from who wrote it."""
+    parts = PartsFolder(out)
+    index = checkpoint.find(parts)
+    hosts = [checkpoint.read_state(parts, index, rank)["host"] for rank in range(index.ranks)]
+    tree, arrays = state.encode(hosts)
+    return index.version, index.config, index.sources, tree, [array.tobytes() for array in arrays]
+
+
+MIDDLE, LATER = "format-7-computation-5", "format-7-computation-6"
+"""Most checkpoints of these archives are equal. Those of format-7 show that no correction since an
+even earlier computation concerns them.
+"""
+
+
+@pytest.fixture(scope="module")
+def twins(folder) -> set[str]:
+    """Return the runs whose checkpoints in MIDDLE and LATER are equal, so that one is resumed."""
+    return {
+        run
+        for run in STORED[MIDDLE]["runs"].keys() - CORRECTED.keys()
+        if saved_in(folder / MIDDLE / f"{run}.h5") == saved_in(folder / LATER / f"{run}.h5")
+    }
+
+
+@pytest.fixture(scope="module")
+def resumed(folder, twins):
+    """Return a function that resumes a stored run in one process, once, and returns its results."""
 
     def results(name: str, run: str) -> Path:
+        if name == MIDDLE and run in twins:
+            name = LATER
         out = folder / name / f"{run}.h5"
         with pytest.MonkeyPatch.context() as patch:
             patch.chdir(out.parent)
             return out if out.exists() else until(STORED[name]["runs"][run]["set"], out, None)
 
-    yield results
-    shutil.rmtree(folder)
+    return results
+
+
+numbers_in = functools.cache(expected)
+conclusion_of = functools.cache(info.conclusion)
 
 
 @pytest.fixture(scope="module")
@@ -96,11 +135,11 @@ SAME = runs(lambda run, is_corrected: not is_real(run) and not is_corrected)
 @pytest.mark.parametrize(("name", "run"), SAME)
 def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run, resumed):
     out, stored = resumed(name, run), STORED[name]["runs"][run]
-    found = expected(out)
+    found = numbers_in(out)
     exact = {table: one for table, one in stored["tables"].items() if table not in LEARNT}
     assert {table: found["tables"].get(table) for table in exact} == exact
     np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
-    assert info.conclusion(out)[0] == []
+    assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
         assert "computed_differently" not in file["provenance"].attrs
 
@@ -109,7 +148,7 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run
 def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, this_torch):
     if this_torch != STORED[name]["probe"]:
         pytest.skip("torch gives other last bits here than where the checkpoint was written")
-    found, stored = expected(resumed(name, run))["tables"], STORED[name]["runs"][run]["tables"]
+    found, stored = numbers_in(resumed(name, run))["tables"], STORED[name]["runs"][run]["tables"]
     assert [found[table] for table in LEARNT] == [stored[table] for table in LEARNT]
 
 
@@ -143,9 +182,16 @@ REAL = runs(lambda run, is_corrected: is_real(run) and not is_corrected)
 def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resumed, this_torch):
     out = resumed(name, run)
     assert info.identity(out)[0], "the run is complete"
-    report = replay(out)
-    assert "INCOMPLETE" not in report.text
-    if this_torch != STORED[name]["probe"]:
+    has_other_bits = this_torch != STORED[name]["probe"]
+    try:
+        report = replay(out)
+    except UsageError as error:
+        # If a correction concerns the run, a replay takes it for the cause of the other bits.
+        assert has_other_bits and run in CORRECTED, error
+        assert "since another version of healmpi computed the run" in str(error)
+    else:
+        assert "INCOMPLETE" not in report.text
+    if has_other_bits:
         pytest.skip("torch gives other last bits here, so the first models cannot be recomputed")
     assert report.good, report.text
 
