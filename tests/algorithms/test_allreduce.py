@@ -20,7 +20,7 @@ from allreduce_runs import (
 )
 from compare import assert_same, bits_on_ranks
 from scipy.optimize import linprog
-from simulate import bits, simulate
+from simulate import bits, reference_bits, simulate
 
 from healmpi.algorithms.records import GroupRecord
 from healmpi.config.configuration import Config
@@ -279,7 +279,8 @@ def test_what_a_group_cannot_do_is_refused(option, named):
 @pytest.mark.slow
 @pytest.mark.parametrize("options", HARD_RUNS, ids=["lockstep", "aws", "phones"])
 def test_a_resumed_run_has_the_same_bits(options):
-    whole, pieces = (bits(options, stops=at) for at in ((), (1, 3, 6, 7)))
+    whole = reference_bits(*options)
+    pieces = bits(options, stops=(1, 3, 6, 7))
     for name, values in whole.items():
         np.testing.assert_array_equal(pieces[name], values, name)
 
@@ -288,5 +289,5 @@ def test_a_resumed_run_has_the_same_bits(options):
 def test_three_ranks_give_the_same_bits_and_use_communicators(tmp_path):
     found = bits_on_ranks("openmpi", 3, HARD_RUNS, tmp_path)
     for run, one in zip(HARD_RUNS, found, strict=True):
-        assert_same(bits(run), one, str(run))
+        assert_same(reference_bits(*run), one, str(run))
         assert one["communicators"][0] > 0

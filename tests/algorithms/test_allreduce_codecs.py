@@ -19,7 +19,7 @@ from allreduce_runs import (
     simulated,
 )
 from compare import assert_same, bits_on_ranks
-from simulate import bits, simulate
+from simulate import bits, reference_bits, simulate
 
 from healmpi.algorithms.allreduce.quorum import CURRENT, JOIN, UNPACKED
 from healmpi.algorithms.allreduce.rounding import RoundedRecord, Rounding
@@ -236,11 +236,11 @@ PACKED_RUNS = [
 @pytest.mark.slow
 @pytest.mark.parametrize("options", PACKED_RUNS, ids=["lockstep", "aws", "phones", "trains on"])
 def test_a_resumed_run_has_the_same_bits(options):
-    assert_same(bits(options), bits(options, stops=(1, 3, 6, 7)), str(options))
+    assert_same(reference_bits(*options), bits(options, stops=(1, 3, 6, 7)), str(options))
 
 
 @pytest.mark.mpi
 def test_three_ranks_give_the_same_bits(tmp_path):
     on_ranks = bits_on_ranks("openmpi", 3, PACKED_RUNS, tmp_path)
     for options, result in zip(PACKED_RUNS, on_ranks, strict=True):
-        assert_same(bits(options), result, str(options))
+        assert_same(reference_bits(*options), result, str(options))

@@ -4,7 +4,7 @@ import drawn
 import numpy as np
 import pytest
 from compare import assert_same, bits_on_ranks
-from simulate import Simulated, bits, simulate
+from simulate import Simulated, bits, reference_bits, simulate
 
 from healmpi.algorithms.eager import Eager
 from healmpi.learning.learners.learner import TrainJob
@@ -96,11 +96,11 @@ HARD = faulty(*FAULTS.values())
 
 @pytest.mark.slow
 def test_a_resumed_run_has_the_same_bits():
-    assert_same(bits(HARD), bits(HARD, stops=(1, 2, 3, 6, 9, 14)), "resumed")
+    assert_same(reference_bits(*HARD), bits(HARD, stops=(1, 2, 3, 6, 9, 14)), "resumed")
 
 
 @pytest.mark.mpi
 def test_three_ranks_give_the_same_bits(tmp_path):
     runs = [HARD, [*HARD, "rule.failures_abort=true", "clock.phases=random"]]
     for run, one in zip(runs, bits_on_ranks("openmpi", 3, runs, tmp_path), strict=True):
-        assert_same(bits(run), one, str(run))
+        assert_same(reference_bits(*run), one, str(run))

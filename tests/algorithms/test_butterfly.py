@@ -10,7 +10,7 @@ from compare import assert_same
 from launch import run_many
 from scipy.optimize import linprog
 from serial_training import SKEWED, SMALL, trained
-from simulate import bits, check_valid, simulate
+from simulate import bits, check_valid, reference_bits, simulate
 
 from healmpi.algorithms.allreduce.quorum import folded, unfolded
 from healmpi.algorithms.bitmaps import bitmap_of
@@ -176,7 +176,7 @@ RUNS = [
 @pytest.mark.slow
 @pytest.mark.parametrize("options", RUNS)
 def test_a_run_that_is_stopped_in_mid_round_has_the_same_bits(options):
-    assert_same(bits(options), bits(options, stops=(2, 3, 5, 8, 11)), str(options))
+    assert_same(reference_bits(*options), bits(options, stops=(2, 3, 5, 8, 11)), str(options))
 
 
 @pytest.mark.mpi
@@ -185,4 +185,4 @@ def test_faults_give_the_same_bits_on_several_ranks(flavour, ranks, tmp_path):
     run_many(flavour, ranks, RUNS, tmp_path, tmp_path, "bits")
     for number, options in enumerate(RUNS):
         on_ranks = pickle.loads((tmp_path / f"{number}.pickle").read_bytes())
-        assert_same(bits(options), on_ranks, str(options))
+        assert_same(reference_bits(*options), on_ranks, str(options))

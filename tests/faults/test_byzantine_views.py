@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 from dataclasses import fields
 
@@ -10,7 +11,7 @@ import h5py
 import numpy as np
 import pytest
 from compare import assert_same_on_ranks
-from simulate import bits, execute, simulate_config
+from simulate import execute, reference_bits, simulate_config
 
 from healmpi.config.configuration import Config
 from healmpi.faults.attackers import Attackers
@@ -142,7 +143,8 @@ def test_byzantine_runs_are_equal_on_any_number_of_ranks(flavour, ranks, tmp_pat
     run = [*ELEVATOR, "run.cycles=8", "faults.byzantine_fraction=0.1", "elevator.lift_cycle=4", "faults.churn_fraction=0.1",
            "faults.churn_first_cycle=3", "faults.churn_last_cycle=5"]  # fmt: skip
     runs = [run, [*run, "clock.kind=virtual", "network.profile=aws"]]
-    assert_same_on_ranks(flavour, ranks, runs, [*map(bits, runs)], tmp_path)
+    alone = [reference_bits(*overrides) for overrides in runs]
+    assert_same_on_ranks(flavour, ranks, runs, alone, tmp_path)
 
 
 # Results file.
@@ -173,6 +175,10 @@ def test_the_file_records_byzantine_nodes_and_the_accuracy_of_the_honest_ones(tm
 # The published outcomes with fewer nodes; docs/findings.md has them at full size.
 
 
+ATTACKED = ["run.nodes=300", "faults.byzantine_fraction=0.1"]
+
+
+@functools.cache
 def hubs(*overrides: str) -> tuple[int, int]:
     """Return the number of hubs that all honest nodes have in their views at the end, and how many
     of them are Byzantine.
@@ -188,7 +194,7 @@ def hubs(*overrides: str) -> tuple[int, int]:
 
 @pytest.mark.slow
 def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
-    attacked = ["run.nodes=300", "faults.byzantine_fraction=0.1", "faults.byzantine_behaviour=bloc"]
+    attacked = [*ATTACKED, "faults.byzantine_behaviour=bloc"]
     assert hubs(*attacked) == (6, 6)
     found = hubs(*attacked, "elevator.lift_cycle=30")
     assert found[0] == 6 and found[1] <= 2
@@ -199,12 +205,7 @@ def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
 
 @pytest.mark.slow
 def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():
-    attacked = [
-        "run.nodes=300",
-        "faults.byzantine_fraction=0.1",
-        "faults.byzantine_behaviour=bloc",
-        "elevator.backward_contacts=peers",
-    ]
+    attacked = [*ATTACKED, "faults.byzantine_behaviour=bloc", "elevator.backward_contacts=peers"]
     assert hubs(*attacked) == (6, 6)
     found = hubs(*attacked, "elevator.lift_cycle=10")
     assert found[0] == 6 and found[1] <= 2, "twenty cycles after Lift the bloc has few hubs"
@@ -212,9 +213,7 @@ def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():
 
 @pytest.mark.slow
 def test_colluders_with_random_answers_fill_all_views_and_leave_no_common_hub():
-    run = simulate_config(
-        Config.load(None, [*ELEVATOR, "run.nodes=300", "faults.byzantine_fraction=0.1"]).resolve()
-    )
+    run = simulate_config(Config.load(None, [*ELEVATOR, *ATTACKED]).resolve())
     byzantine = {fault.node for fault in run.faults if fault.kind == "byzantine"}
     views = [
         set(view.tolist()) for node, view in enumerate(run.rows[-1].views) if node not in byzantine
@@ -267,14 +266,9 @@ def test_adaptive_colluders_influence_which_nodes_lift_selects():
     """Right after a Lift, the new hubs of a bloc are random nodes. Those of adaptive colluders are
     mostly Byzantine.
     """
-    common = [
-        "run.nodes=300",
-        "run.cycles=30",
-        "faults.byzantine_fraction=0.1",
-        "elevator.lift_cycle=30",
-    ]
     found = {
-        name: hubs(*common, f"faults.byzantine_behaviour={name}") for name in ("bloc", "adaptive")
+        name: hubs(*ATTACKED, f"faults.byzantine_behaviour={name}", "elevator.lift_cycle=30")
+        for name in ("bloc", "adaptive")
     }
     assert found["bloc"] == (6, 0) and found["adaptive"][1] >= 3, found
 

@@ -437,15 +437,15 @@ def test_an_attack_does_not_change_the_attackers_own_model():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("when", [ALWAYS, AS_HUB, ONCE_HUB])
-def test_nodes_that_attack_only_as_hubs_are_honest_clients(when, tmp_path):
+def test_nodes_that_attack_only_as_hubs_are_honest_clients(when):
     run = [
         *TEN,
         "run.algorithm=federated",
         "faults.byzantine_nodes=[3]",
         "faults.byzantine_behaviour=not_a_number",
     ]
-    with h5py.File(execute([*run, f"faults.byzantine_when={when}"], tmp_path / "run.h5")) as file:
-        assert file["cycles/models_refused"][:].any() == (when == ALWAYS)
+    refused = simulate(*run, f"faults.byzantine_when={when}").column("models_refused")
+    assert refused.any() == (when == ALWAYS)
 
 
 @pytest.mark.slow

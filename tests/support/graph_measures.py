@@ -45,14 +45,15 @@ def distances(views: Views) -> np.ndarray:
     found = np.eye(len(neighbours), dtype=bool)
     hops = np.where(found, 0, -1).astype(np.int32)
     step = 0
-    while True:
+    while not found.all():
         step += 1
         # One multiplication advances the breadth-first searches of all nodes by one hop.
         reached = (found.astype(np.float32) @ neighbours > 0) & ~found
         if not reached.any():
-            return hops
+            break
         hops[reached] = step
         found |= reached
+    return hops
 
 
 def diameter(views: Views) -> float:

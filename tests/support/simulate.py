@@ -6,6 +6,7 @@ also on several ranks and if it is interrupted, for tests that compare runs.
 
 from __future__ import annotations
 
+import functools
 import itertools
 import json
 from collections.abc import Sequence
@@ -180,6 +181,12 @@ def bits(
     )
     parts = ranks.allgather(mine)
     return {} if ranks.rank else _joined(*zip(*parts, strict=True))
+
+
+@functools.cache
+def reference_bits(*overrides: str) -> dict[str, np.ndarray]:
+    """Return the `bits` with which several tests compare their runs. They are computed once."""
+    return bits(overrides)
 
 
 def _joined(rows: Any, groups: Any, faults: Any, digests: Any, facts: Any) -> dict[str, np.ndarray]:

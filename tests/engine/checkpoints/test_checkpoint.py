@@ -1,5 +1,6 @@
 """An interrupted and resumed run gives the same bits, and unsuitable checkpoints are rejected."""
 
+import functools
 import itertools
 import json
 import os
@@ -247,14 +248,21 @@ def stopped(config, out) -> PartsFolder:
     return folder
 
 
-def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options(tmp_path):
-    faults = [
-        "faults.churn_fraction=0.1",
-        "faults.churn_first_cycle=2",
-        "faults.churn_last_cycle=5",
-        "evaluation.every=4",
-    ]
-    base, out = [*drawn.TINY, *faults], tmp_path / "x.h5"
+@pytest.fixture(scope="module")
+def tables_of(tmp_path_factory):
+    """Return a function that gives the tables of a run without interruptions, which it runs once."""
+
+    @functools.cache
+    def run(*overrides: str) -> dict:
+        return tables(execute(overrides, tmp_path_factory.mktemp("whole") / "whole.h5"))
+
+    return run
+
+
+def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options(
+    tables_of, tmp_path
+):
+    base, out = [*drawn.TINY, *FAULTY], tmp_path / "x.h5"
     stopped(Config.load(None, [*base, "run.cycles=6"]).resolve(), out)
     longer = Config.load(
         None, [*base, "run.cycles=9", "limits.step_timeout_s=5", "results.flush_every=2"]
@@ -268,9 +276,7 @@ def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options
         Options(resume=True),
     )
     assert [one.cycle for one in seen] == [4, 5, 6, 7, 8, 9]
-    assert_same(
-        tables(execute([*base, "run.cycles=9"], tmp_path / "whole.h5")), tables(out), "longer"
-    )
+    assert_same(tables_of(*base, "run.cycles=9"), tables(out), "longer")
     assert info.identity(out) == (True, longer.identity()) and info.conclusion(out)[0] == []
 
 
@@ -313,7 +319,7 @@ def whole_run(out, *overrides, **options) -> list[int]:
     ],
     ids=str,
 )
-def test_a_finished_run_can_be_extended_with_the_same_bits(more, tmp_path):
+def test_a_finished_run_can_be_extended_with_the_same_bits(more, tables_of, tmp_path):
     base, out, keep = (
         [*drawn.TINY, *FAULTY, *more],
         tmp_path / "x.h5",
@@ -325,9 +331,7 @@ def test_a_finished_run_can_be_extended_with_the_same_bits(more, tmp_path):
         "the last cycle is repeated, since it is now followed by others"
     )
     assert not PartsFolder(out).path.exists()
-    assert_same(
-        tables(execute([*base, "run.cycles=9"], tmp_path / "whole.h5")), tables(out), "longer"
-    )
+    assert_same(tables_of(*base, "run.cycles=9"), tables(out), "longer")
 
 
 def test_without_a_checkpoint_a_longer_run_is_repeated_and_a_shorter_one_rejected(tmp_path, capfd):
@@ -398,7 +402,7 @@ def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
 
 
 @pytest.mark.mpi
-def test_a_run_can_be_extended_on_several_ranks(tmp_path):
+def test_a_run_can_be_extended_on_several_ranks(tables_of, tmp_path):
     base = [*drawn.TINY, *FAULTY]
 
     def run_to(cycles, *more):
@@ -409,7 +413,7 @@ def test_a_run_can_be_extended_on_several_ranks(tmp_path):
     longer = run_to(9, "--resume", "--set", "limits.step_timeout_s=55")
     assert longer.code == 0 and "continuing after 5 of 9 cycles" in longer.out, longer.err
     assert_same(
-        tables(execute([*base, "run.cycles=9"], tmp_path / "whole.h5")),
+        tables_of(*base, "run.cycles=9"),
         tables(tmp_path / "x.h5"),
         "longer",
     )
