@@ -33,7 +33,6 @@ SMALL = ["--sizes", "0,1,4,4096", "--time", "0.3", "--timeout", "30"]
 
 
 @pytest.mark.mpi
-@pytest.mark.smoke
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 4), ("mpich", 2)])
 def test_all_benchmarks_are_valid(flavour, ranks, tmp_path):
     done = healmpi_mpi(flavour, ranks, "bench", *SMALL, "-o", "a.h5", cwd=tmp_path)

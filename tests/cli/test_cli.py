@@ -1,5 +1,6 @@
 """The command line prints what users need, returns documented exit codes, and keeps results."""
 
+import json
 import math
 import os
 import re
@@ -83,6 +84,18 @@ def test_help_and_version_import_neither_torch_nor_mpi(option, words, tmp_path):
     assert all(word in done.out for word in words)
 
 
+IN_TURN = """
+import contextlib, io, json, sys
+from healmpi.cli.dispatch import main
+
+for command in json.loads(sys.argv[1]):
+    with contextlib.redirect_stdout(io.StringIO()) as out:
+        code = main(command)
+    assert code == 0 and out.getvalue(), (command, code)
+"""
+"""Runs several commands in one process. Each must succeed and print something."""
+
+
 @pytest.mark.slow
 def test_commands_that_only_read_need_neither_torch_nor_mpi(tmp_path):
     job = sets("run.algorithm=elevator", "run.cycles=2")
@@ -95,9 +108,9 @@ def test_commands_that_only_read_need_neither_torch_nor_mpi(tmp_path):
         ["info", "out.h5"], ["verify", "out.h5", "half.h5.parts"], ["merge", "half.h5"], ["run", "--dry-run"], ["suite", "S", "--list"],
         ["bench", "--list"],
     ]  # fmt: skip
-    for command in commands:
-        done = healmpi(*command, cwd=tmp_path, **environment)
-        assert (done.code, done.err) == (0, "") and done.out, (command, done)
+    program = [python(), "-c", IN_TURN, json.dumps(commands)]
+    done = finish(start(program, tmp_path, **environment), 280)
+    assert (done.code, done.err) == (0, ""), done
 
 
 def test_a_dry_run_prints_a_file_that_loads_back_to_the_same_configuration(tmp_path):

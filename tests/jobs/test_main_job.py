@@ -23,10 +23,9 @@ HEALING = """heal (8 nodes, 12 cycles):
 def test_the_main_job_learns_digits_through_the_crash_of_both_hubs(tmp_path):
     """It runs in a folder from `healmpi jobs`, where it installs nothing."""
     assert healmpi("jobs", ".", cwd=tmp_path).code == 0
-    # The analysis reconfigures stderr, which a forked process cannot do with a pipe.
-    command = ["bash", "-c", 'bash jobs/main.sh "$@" 2> errors.txt', "bash", *SHORTER]
+    command = ["bash", "jobs/main.sh", *SHORTER]
     done = finish(start(command, tmp_path, HEALMPI_PYTHON=str(interpreter(tmp_path))), 280)
-    assert done.code == 0, done.out + (tmp_path / "errors.txt").read_text()
+    assert done.code == 0, done.out + done.err
     assert HEALING in done.out and "heal+ (8 nodes, 12 cycles):" in done.out, done.out
 
     (names,) = re.findall(r"^results, VALID: (\S+) (\S+)$", done.out, re.MULTILINE)

@@ -226,6 +226,8 @@ def _run(client: int, files: list[int], variables: dict[str, str]) -> None:
     if files[3:]:
         os.environ["PMI_FD"] = str(files[3])
     sys.stdout.reconfigure(line_buffering=os.isatty(1))
+    # The server's stream remembers that its file could seek, which a pipe cannot.
+    sys.stderr = sys.__stderr__ = os.fdopen(2, "w", 1, errors="backslashreplace", closefd=False)
 
     arguments = [os.fsdecode(one) for one in given[WORDS - 1 :]]
     try:

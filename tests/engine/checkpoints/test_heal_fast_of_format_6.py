@@ -21,7 +21,7 @@ from healmpi.overlay.roster.node import PULSE, ROSTER
 from healmpi.results.folder import PartsFolder
 from healmpi.transport.interface import blocks
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = pytest.mark.slow
 
 NODES = range(10)
 

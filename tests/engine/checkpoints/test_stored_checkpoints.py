@@ -29,7 +29,7 @@ from healmpi.runs import computation
 from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = pytest.mark.slow
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
@@ -53,9 +53,15 @@ def is_real(run: str) -> bool:
     return run.endswith("real-time")
 
 
-def runs(wanted) -> list[tuple[str, str]]:
+def is_short(name: str, run: str) -> bool:
+    """The short tests resume every fifth run of an archive, and other ones in each archive."""
+    place = list(STORED[name]["runs"]).index(run)
+    return not is_real(run) and (place + list(STORED).index(name)) % 5 == 0
+
+
+def runs(wanted) -> list:
     return [
-        (name, run)
+        pytest.param(name, run, marks=[pytest.mark.smoke] if is_short(name, run) else [])
         for name, known in STORED.items()
         for run in known["runs"]
         if wanted(run, known["computation"] < CORRECTED.get(run, 0))
@@ -122,6 +128,7 @@ def this_torch() -> str:
     return probe()
 
 
+@pytest.mark.smoke
 def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
     formats = {f"format-{one}" for one in range(checkpoint.OLDEST, checkpoint.VERSION + 1)}
     assert formats <= STORED.keys()
