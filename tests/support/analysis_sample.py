@@ -21,6 +21,7 @@ from pathlib import Path
 import h5py
 import numpy as np
 
+from healmpi.results.integrity import set_attributes, types_of
 from healmpi.results.reader import _is_needed
 from healmpi.results.schema import GROWING, SINCE, TABLES, Column, minor_of
 
@@ -30,6 +31,7 @@ KINDS = ("cache_request", "cache_reply", "model", "global_model", "news_request"
 CARRIES_MODEL = (0, 0, 1, 1, 0)
 PHASES = ("train", "messaging", "wait", "group", "harness", "evaluation")
 _NUMBERS = np.arange(1, CYCLES + 1, dtype=np.int32)
+_SCALES = {"cycles": ("cycle", "node", "kind", "phase"), "overlay": ("cycle", "node", "slot")}
 SECONDS = (0.1, 0.05, 0.0, 0.0, 0.2, 0.3)
 CONFIG = {
     "run": {"algorithm": "heal", "nodes": NODES, "cycles": CYCLES, "seed": 1, "warmup_cycles": 0},
@@ -143,58 +145,68 @@ def write(
     """
     options = {name: changes.pop(name) for name in ("scale", "lift", "hubs") if name in changes}
     settings = settings or config()
+    is_valid = verdict == "VALID"
+    reasons = [] if is_valid else ["rank 1 left no part file <&>"]
+    root = {
+        "schema": "healmpi-results", "schema_version": version, "complete": int(is_valid), "nodes": nodes, "ranks": ranks,
+        "view_size": 3, "hub_count": hub_count, "run_id": run_id or str(path), "audited": 0, "audit_reasons": _texts([]),
+    }  # fmt: skip
+    attributes = {
+        "config": {"json": json.dumps(settings), "toml": "", "hash": hash_of(settings)},
+        "provenance": {"healmpi": "1", "python": "3", "seed": settings["run"]["seed"]}
+        | (facts or {}),
+        "summary": {"verdict": verdict, "reasons": _texts(reasons)},
+        "groups": {"outcomes": _texts(["averaged"])},
+        "ranks": {"states": _texts(["finished", "unfinished", "missing", "unreadable"])},
+    }
+    groups = {
+        "cycles": _cycles(kinds, nodes) | tables(**options) | changes,
+        "overlay": _overlay(list(range(CYCLES) if recorded is None else recorded), nodes),
+        "faults": _faults(settings),
+        "ranks": _ranks(ranks, nodes),
+    }
+    if changed is not None:
+        attributes["config"]["changed"] = json.dumps(changed)
+    if models is not None:
+        groups["models"] = {"parameters": models}
+    if scenario:
+        root |= {"schema_version": "1.2", "title": title or settings["run"]["algorithm"]}
+        attributes["faults"] = {"scenario": scenario}
+        groups["cycles"]["carries_model"] = np.array(CARRIES_MODEL, np.int8)
+    _complete(groups, root)
     with h5py.File(path, "w") as file:
-        sizes = {"nodes": nodes, "ranks": ranks, "view_size": 3, "hub_count": hub_count}
-        file.attrs.update(
-            {
-                "schema": "healmpi-results",
-                "schema_version": version,
-                "complete": int(verdict == "VALID"),
-                **sizes,
-            }
-        )
-        file.attrs.update({"run_id": run_id or str(path), "audited": 0})
-        file.create_group("config").attrs.update(
-            {"json": json.dumps(settings), "toml": "", "hash": hash_of(settings)}
-        )
-        if changed is not None:
-            file["config"].attrs["changed"] = json.dumps(changed)
-        file.create_group("provenance").attrs.update(
-            {"healmpi": "1", "python": "3", "seed": settings["run"]["seed"]} | (facts or {})
-        )
-        _summary(file.create_group("summary"), verdict)
-        _cycles(file.create_group("cycles"), tables(**options) | changes, kinds, nodes)
-        _overlay(
-            file.create_group("overlay"),
-            list(range(CYCLES) if recorded is None else recorded),
-            nodes,
-        )
-        _faults(file.create_group("faults"), settings)
-        _ranks(file.create_group("ranks"), ranks, nodes)
-        if models is not None:
-            file["models/parameters"] = models
-        if scenario:
-            file.attrs.update(
-                {"schema_version": "1.2", "title": title or settings["run"]["algorithm"]}
-            )
-            file["faults"].attrs["scenario"] = scenario
-            file["cycles/carries_model"] = np.array(CARRIES_MODEL, np.int8)
-        _complete(file)
+        set_attributes(file, root)
+        for name in attributes | groups:
+            group = file.create_group(name)
+            set_attributes(group, attributes.get(name, {}))
+            _store(group, groups.get(name, {}), _SCALES.get(name, ()))
     return path
 
 
-def _complete(file: h5py.File) -> None:
-    """Add the tables and attributes that are still missing in a file of its version."""
-    file.attrs["audit_reasons"] = np.array([], h5py.string_dtype())
-    file.require_group("groups").attrs["outcomes"] = ["averaged"]
-    minor = minor_of(file.attrs["schema_version"])
+def _store(group: h5py.Group, arrays: dict[str, np.ndarray], scales: tuple[str, ...]) -> None:
+    """Like `group.update(arrays)`, which takes several times as long."""
+    untimed = h5py.h5p.create(h5py.h5p.DATASET_CREATE)
+    untimed.set_obj_track_times(False)
+    for name, values in arrays.items():
+        array = np.asarray(values, order="C")
+        on_disk, in_memory = types_of(array.dtype)
+        space = h5py.h5s.create_simple(array.shape)
+        table = h5py.h5d.create(group.id, name.encode(), on_disk, space, untimed)
+        table.write(space, space, array, in_memory)
+        if name in scales:
+            h5py.h5ds.set_scale(table, name.encode())
+
+
+def _complete(groups: dict[str, dict], root: dict) -> None:
+    """Add the tables that are still missing in a file with these root attributes."""
+    minor = minor_of(root["schema_version"])
     for group, columns in TABLES.items():
-        made = file.require_group(group)
-        lengths = {"node": file.attrs["nodes"], "rank": file.attrs["ranks"]}
-        lengths |= {"boundary": lengths["node"] + 1, "slot": file.attrs["view_size"]}
+        made = groups.setdefault(group, {})
+        lengths = {"node": root["nodes"], "rank": root["ranks"]}
+        lengths |= {"boundary": lengths["node"] + 1, "slot": root["view_size"]}
         for column in columns:
             if column.name in made:
-                lengths |= dict(zip(column.dims, made[column.name].shape, strict=True))
+                lengths |= dict(zip(column.dims, np.shape(made[column.name]), strict=True))
         for column in columns:
             needed = _is_needed(group, column, minor) or column.name in lengths
             if needed and column.name not in made:
@@ -208,55 +220,42 @@ def _missing(column: Column, shape: list[int]) -> np.ndarray:
     return np.full(shape, column.missing, column.dtype)
 
 
-def _summary(group: h5py.Group, verdict: str) -> None:
-    group.attrs["verdict"] = verdict
-    reasons = [] if verdict == "VALID" else ["rank 1 left no part file <&>"]
-    group.attrs["reasons"] = np.array(reasons, dtype=h5py.string_dtype())
+def _cycles(kinds: tuple[str, ...], nodes: int) -> dict[str, np.ndarray]:
+    return {
+        "cycle": _NUMBERS,
+        "node": np.arange(nodes, dtype=np.int32),
+        "kind": _bytes(kinds),
+        "phase": _bytes(PHASES),
+        "ticks": np.full(CYCLES, 9, np.int32),
+    }
 
 
-def _cycles(
-    group: h5py.Group, filled: dict[str, np.ndarray], kinds: tuple[str, ...], nodes: int
-) -> None:
-    _scaled(
-        group,
-        {
-            "cycle": _NUMBERS,
-            "node": np.arange(nodes, dtype=np.int32),
-            "kind": _bytes(kinds),
-            "phase": _bytes(PHASES),
-        },
-    )
-    group["ticks"] = np.full(CYCLES, 9, np.int32)
-    for name, table in filled.items():
-        group[name] = table
+def _overlay(rows: list[int], nodes: int) -> dict[str, np.ndarray]:
+    return {
+        "cycle": _NUMBERS[rows],
+        "node": np.arange(nodes, dtype=np.int32),
+        "slot": np.arange(3),
+        "views": np.minimum(views()[rows, :nodes], nodes - 1),
+    }
 
 
-def _overlay(group: h5py.Group, rows: list[int], nodes: int) -> None:
-    _scaled(
-        group,
-        {"cycle": _NUMBERS[rows], "node": np.arange(nodes, dtype=np.int32), "slot": np.arange(3)},
-    )
-    group["views"] = np.minimum(views()[rows, :nodes], nodes - 1)
-
-
-def _scaled(group: h5py.Group, scales: dict) -> None:
-    for name, values in scales.items():
-        group[name] = values
-        group[name].make_scale(name)
+def _texts(texts: list[str]) -> np.ndarray:
+    return np.array(texts, h5py.string_dtype())
 
 
 def _bytes(names) -> np.ndarray:
     return np.array([name.encode() for name in names])
 
 
-def _faults(group: h5py.Group, settings: dict) -> None:
-    crashed = settings["faults"]["crash_hubs"] == "all"
-    group["cycle"], group["tick"], group["node"] = (
-        np.array([value], np.int32)[: int(crashed)] for value in (CRASH, 20, 0)
-    )
-    group["kind"], group["detail"] = (
-        np.array([value])[: int(crashed)] for value in (b"crash", b"start")
-    )
+def _faults(settings: dict) -> dict[str, np.ndarray]:
+    count = int(settings["faults"]["crash_hubs"] == "all")
+    return {
+        "cycle": np.full(count, CRASH, np.int32),
+        "tick": np.full(count, 20, np.int32),
+        "node": np.zeros(count, np.int32),
+        "kind": np.full(count, b"crash"),
+        "detail": np.full(count, b"start"),
+    }
 
 
 def set_faults(path: Path, *rows: tuple[int, int, int, str, str]) -> Path:
@@ -273,16 +272,15 @@ def set_faults(path: Path, *rows: tuple[int, int, int, str, str]) -> Path:
     return path
 
 
-def _ranks(group: h5py.Group, ranks: int, nodes: int) -> None:
-    group.attrs["states"] = ["finished", "unfinished", "missing", "unreadable"]
+def _ranks(ranks: int, nodes: int) -> dict[str, np.ndarray]:
     share = nodes // ranks
-    group["state"] = np.zeros(ranks, np.int8)
-    group["first_node"], group["node_count"] = (
-        np.arange(ranks, dtype=np.int32) * share,
-        np.full(ranks, share, np.int32),
-    )
-    group["host"] = np.array([f"machine {rank}".encode() for rank in range(ranks)])
-    group["wall_s"] = np.full(ranks, 10.0)
+    return {
+        "state": np.zeros(ranks, np.int8),
+        "first_node": np.arange(ranks, dtype=np.int32) * share,
+        "node_count": np.full(ranks, share, np.int32),
+        "host": _bytes(f"machine {rank}" for rank in range(ranks)),
+        "wall_s": np.full(ranks, 10.0),
+    }
 
 
 def write_parts(
