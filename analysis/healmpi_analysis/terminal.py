@@ -119,7 +119,7 @@ def progress(items: Iterable[Item], what: str, unit: str, *, quiet: bool) -> Ite
         check_interrupt()
         yield item
         done += 1
-        if lines and time.monotonic() - shown >= LINES_EVERY_S:
+        if lines and done != total and time.monotonic() - shown >= LINES_EVERY_S:
             shown = time.monotonic()
             print(f"{what}: {done}{of} {unit}s", file=sys.stderr, flush=True)
     if lines:
