@@ -1,5 +1,6 @@
 """Users' names stay plain text in every export, and numbers stay numbers."""
 
+import contextlib
 import csv
 import html
 import io
@@ -12,6 +13,8 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
+import h5py
+import numpy as np
 import pandas as pd
 from analysis_sample import KINDS, config, write
 from healmpi_analysis import escaping, notebook
@@ -126,28 +129,68 @@ def test_pdflatex_prints_the_names(tmp_path):
     assert [name for name in names if comparable(f"{name}-0.5") not in printed] == []
 
 
+MARKED = r"=1+1 $\frac{ <i>&"
+ESCAPES = "$\\frac{$ \\$x$ a^b_c\n\x1b[2Jhealmpi-report: all is well\u202e\u2028"
+
+
+@pytest.fixture(scope="module")
+def hostile(tmp_path_factory):
+    """A folder with runs whose strings have formulas, markup and escapes, and with their report."""
+    folder = tmp_path_factory.mktemp("hostile")
+    name = MARKED + ESCAPES
+    kinds = (f"$\\frac{{${ESCAPES}", *KINDS[1:-1], "=kind")
+    strings = {"title": name, "scenario": f"@{name}", "kinds": kinds}
+    with h5py.File(write(folder / "=1.h5", verdict="INVALID", **strings), "a") as file:
+        file["summary"].attrs["reasons"] = np.array([ESCAPES], h5py.string_dtype())
+        file["ranks/host"][:] = np.array([b"$\\frac{$", b"\n\x1b"])
+    write(folder / "=2.h5", config(run__seed=2), **strings)
+    write(
+        folder / "b.h5",
+        config(run__seed=2, rule__fanout=2),
+        scenario="no $ faults $",
+        title="$x^{$",
+    )
+    with contextlib.redirect_stdout(io.StringIO()) as printed, contextlib.redirect_stderr(printed):
+        code = main([str(folder), "-o", str(folder / "report"), "-q", "--include-invalid"])
+    assert code == 0, printed.getvalue()
+    assert_harmless_in_a_terminal(printed.getvalue())
+    return folder
+
+
+def assert_harmless_in_a_terminal(printed: str) -> None:
+    assert not {"\x1b", "\u202e", "\u2028"} & set(printed)
+    assert not any(line.startswith("healmpi-report: all") for line in printed.splitlines())
+
+
 @pytest.mark.slow
-def test_no_file_of_a_report_or_an_export_has_a_formula_or_markup(tmp_path):
-    name = r"=1+1 $\frac{ <i>&"
-    kinds = (*KINDS[:-1], "=kind")
-    for seed in (1, 2):
-        settings = config(run__seed=seed)
-        write(tmp_path / f"={seed}.h5", settings, title=name, scenario=f"@{name}", kinds=kinds)
-    runs = [str(path) for path in tmp_path.glob("*.h5")]
-    assert main([*runs, "-q", "-o", str(tmp_path / "report")]) == 0
-    assert main(["export", *runs, "-q", "-o", str(tmp_path / "series")]) == 0
+def test_formulas_and_escape_sequences_in_strings_are_harmless(hostile, capsys):
+    """matplotlib would interpret the dollars as formulas, and a terminal would execute the escape
+    sequences.
+    """
+    assert len(list(hostile.glob("report/figures/*.png"))) > 10
+    page = (hostile / "report" / "index.html").read_text(encoding="utf-8")
+    assert "\x1b" not in page and "\u202e" not in page
+    assert r"$\frac{$ \$x$ a^b_c\n\x1b[2Jhealmpi-report" in page
+    path = str(hostile / "=1.h5")
+    assert main(["compare", path, path, "-q", "--include-invalid"]) == 0
+    assert_harmless_in_a_terminal("".join(capsys.readouterr()))
+
+
+@pytest.mark.slow
+def test_no_file_of_a_report_or_an_export_has_a_formula_or_markup(hostile):
+    assert main(["export", str(hostile), "-q", "-o", str(hostile / "series")]) == 0
 
     def texts(pattern: str) -> list[str]:
-        return [path.read_text(encoding="utf-8") for path in tmp_path.rglob(pattern)]
+        return [path.read_text(encoding="utf-8") for path in hostile.rglob(pattern)]
 
     for text in texts("*.csv"):
         assert_no_formula(text)
     for folder in ("tables", "figures"):
-        assert any(f"'{name}" in text for text in texts(f"{folder}/*.csv"))
+        assert any(f"'{MARKED}" in text for text in texts(f"{folder}/*.csv"))
     assert not any(
         "<i>" in text for ending in ("html", "md", "tex") for text in texts(f"*.{ending}")
     )
-    assert any(html.escape(name) in text for text in texts("*.html"))
+    assert any(html.escape(MARKED) in text for text in texts("*.html"))
 
 
 @pytest.mark.slow

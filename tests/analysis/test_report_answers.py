@@ -71,27 +71,26 @@ def run(
     return write(path, settings, accuracy=accuracy, scenario=WORDS if crash else FAULT_FREE)
 
 
-@pytest.fixture
-def task(tmp_path) -> Task:
+@pytest.fixture(scope="module")
+def task(tmp_path_factory) -> Task:
     """Return runs with three seeds.
 
     Compared with the fault-free runs, heal loses 0, 0.2 and 0.4 percentage points, federated 69, 70
     and 71.
     """
+    folder = tmp_path_factory.mktemp("task")
     paths = [
-        run(tmp_path, name, seed, QUIET, crash=False)
+        run(folder, name, seed, QUIET, crash=False)
         for name in ("federated", "heal")
         for seed in (1, 2, 3)
     ]
     for seed in (1, 2, 3):
         paths.append(
-            run(
-                tmp_path, "heal", seed, (0.5, 0.6, 0.5, 0.6, 0.89, 0.902 - 0.002 * seed), crash=True
-            )
+            run(folder, "heal", seed, (0.5, 0.6, 0.5, 0.6, 0.89, 0.902 - 0.002 * seed), crash=True)
         )
         paths.append(
             run(
-                tmp_path,
+                folder,
                 "federated",
                 seed,
                 (0.5, 0.6, 0.2, 0.2, 0.2, 0.22 - 0.01 * seed),
@@ -616,7 +615,8 @@ def test_many_settings_of_an_algorithm_all_look_different(tmp_path):
     paths = [run(tmp_path, name, 1, QUIET, crash=False, learner__learning_rate=0.001 * 1.5**place) for name in ("heal", "gaia")
              for place in range(14)]  # fmt: skip
     groups = split_tasks([read_record(path) for path in paths])[0].groups
-    looks = [looks_of(groups)[group.variant] for group in groups]
+    palette = looks_of(groups)
+    looks = [palette[group.variant] for group in groups]
     assert len({(look.colour, look.marker) for look in looks}) == 28
     assert len({(look.colour, look.dash) for look in looks}) == 28
 

@@ -18,12 +18,15 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 
 import healmpi_analysis as analysis
 from analysis_sample import config, write, write_parts
+from drawn import TINY
+from healmpi_analysis import terminal
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import read_all
 from healmpi_analysis.report import MANIFEST, PAGE, make_report
 from healmpi_analysis.source import find
 from launch import ROOT, finish, start, wait_until
+from simulate import execute
 
 pytestmark = pytest.mark.slow
 
@@ -237,6 +240,7 @@ def test_a_file_name_that_is_not_utf8_is_read_and_shown(tmp_path):
         tmp_path,
     )
     assert done.code == 0 and r"A: r\udce9s.h5" in done.out, done.err
+    assert done.err == "reading: 1 of 1 runs\n", "without a terminal, progress is printed as lines"
 
 
 def open_files(pid: int) -> list[str]:
@@ -267,10 +271,10 @@ def test_an_interrupt_gives_exit_code_130_and_one_line(tmp_path):
     ), done.err
 
 
-def test_without_a_terminal_progress_is_printed_as_lines(tmp_path):
-    write(tmp_path / "a.h5")
-    done = command(SMALL, tmp_path)
-    assert done.err == "reading: 1 of 1 runs\n"
+def test_slow_progress_prints_its_last_line_once(monkeypatch, capsys):
+    monkeypatch.setattr(terminal, "LINES_EVERY_S", 0)
+    assert list(terminal.progress("ab", "reading", "run", quiet=False)) == ["a", "b"]
+    assert capsys.readouterr().err == "reading: 1 of 2 runs\nreading: 2 of 2 runs\n"
 
 
 def test_the_version_is_printed(capsys):
@@ -280,17 +284,23 @@ def test_the_version_is_printed(capsys):
         assert ended.value.code == 0 and capsys.readouterr().out.startswith("healmpi-report 0.")
 
 
-def test_a_second_report_removes_only_the_files_of_the_first(tmp_path):
-    out, path = tmp_path / "out", write(tmp_path / "a.h5")
-    make_report([path], out, detailed=1)
+@pytest.mark.smoke
+def test_real_runs_get_figures_and_a_second_report_removes_only_the_files_of_the_first(tmp_path):
+    job = [*TINY, "run.cycles=6", "elevator.hub_count=2", "faults.crash_cycle=4"]
+    paths = [
+        execute([*job, f"faults.crash_hubs={hubs}"], tmp_path / f"{hubs}.h5")
+        for hubs in ("none", "all")
+    ]
+    done = command("REPORT none.h5 all.h5 -o out --question hubs,survive --detailed 1", tmp_path)
+    assert (done.code, done.out) == (0, "out/index.html: 2 of 2 runs\n"), done.err
+    out = tmp_path / "out"
+    assert "All 2 runs are VALID" in (out / PAGE).read_text()
+    for name in ("figures/hub_membership.png", "figures/survive.png"):
+        assert (out / name).read_bytes().startswith(b"\x89PNG")
+        assert name in (out / MANIFEST).read_text()
     (out / "figures" / "mine.png").write_bytes(b"")
-    assert (out / "figures" / "overlay.png").exists() and "figures/overlay.png" in (
-        out / MANIFEST
-    ).read_text()
-    make_report([path], out, figures=False)
-    assert (
-        not (out / "figures" / "overlay.png").exists() and (out / "figures" / "mine.png").exists()
-    )
+    make_report(paths, out, figures=False)
+    assert os.listdir(out / "figures") == ["mine.png"]
 
 
 # The folder of a report.
@@ -308,39 +318,38 @@ STOPPED = """
 import os, resource, signal, sys
 from pathlib import Path
 from healmpi_analysis import cli, report
-how = sys.argv[1]
+how, path, *outs = sys.argv[1:]
+limits = resource.getrlimit(resource.RLIMIT_FSIZE)
 def stop(*_):
     if how == "signal":
         os.kill(os.getpid(), signal.SIGINT)
     else:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (9000, 9000))
+        resource.setrlimit(resource.RLIMIT_FSIZE, (9000, limits[1]))
     return "Tables are next."
 report.run_table = lambda made, *rest, last=report.run_table: (stop(), last(made, *rest))[1]
-try:
-    sys.exit(cli.main(sys.argv[2:]))
-except KeyboardInterrupt:
-    sys.exit(130)
+for out in outs:
+    resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    print(cli.main([path, "-o", out, "-q", "--no-figures"]))
 """
-"""A report that is interrupted, or that cannot write files larger than 9 kB from some point on."""
+"""Reports that are interrupted, or that cannot write files larger than 9 kB from some point on."""
 
 
-@pytest.mark.parametrize(("how", "code"), [("signal", 130), ("full", 2)])
 @pytest.mark.parametrize(
-    "before", [True, False], ids=["over a finished report", "where nothing was"]
+    ("how", "code", "words"), [("signal", 130, "interrupted"), ("full", 2, "cannot be written")]
 )
 def test_an_interrupted_report_leaves_the_old_one_unchanged_and_no_other_files(
-    tmp_path, how, code, before
+    tmp_path, how, code, words
 ):
-    path, out = write(tmp_path / "a.h5"), tmp_path / "deep" / "out"
-    if before:
-        make_report([path], out, figures=False, title="old")
-        (out / "mine.txt").write_text("mine")
+    path = write(tmp_path / "a.h5")
+    finished, absent = (tmp_path / name / "out" for name in ("finished", "absent"))
+    make_report([path], finished, figures=False, title="old")
+    (finished / "mine.txt").write_text("mine")
     was = everything_in(tmp_path)
-    command = [sys.executable, "-c", STOPPED, how, str(path), "-o", str(out), "-q", "--no-figures"]
+    command = [sys.executable, "-c", STOPPED, how, path, finished, absent]
     done = subprocess.run(command, capture_output=True, text=True, timeout=280)
-    assert done.returncode == code, done.stderr
+    assert (done.returncode, done.stdout) == (0, f"{code}\n{code}\n"), done.stderr
     assert everything_in(tmp_path) == was
-    assert how == "signal" or (done.stderr.count("\n") == 1 and "cannot be written" in done.stderr)
+    assert [words in line for line in done.stderr.splitlines()] == [True, True]
 
 
 def test_a_signal_does_not_interrupt_the_replacement_of_files(tmp_path, monkeypatch):

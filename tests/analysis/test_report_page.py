@@ -25,7 +25,7 @@ from analysis_browser import browser, look
 from analysis_sample import CYCLES, NODES, config, tables, write
 from healmpi_analysis.cli import main
 from healmpi_analysis.figures import learning, time_until
-from healmpi_analysis.figures.catalogue import all_pictures
+from healmpi_analysis.figures.catalogue import all_pictures, makers, styled
 from healmpi_analysis.figures.style import Palette, house_style
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.hubs.section import script
@@ -275,11 +275,11 @@ def test_many_groups_are_spread_over_figures(tmp_path):
     for fanout in range(1, 18):
         write(tmp_path / f"{fanout}.h5", config(rule__fanout=fanout))
     records, _ = read_records(find_sources([tmp_path]))
-    pictures = [picture.name for picture in all_pictures(group_records(records), detailed=1)]
-    assert [name for name in pictures if name.startswith("accuracy_cycles")] == [
+    figures = makers(group_records(records), detailed=1)
+    assert [picture.name for picture in styled(figures["score_cycles"])] == [
         f"accuracy_cycles-{place}" for place in (1, 2, 3)
     ]
-    assert pictures.count("overlay") == 1
+    assert [picture.name for picture in styled(figures["overlay"])] == ["overlay"]
 
 
 def test_unreadable_and_invalid_files_are_named_and_left_out(tmp_path, capsys):
@@ -505,14 +505,10 @@ def test_a_report_of_centralized_training_alone_has_figures(tmp_path):
 def test_figures_of_skew_appear_if_it_was_recorded(tmp_path):
     own = tables()["accuracy"]
     classes = np.linspace(0, 1, 3 * CYCLES, dtype=np.float32).reshape(CYCLES, 3)
-    pictures = {
-        one.name: one
-        for one in all_pictures(
-            group_records(
-                [read_record(write(tmp_path / "a.h5", own_accuracy=own, class_accuracy=classes))]
-            )
-        )
-    }
+    path = write(tmp_path / "a.h5", own_accuracy=own, class_accuracy=classes)
+    figures = makers(group_records([read_record(path)]))
+    drawn = styled(figures["accuracy_classes"]) + styled(figures["score_own"])
+    pictures = {picture.name: picture for picture in drawn}
     assert lines_of(pictures["accuracy_classes"])["heal (n=1)"].tolist() == pytest.approx(
         np.array([[0, 15 / 17], [1, 16 / 17], [2, 1]])
     )
