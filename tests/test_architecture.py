@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -216,6 +217,8 @@ def test_tests_share_helpers_and_import_no_other_tests():
     assert_none(
         f"{path.name} imports {name}"
         for path in (one.relative_to(TOP) for one in TESTS.rglob("*.py"))
+        # Only files that name a test module need to be parsed.
+        if re.search(rb"test_(?<!def test_)", (TOP / path).read_bytes())
         for name in imports_of(path)
         if name.startswith("test_")
     )

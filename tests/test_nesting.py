@@ -4,10 +4,9 @@ import gzip
 import hashlib
 import json
 import random
-import subprocess
-import sys
 from pathlib import Path
 
+import launch
 import pytest
 
 from healmpi import nesting
@@ -75,9 +74,8 @@ def records(levels: int) -> str:
 
 
 def healmpi(folder: Path, *arguments: str) -> tuple[int, str]:
-    command = [sys.executable, "-m", "healmpi", *arguments]
-    ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=300)
-    return ended.returncode, " ".join(ended.stderr.split())
+    done = launch.healmpi(*arguments, cwd=folder)
+    return done.code, " ".join(done.err.split())
 
 
 DEEP = lists(50_000)

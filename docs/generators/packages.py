@@ -89,8 +89,10 @@ def imports(source: str, package: str) -> set[str]:
 
 
 def is_import_call(node: ast.AST) -> TypeGuard[ast.Call]:
-    functions = "import_module", "__import__"
-    return isinstance(node, ast.Call) and ast.unparse(node.func).endswith(functions)
+    match node:
+        case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
+            return name.endswith(("import_module", "__import__"))
+    return False
 
 
 @functools.cache

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from launch import ROOT, SUPPORT
+from launch import SUPPORT
 from results_sample import (
     KINDS,
     config,
@@ -235,9 +235,20 @@ def test_the_estimated_size_of_strings_is_sufficient(tmp_path):
 # Killed runs, truncated files and full disks.
 
 
+IMPORTS = f"""
+import os, signal, sys
+sys.path.insert(0, {str(SUPPORT)!r})
+from pathlib import Path
+import numpy as np
+from results_sample import config, group_row, make_rows, open_writer
+from healmpi.results import ResultsError, merge
+from healmpi.results.writer import FaultRow
+"""
+
+
 def run_script(text: str, *arguments: object) -> subprocess.CompletedProcess:
-    start = f"import sys; sys.path[:0] = {[str(Path(__file__).parent), str(SUPPORT), str(ROOT)]!r}\nfrom test_merge import *\n"
-    command = [sys.executable, "-c", start + textwrap.dedent(text), *map(str, arguments)]
+    """Run it in a new process: after a full disk, HDF5 must also end without a complaint."""
+    command = [sys.executable, "-c", IMPORTS + textwrap.dedent(text), *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=280)
 
 

@@ -10,7 +10,6 @@ import os
 import random
 import re
 import shutil
-import subprocess
 import sys
 import time
 import types
@@ -23,7 +22,17 @@ import h5py
 import numpy as np
 import pytest
 from digests import fixed_length
-from launch import ROOT, SUPPORT, finish, healmpi, mpirun, sets, start, start_forked, wait_until
+from launch import (
+    SUPPORT,
+    finish,
+    healmpi,
+    mpirun,
+    python,
+    sets,
+    start,
+    start_forked,
+    wait_until,
+)
 
 from healmpi import messages
 from healmpi.config.configuration import Config, hash_of
@@ -830,6 +839,14 @@ def of_an_earlier_version(file: h5py.File) -> None:
     file["committed"] = counts
 
 
+@pytest.fixture(scope="module")
+def three_ranks(tmp_path_factory) -> Path:
+    out = tmp_path_factory.mktemp("three") / "out.h5"
+    for rank in range(3):
+        write_part(out, rank, ranks=3)
+    return out
+
+
 @pytest.mark.parametrize(
     ("change", "words"),
     [
@@ -849,10 +866,8 @@ def of_an_earlier_version(file: h5py.File) -> None:
     ],
     ids=["title", "provenance", "toml", "other title", "classes", "models", "version"],
 )
-def test_a_part_that_contradicts_the_others_is_left_out(tmp_path, change, words):
-    out = tmp_path / "out.h5"
-    for rank in range(3):
-        write_part(out, rank, ranks=3)
+def test_a_part_that_contradicts_the_others_is_left_out(three_ranks, tmp_path, change, words):
+    out, _ = copied(three_ranks, tmp_path)
     part = PartsFolder(out).part(2)
     with h5py.File(part, "r+") as file:
         change(file)
@@ -1005,32 +1020,27 @@ def test_a_resumed_part_removes_the_cycles_after_the_checkpoint(tmp_path):
 def test_a_writer_killed_at_any_time_leaves_a_part_that_is_valid_up_to_its_last_flush(tmp_path):
     script = """
 import sys
-sys.path[:0] = sys.argv[1:4]
+sys.path[:0] = sys.argv[1:3]
 from test_part_integrity import *
-writer = open_part(Path(sys.argv[4]), 0)
+writer = open_part(Path(sys.argv[3]), 0)
 for cycle in range(1, 100_000):
     append(writer, 0, cycle)
     if cycle == 2:
         print("begun", flush=True)
 """
+    (tmp_path / "write.py").write_text(script)
     rng = random.Random(13)
     for number in range(5):
         out = tmp_path / f"{number}.h5"
-        command = [
-            sys.executable,
-            "-c",
-            script,
-            str(Path(__file__).parent),
-            str(SUPPORT),
-            str(ROOT),
-            str(out),
-        ]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-            try:
-                assert process.stdout.readline() == "begun\n"
-                time.sleep(rng.random() / 3)
-            finally:
-                process.kill()
+        process = start_forked(
+            [python(), "write.py", Path(__file__).parent, SUPPORT, out], tmp_path
+        )
+        try:
+            assert process.stdout.readline() == "begun\n"
+            time.sleep(rng.random() / 3)
+        finally:
+            process.kill()
+            finish(process, 280)
         said = re.fullmatch(
             r"good to cycle (\d+), unfinished", check_part(PartsFolder(out).part(0))
         )

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from launch import ROOT, SUPPORT
 from results_sample import (
     KIND_COUNT,
     VIEW,
@@ -112,8 +111,7 @@ def test_parts_that_another_process_writes_are_not_touched(tmp_path):
     script = (
         "lock = PartsFolder(Path(sys.argv[1])).hold(); print('held', flush=True); sys.stdin.read()"
     )
-    paths = [str(Path(__file__).parent), str(SUPPORT), str(ROOT)]
-    start = f"import sys; sys.path[:0] = {paths!r}\nfrom {__name__} import *\n"
+    start = "import sys\nfrom pathlib import Path\nfrom healmpi.results.folder import PartsFolder\n"
     with subprocess.Popen(
         [sys.executable, "-c", start + script, out],
         stdin=subprocess.PIPE,
