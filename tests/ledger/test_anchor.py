@@ -11,12 +11,13 @@ import urllib.request
 
 import pytest
 from drawn import TINY
-from launch import SUPPORT, finish, start
+from launch import SUPPORT, finish, healmpi, start
 from realtime_runs import free_ports
 from simulate import execute
 
 from healmpi.cli.dispatch import main
-from healmpi.ledger import contract
+from healmpi.ledger import blocks, contract
+from healmpi.ledger.folder import LedgerFolder
 from healmpi.network import urls
 
 pytestmark = pytest.mark.slow
@@ -117,6 +118,52 @@ def test_a_contract_with_other_code_is_refused_and_an_earlier_one_is_not(folder,
         assert code == 2 and "this one has other code" in text
     assert anchored[0] == verified[0] == 0 and anchored[1].partition("anchor: ")[2] in verified[1]
     assert transactions == 3  # no fee was paid to the liar
+
+
+@pytest.fixture
+def chain(tmp_path):
+    """The URL of the oldest chain that the manual names, and the key of an account with money."""
+    server = start([sys.executable, SUPPORT / "ethereum_chain.py", "London"], tmp_path)
+    yield server.stdout.readline().split()
+    server.kill()
+    finish(server, 60)
+
+
+def test_an_anchored_root_is_found_with_its_first_time(chain, folder, tmp_path):
+    url, key = chain
+    (tmp_path / "key").write_text(f"{key}\r\n")
+    (tmp_path / "poor").write_text("11" * 32)
+    honest = str(folder / "a.h5")
+    anchor = ["anchor", honest, "--rpc", url, "--key"]
+    done = healmpi("ledger", *anchor, "key", cwd=tmp_path, no_proxy="127.0.0.1")
+    first = " ".join((done.out + done.err).split())
+    assert done.code == 0, first
+    address, when = first.partition("contract: ")[2].split(" ", 1)
+    execute([*TINY, "ledger.kind=log", "run.cycles=3"], tmp_path / "other.h5")
+    # This would overflow the stack under the recursion limit that the Ethereum packages set.
+    nested = b"\x81" * 90_000 + b"\x00"
+    with LedgerFolder(tmp_path / "other.h5.ledger").log(0).path.open("ab") as file:
+        file.write(blocks.section(blocks.cid_of(nested), nested))
+    verify = ["verify", "--rpc", url, "--contract", address]
+    other, again, verified, no_key, no_contract, no_money = ledger(
+        tmp_path,
+        [*verify, "other.h5"],
+        [*anchor, "key", "--contract", address],
+        [*verify, honest],
+        [*anchor, "none"],
+        [*anchor, "key", "--contract", "0x" + "12" * 20],
+        [*anchor, "poor"],
+    )
+    assert again == (0, first)
+    for (code, text), expected, words in (
+        (verified, 0, when),
+        (other, 3, "the root is not anchored"),
+        (other, 3, "is not a record"),
+        (no_key, 2, "a private key of 64 hexadecimal digits"),
+        (no_contract, 2, "no contract at that address"),
+        (no_money, 1, "the request to the chain has failed"),
+    ):
+        assert code == expected and words in text, text
 
 
 class Repeating(http.server.BaseHTTPRequestHandler):

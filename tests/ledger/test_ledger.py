@@ -450,11 +450,14 @@ def test_with_an_outer_optimizer_only_the_averages_among_hubs_are_recomputed(tmp
 
 REAL_TIME = [*HEAL, *LEDGER, "clock.kind=realtime", "clock.slack_ms=15", "clock.period_s=0.25", "run.warmup_cycles=4"]  # fmt: skip
 
+PATIENT = [*REAL_TIME, "elevator.misses=1000", "elevator.counts_itself=true"]
+"""Nodes keep neighbours that answer late. Otherwise a busy machine can empty all views for good."""
+
 
 @pytest.mark.mpi
 def test_on_the_wall_clock_the_models_are_those_of_a_replay_without_a_ledger(tmp_path):
     false = [*REAL_TIME, "run.algorithm=federated", "ledger.check_rate=1.0", "run.cycles=12"]
-    run_many("openmpi", 2, [REAL_TIME, [*false, attack("poison", "nodes=[0]")]], tmp_path)
+    run_many("openmpi", 2, [PATIENT, [*false, attack("poison", "nodes=[0]")]], tmp_path)
     assert complaints(tmp_path / "0.h5") == complaints(tmp_path / "1.h5") == []
     assert replay(tmp_path / "0.h5").good and verified(tmp_path / "0.h5").right
     assert [*verified(tmp_path / "1.h5").false] == [0] and figures(tmp_path / "1.h5")["drops"]
@@ -472,9 +475,10 @@ def test_the_ledger_stays_whole_if_a_rank_is_killed(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path):
-    run = ["run", *sets(*REAL_TIME, "run.warmup_cycles=0", "run.cycles=24"), "-o", "a.h5"]
+def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path, request):
+    run = ["run", *sets(*PATIENT, "run.warmup_cycles=0", "run.cycles=24"), "-o", "a.h5"]
     started = realtime_runs.on_loopback(run, 3, tmp_path)
+    request.addfinalizer(lambda: [finish(one, 0) for one in started if one.returncode is None])
     log = ledger_of(tmp_path / "a.h5") / "node-00005.models"
     wait_until(lambda: log.exists() and log.stat().st_size, 120, "node 5 has published a model")
     victim = next(one for one in started if "rank 1 of 3" in one.stderr.readline())
@@ -762,47 +766,3 @@ def test_only_force_replaces_the_ledger_of_another_run(honest, tmp_path, capsys)
         assert code == 2 and "has the ledger of another run" in text
     assert command(capsys, *run, "--force")[0] == 0 and complaints(tmp_path / "a.h5") == []
     assert (copy / "notes.txt").exists() and not (copy / "node-00011.car").exists()
-
-
-# The anchor.
-
-
-@pytest.fixture
-def chain(tmp_path):
-    """The URL of the oldest chain that the manual names, and the key of an account with money."""
-    server = start([sys.executable, SUPPORT / "ethereum_chain.py", "London"], tmp_path)
-    yield server.stdout.readline().split()
-    server.kill()
-    finish(server, 60)
-
-
-@pytest.mark.slow
-def test_an_anchored_root_is_found_with_its_first_time(chain, honest, tmp_path):
-    url, key = chain
-
-    def ledger(*words: object) -> tuple[int, str]:
-        done = healmpi("ledger", *words, "--rpc", url, cwd=tmp_path, no_proxy="127.0.0.1")
-        return done.code, " ".join((done.out + done.err).split())
-
-    (tmp_path / "key").write_text(f"{key}\r\n")
-    (tmp_path / "poor").write_text("11" * 32)
-    code, first = ledger("anchor", honest, "--key", "key")
-    assert code == 0, first
-    contract, when = first.partition("contract: ")[2].split(" ", 1)
-    assert ledger("anchor", honest, "--key", "key", "--contract", contract) == (0, first)
-    code, text = ledger("verify", honest, "--contract", contract)
-    assert code == 0 and when in text
-    other = execute([*TINY, *LEDGER, "run.cycles=2"], tmp_path / "other.h5")
-    # This would overflow the stack under the recursion limit that the Ethereum packages set.
-    nested = b"\x81" * 90_000 + b"\x00"
-    with LedgerFolder(ledger_of(other)).log(0).path.open("ab") as file:
-        file.write(blocks.section(blocks.cid_of(nested), nested))
-    code, text = ledger("verify", other, "--contract", contract)
-    assert code == 3 and "the root is not anchored" in text and "is not a record" in text
-    for more, expected, words in (
-        (["none"], 2, "a private key of 64 hexadecimal digits"),
-        (["key", "--contract", "0x" + "12" * 20], 2, "no contract at that address"),
-        (["poor"], 1, "the request to the chain has failed"),
-    ):
-        code, text = ledger("anchor", honest, "--key", *more)
-        assert code == expected and words in text
