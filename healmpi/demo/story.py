@@ -88,41 +88,43 @@ class _Story:
     def play(self) -> Outcome:
         alone = self._start("the process alone", Loop.train_alone)
         self._start_team()
-        self._say(f"Four peers have formed a team, at a loss of {self._latest().loss:.2f}.")
+        self._say(f"Four peers have formed a team, at a loss of {self._reports()[0].loss:.2f}.")
         self._go_on_until(0.25)
         death_of_one = self._kill_founder(until=0.4)
         self._go_on_until(0.6)
-        death_of_all = self._kill_all(until=0.66)
+        death_of_all = self._kill_all(until=0.72)
         self._go_on_until(1.0)
         self._wait_for("the last average", lambda: all(life.has_ended for life in self._lives))
         peers = [life.reports for life in self._lives if life is not alone]
         return Outcome(self._begun_at, alone.reports, peers, [death_of_one, death_of_all])
 
     def _kill_founder(self, until: float) -> Outage:
-        killed_at = self._kill([FOUNDER])
-        self._say(f"The first peer is killed, {self._state()}. Three train on.")
+        last = self._kill([FOUNDER])
+        self._say(f"The first peer is killed, {_state(last)}. Three train on.")
         self._go_on_until(until)
         self._start_peers([FOUNDER], join=self._addresses[1:])
-        self._say(f"It is back with the team's model, {self._state()}.")
-        return Outage("one peer\nis dead", killed_at, time.monotonic())
+        first = self._reports()[0]
+        self._say(f"It is back with the team's model, {_state(first)}.")
+        return Outage("one peer\nis dead", last.at, first.at)
 
     def _kill_all(self, until: float) -> Outage:
-        killed_at = self._kill(range(PEERS))
-        self._say(f"All four are killed, {self._state()}.")
+        last = self._kill(range(PEERS))
+        self._say(f"All four are killed, {_state(last)}.")
         self._go_on_until(until)
         self._start_team()
-        self._say(f"They are back from their checkpoints, {self._state()}.")
-        return Outage("all four\nare dead", killed_at, time.monotonic())
+        first = self._reports()[0]
+        self._say(f"They are back from their checkpoints, {_state(first)}.")
+        return Outage("all four\nare dead", last.at, first.at)
 
-    def _kill(self, numbers: Sequence[int]) -> float:
-        """Kill peers just after a report of the first one, and return the time."""
-        reports = self._team[FOUNDER].reports
+    def _kill(self, numbers: Sequence[int]) -> Report:
+        """Kill peers just after a report of the first one, and return that."""
+        reports = self._reports()
         # Between two reports lie steps and a checkpoint, even on a machine that is very busy.
         wanted = len(reports) + 2
         self._wait_for("a report", lambda: len(reports) >= wanted)
         for number in numbers:
             self._team[number].kill()
-        return time.monotonic()
+        return reports[-1]
 
     def _start_team(self) -> None:
         self._start_peers([FOUNDER], join=[])
@@ -166,15 +168,16 @@ class _Story:
         for life in self._lives:
             life.listen()
 
-    def _latest(self) -> Report:
-        return self._team[FOUNDER].reports[-1]
-
-    def _state(self) -> str:
-        latest = self._latest()
-        return f"at step {latest.steps} and loss {latest.loss:.2f}"
+    def _reports(self) -> list[Report]:
+        """Those of the first peer, since its latest start."""
+        return self._team[FOUNDER].reports
 
     def _say(self, sentence: str) -> None:
         print(f"{time.monotonic() - self._begun_at:3.0f} s  {sentence}", flush=True)
+
+
+def _state(report: Report) -> str:
+    return f"at step {report.steps} and loss {report.loss:.2f}"
 
 
 def _reserve_address(undo: contextlib.ExitStack) -> str:
