@@ -411,6 +411,13 @@ def test_holms_correction_equals_an_example_by_hand():
     assert statistics.holm([]) == []
 
 
+def test_holms_threshold_rises_with_each_significant_value():
+    """For three values at 5 %, the thresholds are 0.05 / 3, 0.05 / 2 and 0.05."""
+    assert statistics.holm([0.049, 0.016, 0.024], 0.05) == [True, True, True]
+    assert statistics.holm([0.051, 0.016, 0.024], 0.05) == [False, True, True]
+    assert statistics.holm([0.049, 0.016, 0.026], 0.05) == [False, True, False]
+
+
 @given(
     st.lists(st.floats(1, 2), min_size=6, max_size=30),
     st.lists(st.floats(1, 2), min_size=6, max_size=30),

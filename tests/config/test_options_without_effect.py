@@ -282,6 +282,13 @@ def test_a_fault_without_victims_gets_a_note(algorithm, fault, reason):
     assert training_of(base, plan) == training_of(base)
 
 
+def test_a_fault_whose_share_is_rounded_up_to_one_node_gets_no_note():
+    """Of 8 nodes, 7 % are 0.56 nodes, and 6 % are 0.48."""
+    assert notes("run.nodes=8", "faults.plan=[{cycle=2, fraction=0.07}]") == []
+    (note,) = notes("run.nodes=8", "faults.plan=[{cycle=2, fraction=0.06}]")
+    assert note.endswith("this share of 8 nodes is rounded to none")
+
+
 ROUND_PER_CYCLE = "clock.kind=virtual", "network.profile=lan", "clock.period_s=1"
 """Simulated time in which the short runs below complete enough rounds."""
 

@@ -8,7 +8,7 @@ from launch import ROOT
 
 from healmpi.network import profiles
 from healmpi.network.links import Links
-from healmpi.network.machines import Machines
+from healmpi.network.machines import Machines, drawn_absences
 
 
 def test_devices_have_rates_around_the_median_of_their_profile():
@@ -31,3 +31,10 @@ def test_the_duration_of_training_is_proportional_to_the_samples():
     assert statistics.fmean(phones) == pytest.approx(15_000, rel=0.05)
     assert statistics.stdev(map(math.log, phones)) == pytest.approx(0.6, rel=0.05)
     assert Machines("none", 5.0, 0.0, 1.0, 10, 1).work(0, 100) == 0
+
+
+def test_nodes_are_absent_for_their_share_of_the_time_from_the_first_tick():
+    """Of 500 nodes that are away a fifth of the time, 100 are absent, with a deviation of 9."""
+    absent_at = drawn_absences(on_ticks=800, off_ticks=200, until=2000, nodes=500, seed=1)
+    counts = [len(absent_at(tick)) for tick in (0, 100, 1900)]
+    assert counts == pytest.approx([100, 100, 100], abs=30)

@@ -12,6 +12,7 @@ from healmpi_analysis.recovery import recoveries
 from simulate import execute, simulate
 
 from healmpi.messages import Message
+from healmpi.overlay.roster.choice import chosen
 from healmpi.overlay.roster.leader import Roster
 from healmpi.overlay.roster.node import CLAIM, KINDS, PULSE, ROSTER
 from healmpi.overlay.roster.repair import repaired
@@ -77,6 +78,12 @@ def test_after_a_long_partition_there_is_one_leader_again(clock):
     run = simulate(*options, "run.cycles=44")
     assert len(leaders(run)) == 1
     assert {Roster.of(node.overlay.roster).clients for node in run.nodes.values()} == {16}
+
+
+def test_the_fastest_spare_node_takes_the_slice_of_a_dead_hub_and_other_slices_stay():
+    ticks_of_the_living = {1: 10, 2: 12, 3: 11, 4: 13}
+    shares = chosen(ticks_of_the_living, {0: 600, 1: 400}, enough=20, most=4, are_measured=True)
+    assert list(shares.items()) == [(3, 600), (1, 400)]
 
 
 def test_nodes_that_have_wrongly_given_up_their_leader_find_together_again():

@@ -119,3 +119,15 @@ def test_weighting_by_samples_promises_the_number_of_samples_behind_the_models()
     assert hub.record.average.tolist() == [3, 3] and hub.record.weight == 40
     (promise,) = hub.receive(2, [message(GROUP_PROPOSE, 2)])
     assert promise.number == 40
+
+
+def test_the_samples_behind_a_refused_model_do_not_count_in_the_weight_of_the_hub():
+    hub = rule(2, ME, weighting="samples")
+    hub.begin(0, 1)
+    hub.receive(1, [message(MODEL, 20, vector(float("nan"), 0), 500)])
+    hub.receive(1, [message(MODEL, 21, vector(2, 4), 30), message(MODEL, 22, vector(6, 0), 10)])
+    hub.alarm(1)
+    assert hub.record.contributors == (21, 22)
+    assert hub.record.average.tolist() == [3, 3]
+    (promise,) = hub.receive(2, [message(GROUP_PROPOSE, 2)])
+    assert promise.number == hub.record.weight == 30 + 10

@@ -23,6 +23,17 @@ def test_time_in_which_this_rank_was_busy_is_no_silence_of_another():
     assert after([*range(0, 400, 10), *range(5000, 5400, 10)]) == (False, False, {})
 
 
+def test_the_longest_of_several_silences_is_reported_with_its_beginning():
+    observed = Observations()
+    silences = Silences(observed, 1000)
+    silences.begin(0, {1})
+    for tick in range(0, 7000, 100):
+        silences.polled(tick)
+        if tick in (1500, 4500, 6500):
+            assert silences.heard(1)
+    assert observed.silent == {1: (3000, 1500)}
+
+
 def with_outage(others, unheard):
     """What a rank observes if some of the others are not heard from tick 1000 to about 4000."""
     observed = Observations()

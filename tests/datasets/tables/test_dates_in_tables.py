@@ -83,6 +83,15 @@ def test_the_features_are_the_time_and_the_cycles_that_vary(tmp_path):
     assert read(tmp_path, mondays).features == ("a", "day", *cycles[:2])
 
 
+def test_times_that_are_a_second_apart_keep_their_precision(tmp_path):
+    """As days since 1970 in float32, they would be rounded to almost three minutes."""
+    times = [datetime(2024, 3, 15, 14, 30, second, tzinfo=UTC) for second in range(60)]
+    dataset = read(tmp_path, times)
+    x = np.concatenate([dataset.train_x, dataset.test_x]) + dataset.origin
+    seconds = np.sort(x[:, 1]) * 86_400
+    assert seconds == pytest.approx([time.timestamp() for time in times], abs=0.01)
+
+
 @pytest.mark.parametrize("form", ["%d/%m/%Y %H:%M", "%m/%d/%y %I:%M %p", "%d.%m.%y %H:%M", "zone"])
 def test_all_forms_of_a_column_give_the_same_bits(tmp_path, form):
     zoned = [one.replace(tzinfo=UTC).astimezone(timezone(timedelta(hours=-7))) for one in TIMES]
