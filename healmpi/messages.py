@@ -154,7 +154,7 @@ def kind_count() -> int:
 
 
 MODEL = kind("model", carries_model=True)
-"""A node's model for a hub, a server or a peer.
+"""A node's model for a hub, a server or a neighbour.
 
 payload: float32 [size]. number: its meaning depends on the rule.
 """

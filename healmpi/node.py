@@ -153,7 +153,7 @@ Action = Message | Train | EnterGroup | GroupReport
 PEERS, HUBS, SLICES, TREES, ALONE = "peers", "hubs", "slices", "trees", "alone"
 """What a rule needs from a topology.
 
-These are peers, hubs or servers, hubs for slices of the model, two trees, or only its overlay.
+These are neighbours, hubs or servers, hubs for slices of the model, two trees, or only its overlay.
 """
 
 
