@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 from pathlib import Path
 
 import h5py
@@ -16,6 +17,9 @@ import pytest
 from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start, start_forked
 from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
+
+from healmpi.peer.member import LONELY_REVIEWS, REVIEW
+from healmpi.transport.clock import TICKS_IN_S
 
 pytestmark = pytest.mark.slow
 
@@ -679,6 +683,8 @@ def train_first_shift(slurm, folder: Path, hub: str) -> str:
 
 def await_queue(slurm, number: str) -> None:
     slurm.until("the queue again", lambda: slurm.jobs(number)[0].state == "PENDING", 280)
+    # Until the hub knows that it is alone, the peer keeps its share and halves the next one's steps.
+    time.sleep(2 * LONELY_REVIEWS * REVIEW / TICKS_IN_S)
 
 
 @on_slurm
