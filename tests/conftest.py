@@ -39,9 +39,8 @@ LONGEST_FIRST = (
     *("extending", "integrity", "simulated_time", "cli", "reading_damaged_files"),
     *("paper_elevator", "byzantine_hubs", "model_attacks", "participation", "robust"),
 )
-"""Test files that take more than 20 s. They start first: with two pytest processes, none of
-them should be left for the end. Slurm's tests mostly wait, so the ranks of `transport` can use both
-cores.
+"""Long test files start first, so that none of them is left for the end. Slurm's tests mostly wait,
+so the ranks of `transport` can use both cores.
 """
 
 
