@@ -298,7 +298,10 @@ def test_a_backdoor_succeeds_with_a_mean_and_fails_with_a_median(learner, tmp_pa
             "only to alie, ",
         ),
         (["faults.byzantine_behaviour=silent", "faults.byzantine_whole_model=true"], "whole_model"),
-        (["faults.byzantine_behaviour=dissensus", "run.algorithm=heal"], "neighbours exchange models"),
+        (
+            ["faults.byzantine_behaviour=dissensus", "run.algorithm=heal"],
+            "neighbours exchange models",
+        ),
         (
             ["faults.byzantine_behaviour=scale", "run.algorithm=elevator"],
             "send models that they have trained",
