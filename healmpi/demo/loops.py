@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Iterator
@@ -64,6 +65,7 @@ class Loop:
 
     def train_as_peer(self, part: slice, listen: str, join: list[str], key: Path) -> None:
         """Train on a part of the text. The checkpoints lie beside the key."""
+        logging.getLogger("healmpi.peer").addFilter(_is_news)
         peer = Peer(
             self._model,
             listen=listen,
@@ -101,6 +103,11 @@ class Loop:
         # More samples would take longer than a step.
         samples = split_shakespeare().held_out.at(slice(None, None, 5))
         self._tell(Report(time.monotonic(), samples.loss(self._model).item(), steps))
+
+
+def _is_news(record: logging.LogRecord) -> bool:
+    """The checkpoints differ by a few steps. That one replaces the others is part of the demo."""
+    return "trained model was replaced" not in record.getMessage()
 
 
 def _schedule(share_done: float) -> float:
