@@ -54,12 +54,14 @@ ELSEWHERE = {
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
     r"with healmpi\.Peer\(model": "part of a loop; the examples in docs/examples are tested",
+    r"alpha\.h5": "needs the logs of a team; tested by test_report_of_peers.py",
+    r"import PeerCallback": "part of a program; tested by test_trainer_callbacks.py",
     r"healmpi demo|python train\.py 127": "tested by test_demo.py and test_readme.py",
     r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_death_of_all.py",
     r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
-    r"healmpi-report (\w+ )?out/(deaths|whole|same|slack|harder|spared|reference)\b": "its suite is only listed",
+    r"healmpi-report (\w+ )?out/(deaths|whole|same|slack|harder|spared|reference|privacy)\b": "its suite is only listed",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
     r"healmpi ledger (verify|anchor)": "exit code 3, or needs a chain; tested by test_ledger.py",
@@ -76,7 +78,7 @@ SHORTER = (
     (r"healmpi bench (?!--list)", "healmpi bench --time 1 "),
     (
         r"suite (A|W|B|faults|skew|hubs|elevator|crowds|byzantine\S*|capture|contest|dumbbell|language\S*|networks-W|participation|realtime"
-        r"|reproduction|uplinks|ledger-cost|ledger)\b(?!.*--list)",
+        r"|privacy|reproduction|uplinks|ledger-cost|ledger)\b(?!.*--list)",
         r"suite \1 --list",
     ),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
@@ -104,7 +106,26 @@ SMALL = '[run]\ncycles = 3\n[data]\ndataset = "synthetic"\n'
 TABLE = "size,age,kind\n" + "".join(
     f"{line},{line % 7},{'yes' if line % 2 else 'no'}\n" for line in range(200)
 )
-GIVEN = {"my.toml": OWN_SUITE, "big.toml": SMALL, "FILE.toml": SMALL, "mine.csv": TABLE}
+LOOP_OF_A_RANK = """
+import healmpi
+import torch
+
+model = torch.nn.Linear(4, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+with healmpi.Peer(model) as peer:
+    for _ in range(50):
+        optimizer.zero_grad()
+        model(torch.randn(8, 4)).square().mean().backward()
+        optimizer.step()
+        peer.step()
+"""
+GIVEN = {
+    "my.toml": OWN_SUITE,
+    "big.toml": SMALL,
+    "FILE.toml": SMALL,
+    "mine.csv": TABLE,
+    "train.py": LOOP_OF_A_RANK,
+}
 """Files that a reader is assumed to have. `own_data` creates others."""
 
 
