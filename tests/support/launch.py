@@ -146,6 +146,7 @@ def _server() -> Path:
         server = subprocess.Popen(
             [python(), SERVER, "serve", str(number)],
             pass_fds=[number],
+            env=os.environ | {"OPENBLAS_NUM_THREADS": "1"},  # it must have one thread to fork
             start_new_session=True,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
