@@ -7,11 +7,12 @@ import threading
 import time
 from collections import Counter, defaultdict
 
+import counted_time
 import h5py
 import numpy as np
 import pytest
 import realtime_runs
-from launch import ROOT, finish, healmpi, healmpi_mpi, sets
+from launch import ROOT, finish, healmpi, healmpi_mpi, mpirun, run_command, sets
 
 from healmpi.clocks.lockstep.hub_groups import LockstepGroups
 from healmpi.config.configuration import Config
@@ -30,6 +31,10 @@ SMALL = [
     "data.dataset=spambase", "model.name=logistic", "faults.crash_cycle=3", "faults.crash_hubs=one",
 ]  # fmt: skip
 OVERLAY = ["run.algorithm=elevator", "run.nodes=12", "run.cycles=5", "run.warmup_cycles=0"]
+MAIN_JOB = [
+    "run", ROOT / "jobs/main.toml", "-o", "x.h5", "--trace", "t.json",
+    *sets("run.cycles=7", "faults.crash_cycle=3", "learner.local_steps=5", "evaluation.every=7"),
+]  # fmt: skip
 CLOCKS = {
     "lockstep": [],
     "virtual": ["clock.kind=virtual", "network.profile=lan"],
@@ -44,7 +49,7 @@ def ns(microseconds):
 class Trace:
     """A trace that has the structure which viewers need."""
 
-    def __init__(self, path):
+    def __init__(self, path, has_common_clock=True):
         whole = json.loads(path.read_text())
         self.events, self.about = whole["traceEvents"], whole["otherData"]
         self.slices = defaultdict(list)  # rank -> (start, end, event), the outer ones first
@@ -54,7 +59,7 @@ class Trace:
         for slices in self.slices.values():
             slices.sort(key=lambda one: (one[0], -one[1], one[2]["cat"] != "cycle"))
         self.seconds = self._nested()
-        self.arrows = self._arrows()
+        self.arrows = self._arrows() if has_common_clock else None
         ends = {one["id2"]["local"]: one for one in self.of("e")}
         assert all(ends.pop(one["id2"]["local"])["ts"] >= one["ts"] for one in self.of("b"))
         assert not ends
@@ -109,34 +114,59 @@ def left_in(folder):
     return sorted(path.name for path in folder.iterdir() if path.suffix != ".journal")
 
 
-def check_times(trace, results, ranks):
-    """The trace has its own stopwatch, so a process that is preempted can shift time in a cycle."""
+def drawn_less_stored(trace, results, ranks):
+    """Phase -> its seconds in the trace less those in the results, for each rank and cycle."""
     with h5py.File(results) as file:
         seconds, cycles = file["cycles/seconds"][:], file["cycles/cycle"][:]
-    for rank, of_nodes in enumerate(np.split(seconds, ranks, axis=1)):
-        stored = of_nodes.sum(axis=1)
-        drawn = np.array(
-            [[trace.seconds[rank, f"cycle {one}"][phase] for phase in PHASES] for one in cycles]
-        )
-        assert drawn.sum(axis=0) == pytest.approx(stored.sum(axis=0), abs=0.05 * stored.sum())
-        for phase, found, wanted in zip(PHASES, drawn.T, stored.T, strict=True):
-            excess = (abs(found - wanted) - 0.02 * wanted)[wanted >= wanted.mean() / 2]
-            assert excess.min() < 0.003, f"{phase} of rank {rank} differs in every cycle"
+    stored = np.sum(np.split(seconds, ranks, axis=1), axis=2)
+    differences = {}
+    for place, phase in enumerate(PHASES):
+        drawn = [
+            [trace.seconds[rank, f"cycle {cycle}"][phase] for cycle in cycles]
+            for rank in range(ranks)
+        ]
+        differences[phase] = drawn - stored[:, :, place]
+    return differences
+
+
+@pytest.mark.mpi
+@pytest.mark.slow
+@pytest.mark.new_processes  # a forked one has imported the real clock
+def test_each_phase_of_each_cycle_lasts_as_long_as_in_the_results(tmp_path):
+    """The trace has its own stopwatch. On the wall clock, a rank that is preempted between reading
+    the two makes them differ by any amount. So the clock of this run counts calls and returns.
+    """
+    most_events = {
+        "train": 300,
+        "messaging": 2000,
+        "wait": 1000,
+        "group": 1,
+        "harness": 2500,
+        "evaluation": 50,
+    }
+    program = [*mpirun("openmpi", 2), "-m", "mpi4py", counted_time.__file__]
+    done = run_command([*program, *MAIN_JOB], tmp_path)
+    assert done.code == 0, done.err
+    trace = Trace(tmp_path / "t.json", has_common_clock=False)
+    assert all(trace.names(phase) for phase in PHASES)
+    for phase, seconds in drawn_less_stored(trace, tmp_path / "x.h5", 2).items():
+        events = 1e9 * seconds / counted_time.NS_PER_EVENT
+        assert abs(events).max() < most_events[phase], phase
 
 
 @pytest.mark.mpi
 @pytest.mark.slow
 def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
-    shorter = sets(
-        "run.cycles=7", "faults.crash_cycle=3", "learner.local_steps=5", "evaluation.every=7"
-    )
-    command = ["run", ROOT / "jobs/main.toml", *shorter, "-o", "x.h5", "--trace", "t.json"]
-    done = healmpi_mpi("openmpi", 2, *command, cwd=tmp_path)
+    done = healmpi_mpi("openmpi", 2, *MAIN_JOB, cwd=tmp_path)
     assert done.code == 0, done.err
     assert "wrote the trace t.json" in done.err
     assert left_in(tmp_path) == ["t.json", "x.h5"]
     trace = Trace(tmp_path / "t.json")
-    check_times(trace, tmp_path / "x.h5", 2)
+    # One stopwatch runs inside the other, so these hold wherever a rank is preempted.
+    differences = drawn_less_stored(trace, tmp_path / "x.h5", 2)
+    assert differences["train"].min() > -1e-6
+    assert differences["evaluation"].max() < 1e-6
+    assert abs(differences["group"]).max() < 1e-6
     assert all(trace.names(phase) for phase in PHASES)
     assert trace.names("group") >= {"create hub group", "average in hub group"}
 
