@@ -31,7 +31,9 @@ def figures(folder: Path, first_cycle: int = 1) -> dict[str, tuple[float, float,
     }
 
 
-def table(found: dict[str, tuple[float, float, float]], base: str) -> list[str]:
+def table(
+    found: dict[str, tuple[float, float, float]], base: str, first_cycle: int = 1
+) -> list[str]:
     """Return the lines of the table: one per group of runs with a counterpart in `base`."""
     pairs = defaultdict(list)
     for name, ours in found.items():
@@ -40,8 +42,9 @@ def table(found: dict[str, tuple[float, float, float]], base: str) -> list[str]:
             reference = found.get("-".join([*parts[:place], base, *parts[place + 1 :]]))
             if reference is not None and parts[place] != base:
                 pairs["-".join(parts[:-1])].append((ours, reference))
+    span = "of all cycles" if first_cycle <= 1 else f"from cycle {first_cycle}"
     lines = [
-        f"| minus `{base}` | seeds | last cycle | mean of all cycles | bytes |",
+        f"| minus `{base}` | seeds | last cycle | mean {span} | bytes |",
         "|---|---:|---|---|---:|",
     ]
     for name, both in sorted(pairs.items()):
@@ -62,8 +65,9 @@ def cell(differences: list[float]) -> str:
 if __name__ == "__main__":
     if not 3 <= len(sys.argv) <= 4:
         sys.exit(__doc__)
+    first_cycle = int(sys.argv[3]) if len(sys.argv) == 4 else 1
     try:
-        found = figures(Path(sys.argv[1]), int(sys.argv[3]) if len(sys.argv) == 4 else 1)
+        found = figures(Path(sys.argv[1]), first_cycle)
     except analysis.AnalysisError as error:
         sys.exit(f"differences.py: {error}")
-    print(*table(found, sys.argv[2]), sep="\n")
+    print(*table(found, sys.argv[2], first_cycle), sep="\n")
