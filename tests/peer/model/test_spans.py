@@ -138,11 +138,9 @@ def load_in_spans(model, values, count=32):
         model.load(values[indices], exactly=True, start=int(indices[0]))
 
 
-@pytest.mark.parametrize("has_optimizer", [True, False])
-def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(
-    has_optimizer, monkeypatch
-):
-    # A long tensor that another test has left could be a master, and the load would be kept for it.
+@pytest.fixture
+def only_new_tensors(monkeypatch):
+    """A tensor that another test has left could be a master, and a load would be kept for it."""
     living = own_weights.living_tensors
     earlier = {id(tensor): tensor for tensor in living(10**9)}
     monkeypatch.setattr(
@@ -150,6 +148,11 @@ def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(
         "living_tensors",
         lambda size: [tensor for tensor in living(size) if id(tensor) not in earlier],
     )
+
+
+@pytest.mark.usefixtures("only_new_tensors")
+@pytest.mark.parametrize("has_optimizer", [True, False])
+def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(has_optimizer):
     net = nn.Sequential(nn.Embedding(3001, 301), nn.Linear(301, 1001))
     optimizer = torch.optim.AdamW(net.parameters())
     with borrowed(net) as model:
@@ -164,6 +167,7 @@ def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(
         assert tensor_bytes() - bare < 0.03 * 4 * model.size
 
 
+@pytest.mark.usefixtures("only_new_tensors")
 @pytest.mark.parametrize("is_found", [True, False])
 def test_a_master_that_waits_many_steps_keeps_the_load_or_the_user_is_told(is_found, caplog):
     net = nn.Linear(67, 131, bias=False)
