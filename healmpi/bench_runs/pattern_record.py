@@ -103,7 +103,7 @@ def repeat(config: Config, ranks: Ranks) -> list[list[Row]] | None:
     prepared = prepare(config, ranks)
     run, size, average = config.run, prepared.vector_size, config.chosen.average.among_hubs
     timeout_s = config.limits.step_timeout_s
-    transport = transport_of(Lockstep(), ranks.job, run.nodes, size, average, timeout_s)
+    transport = transport_of(Lockstep(), ranks.job, prepared.placement, size, average, timeout_s)
     tap = Tap(transport, 4 * size, 1 - run.warmup_cycles)
     with ranks.fail_together((Exception,)):
         tapped, learner = cast(Transport, tap), prepared.learner

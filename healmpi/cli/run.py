@@ -70,8 +70,9 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     run.add_argument("--force", action="store_true", help=text)
     text = (
         "continue a stopped run from its checkpoint, or start again if there is none. run.cycles "
-        "may be increased, even for a complete run. learner.threads and the options in [limits], "
-        "[results] and [evaluation] may also differ, since they do not affect the results"
+        "may be increased, even for a complete run. run.placement, learner.threads and the "
+        "options in [limits], [results] and [evaluation] may also differ, since they do not affect "
+        "the results"
     )
     run.add_argument("--resume", action="store_true", help=text)
     add_limits(run, "OUT.h5.stop")

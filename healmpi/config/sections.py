@@ -16,7 +16,6 @@ from healmpi.config.protocol.sections import (
     ALGORITHM_SECTIONS,
     OWN,
     ClockSection,
-    RunSection,
     choices_of,
     local_option,
     with_declared,
@@ -28,6 +27,7 @@ from healmpi.config.protocol.sections import RANDOM as RANDOM
 from healmpi.config.protocol.sections import REALTIME as REALTIME
 from healmpi.config.protocol.sections import TIMED as TIMED
 from healmpi.config.protocol.sections import VIRTUAL as VIRTUAL
+from healmpi.config.protocol.sections import RunSection as ProtocolRunSection
 from healmpi.faults import plan
 from healmpi.learning.augmentation import augment_option
 from healmpi.learning.privacy.options import PrivacySettings
@@ -39,6 +39,28 @@ DEFAULT_DATASET = "mnist10k"
 
 UNSCALED = "none"
 """Value of `data.scaling` for features that stay as they are."""
+
+BLOCK, CYCLIC = "block", "cyclic"
+"""The values of `run.placement`, as Slurm names its distributions."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunSection(ProtocolRunSection):
+    """The algorithm, the number of nodes and the length of the run."""
+
+    placement: str = option(
+        BLOCK,
+        "Which rank hosts which node. It changes the times of a run, but not what it learns.",
+        choices=(BLOCK, CYCLIC),
+        meanings={
+            BLOCK: "each rank has consecutive nodes",
+            CYCLIC: (
+                "nodes go to the ranks in turn, which spreads servers and the hubs of small runs, "
+                "since these have the lowest ids"
+            ),
+        },
+        decides=NOTHING,
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
 """Records which rank has hosted which node, if they were not blocks in the order of the ranks.
 
-With `data.local` a rank hosts the nodes whose files it has found: any nodes, or none.
+With `run.placement = "cyclic"` the ranks get the nodes in turn. With `data.local` a rank hosts the
+nodes whose files it has found: any nodes, or none.
 """
 
 from __future__ import annotations

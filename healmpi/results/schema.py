@@ -362,7 +362,7 @@ _RANKS = (
     *_scales("rank"),
     Column("state", "i1", _RANK, "index", 0, "state of the rank's part file: index into the attribute `states`"),
     Column("survivors_finished", "i1", _RANK, "bool", 0, "whether all nodes of the rank that had not crashed finished the run"),
-    Column("first_node", "i4", _RANK, "node", -1, "first hosted node; the others follow it, except with data.local; -1: none or no part"),
+    Column("first_node", "i4", _RANK, "node", -1, "first hosted node; the others follow it, unless /provenance has `rank_of_nodes`; -1: none or no part"),
     Column("node_count", "i4", _RANK, "node", 0, "number of hosted nodes; 0: none, or no readable part"),
     Column("cycles", "i4", _RANK, "cycle", 0, "number of cycles that the rank wrote"),
     Column("host", _TEXT, _RANK, "text", b"", "host name"),

@@ -1,4 +1,4 @@
-"""Converts the checkpoint of another number of ranks, or of another version, for this run.
+"""Converts the checkpoint of other ranks, another placement or another version, for this run.
 
     read        each rank reads the states and parts that have its nodes, and builds its own state
     write       it writes its part, journal and state into PartsFolder.converted
@@ -173,11 +173,12 @@ def write(
             length = _write_journal(prepared, folder, new.journal(ranks.rank), taken)
             saved["host"]["real_time"] = saved["host"]["real_time"][0], length
         digest = checkpoint.write_state(new, index.step, ranks.rank, saved)
+    files = {name: one for name, one in index.sources.items() if name != RANK_OF_NODES}
     placement = {name: one for name, one in prepared.sources.items() if name == RANK_OF_NODES}
     converted = replace(
         index,
         ranks=ranks.size,
-        sources=index.sources | placement,
+        sources=files | placement,
         states=tuple(ranks.of_all(digest)),
         version=checkpoint.VERSION,
         computation=computation.VERSION,

@@ -25,7 +25,7 @@ from healmpi.config.catalogue import DIGEST, Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.resolution import privacy
-from healmpi.config.sections import REALTIME, split_seed_of
+from healmpi.config.sections import CYCLIC, REALTIME, split_seed_of
 from healmpi.datasets import lazy_rows, local_loading, uncorrected_data
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Data, Dataset
@@ -49,12 +49,13 @@ from healmpi.messages import Kind, put_in_force
 from healmpi.node import SLICES, Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
+from healmpi.results import hosting
 from healmpi.runs import dry_run, local_data, trackers
 from healmpi.runs.process import note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock
-from healmpi.transport.placement import Placement, placed
+from healmpi.transport.placement import Placement, cyclic, placed
 
 _started: float | None = time.perf_counter()
 """When this module was imported. For the first run of a process, start-up time counts from here."""
@@ -160,6 +161,9 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         place = placed(config.run.nodes, ranks.size), ranks.rank
         # Only one rank computes the digests of the data. All compare their samples below.
         sources = ranks.of_first(lambda: config.identity().sources)
+        if _is_cyclic(config, ranks.size):
+            place = cyclic(config.run.nodes, ranks.size), ranks.rank
+            sources = {**sources, **hosting.record(place[0].rank_of)}
     if not config.learns:
         prepared = Prepared(begun, config, *place, None, (), None, Lockstep(), sources, code)
         return _in_time(prepared, ranks)
@@ -185,6 +189,15 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         if remark and ranks.rank == 0:
             note(remark)
     return _in_time(prepared, ranks)
+
+
+def _is_cyclic(config: Config, ranks: int) -> bool:
+    """Whether the ranks get the nodes in turn, and that differs from blocks."""
+    # A real crash kills all nodes of a rank, so the placement would decide the results. An overlay
+    # that learns nothing has no hub groups, and may be kept in arrays that are cut into blocks.
+    if config.faults.real or not config.learns:
+        return False
+    return config.run.placement == CYCLIC and 1 < ranks < config.run.nodes
 
 
 def _erased_embeddings(config: Config, learner: Learner) -> str:

@@ -1,7 +1,7 @@
 """Says which rank hosts which node.
 
-Usually ranks host blocks of consecutive ids. With `data.local` a rank hosts the nodes whose files
-it has found: any nodes, or none.
+Usually ranks host blocks of consecutive ids; `run.placement` can give them the nodes in turn. With
+`data.local` a rank hosts the nodes whose files it has found: any nodes, or none.
 """
 
 from __future__ import annotations
@@ -30,6 +30,11 @@ class Placement:
             for node in nodes:
                 found[node] = rank
         return found
+
+
+def cyclic(nodes: int, ranks: int) -> Placement:
+    """The placement in which node i is on rank i modulo the number of ranks."""
+    return Placement(tuple(range(rank, nodes, ranks) for rank in range(ranks)))
 
 
 def placed(nodes: int | Placement, ranks: int) -> Placement:

@@ -1,4 +1,4 @@
-"""What transports over MPI share: each rank hosts a block of nodes, and they exchange messages.
+"""What transports over MPI share: each rank hosts some of the nodes, and they exchange messages.
 
 Lockstep and simulated time exchange them in steps, in which each rank sends its messages and
 receives all that were sent to it (steps.py).

@@ -17,7 +17,8 @@ def measure(rounds: int) -> dict:
 def on_one_and_two(model: str, rounds: int, further: Sequence[str] = ()) -> dict:
     """Return the speed-up on two ranks in each round, and the medians of the figures of merit."""
     overrides, cycles = MODELS[model]
-    options = [*COMMON, *overrides, f"run.cycles={4 * cycles}", "run.warmup_cycles=0", *further]
+    options = [*COMMON, *overrides, f"run.cycles={4 * cycles}", "run.warmup_cycles=0"]
+    options += ["run.placement=cyclic", *further]
     found: dict[int, list[dict[str, float]]] = {1: [], 2: []}
     with tempfile.TemporaryDirectory() as folder:
         for number in range(rounds):
