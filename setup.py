@@ -1,18 +1,33 @@
-"""Writes the git commit into the built package. All else about the build is in pyproject.toml."""
+"""Writes the git commit into wheels and source distributions. All else is in pyproject.toml."""
 
 import runpy
 from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_py import build_py
+from setuptools.command.sdist import sdist
+
+
+def write_commit(folder: str) -> None:
+    source = runpy.run_path("healmpi/results/commit.py")
+    stamp = Path(folder, "healmpi", source["STAMP"])
+    stamp.unlink(missing_ok=True)  # sdist makes hard links to the files of the checkout
+    stamp.write_text(f"{source['commit']()}\n")
 
 
 class BuildWithCommit(build_py):
     def run(self) -> None:
         super().run()
         if not self.editable_mode:
-            source = runpy.run_path("healmpi/results/commit.py")
-            Path(self.build_lib, "healmpi", source["STAMP"]).write_text(f"{source['commit']()}\n")
+            write_commit(self.build_lib)
 
 
-setup(cmdclass={"build_py": BuildWithCommit})
+class SourceWithCommit(sdist):
+    """`python -m build` makes its wheel from the source distribution, which has no .git."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        super().make_release_tree(base_dir, files)
+        write_commit(base_dir)
+
+
+setup(cmdclass={"build_py": BuildWithCommit, "sdist": SourceWithCommit})

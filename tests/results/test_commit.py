@@ -82,11 +82,22 @@ def test_an_archive_has_its_commit_even_inside_another_project(source, tmp_path)
     assert committed(other) != head and commit(other / "healmpi") == head
 
 
+def build(kind: str, source: Path, out: Path) -> None:
+    program = f"import setuptools.build_meta as build; build.build_{kind}({str(out)!r})"
+    subprocess.run([sys.executable, "-c", program], cwd=source, check=True)
+
+
 @pytest.mark.slow
-def test_a_wheel_has_the_commit_from_which_it_was_built(source, tmp_path):
+@pytest.mark.parametrize("origin", ["checkout", "sdist"])
+def test_a_wheel_has_the_commit_from_which_it_was_built(source, tmp_path, origin):
     head = committed(source)
-    build = f"import setuptools.build_meta as build; build.build_wheel({str(tmp_path)!r})"
-    subprocess.run([sys.executable, "-c", build], cwd=source, check=True)
+    folder = source
+    if origin == "sdist":
+        build("sdist", source, tmp_path)
+        (packed,) = tmp_path.glob("healmpi-*.tar.gz")
+        subprocess.run(["tar", "xf", packed], cwd=tmp_path, check=True)
+        folder = tmp_path / packed.name.removesuffix(".tar.gz")
+    build("wheel", folder, tmp_path)
     (wheel,) = tmp_path.glob("healmpi-*.whl")
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(tmp_path / "site")
