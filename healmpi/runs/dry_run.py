@@ -38,12 +38,15 @@ def has_weights(config: Config) -> bool:
 
 
 def check_weights(config: Config, data: Dataset) -> None:
-    """Raise UsageError if the weights cannot be read, or do not fit the data. Downloads nothing."""
+    """Raise UsageError if the task, the model or its weights do not fit the data.
+
+    Only a model with weights from files is built, and nothing is downloaded.
+    """
     model, task = config.chosen.model, config.chosen.task
-    if not has_weights(config):
-        return
     task.prepare(data)
     model.expect(data, task)
+    if not has_weights(config):
+        return
     if isinstance(model, HuggingFace):
         folder = Folder.named(model.settings.pretrained)
         size = sum(path.stat().st_size for path in (folder.base() or folder).weights())

@@ -55,3 +55,26 @@ def test_a_dry_run_refuses_a_folder_without_the_keys_of_the_ledger():
 def test_a_dry_run_accepts_usable_files():
     config = resolved(TIMED, "compute.availability=good.csv", "model.start=good.pt")
     assert "4597 samples" in preparation.data_summary(config)
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        (["data.folder=texts", "task.name=classification"], "data.text"),
+        (["data.folder=texts", "task.name=regression"], "data.text"),
+        (["data.folder=texts", "model.name=mlp"], "consists of tokens"),
+        (["data.dataset=spambase", "model.name=gpt"], "consists of numbers"),
+        (["data.dataset=synthetic", "model.name=gpt"], "consists of numbers"),
+        (["data.dataset=synthetic", "task.name=regression"], "numbers as targets"),
+    ],
+)
+def test_a_dry_run_refuses_a_task_or_model_that_does_not_fit_the_data(tmp_path, options, reason):
+    for label in ("pos", "neg"):
+        folder = tmp_path / "texts" / label
+        folder.mkdir(parents=True)
+        (folder / "1.txt").write_text(" ".join(f"{label}{number}" for number in range(2000)))
+    with pytest.raises(Refused) as run:
+        preparation.prepare(Config.load(None, options).resolve(), Ranks())
+    with pytest.raises(UsageError, match=reason) as dry:
+        preparation.data_summary(Config.load(None, options).resolve())
+    assert str(dry.value) == str(run.value)

@@ -10,6 +10,7 @@ import numpy as np
 from healmpi import streams
 from healmpi.datasets.data import MOST_CLASSES, Data, Dataset, split, test_fraction_option
 from healmpi.datasets.summaries import summary
+from healmpi.datasets.targets import CLASSES
 from healmpi.settings import Section, option
 
 
@@ -55,6 +56,8 @@ class Synthetic(Data):
 
     def summary(self) -> str:
         """Describe the data set without generating it, since it can be larger than the memory."""
+        if self.wanted not in (CLASSES, "") or self.keeps_tokens:
+            return ""  # the task or the model will refuse the samples
         settings = self.settings
         sizes = [
             len(range(label, settings.samples, settings.classes))

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 from healmpi.datasets.data import Data, Dataset, test_fraction_option
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences.options import context_option, tokenizer_option
+from healmpi.datasets.targets import TOKENS
 from healmpi.datasets.user_files import (
     UserData,
     UserFiles,
@@ -28,6 +29,11 @@ TESTED_TOKENS = 2**16
 
 _USUAL_TOKEN_BYTES = 2
 
+_NO_LABELS = (
+    "plain texts have no labels, even in folders, so they need task.name = 'next-token'; for "
+    "this task, put texts and labels into a table, and name its columns in data.text and data.label"
+)
+
 
 class _Texts(Data):
     """Base class of data sets that consist of texts."""
@@ -43,6 +49,7 @@ class _Texts(Data):
 
     task: ClassVar[str] = "next-token"
     model: ClassVar[str] = "gpt"
+    wanted: str = TOKENS
     settings: Any
 
     def files(self) -> tuple[Path, ...]:
@@ -93,7 +100,9 @@ class Text(_Texts, UserData):
         """Read the texts. The seed has no effect."""
         from healmpi.datasets.texts import plain
 
-        return plain.load(self.reading(), self.files_to_read(), seed)
+        reading = self.reading()
+        reading.require(self.wanted in (TOKENS, ""), _NO_LABELS)
+        return plain.load(reading, self.files_to_read(), seed)
 
     def samples(self) -> int:
         """An estimate from the sizes of the files; 0 if one is missing."""
