@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A suite as a job array: each task runs one experiment, up to 8 tasks at a time.
 # A task of suite S takes some seconds. Adapt jobs/site.sh, then from the top folder:
-#   SUITE=S sbatch jobs/slurm/array.sh
+#   SUITE=S sbatch jobs/slurm/array.sh [--set section.field=value ...]
 #   SUITE=my.toml DIR=out/my sbatch --array=0-199%20 jobs/slurm/array.sh
 # `healmpi suite S -o DIR --list` lists the experiments; tasks beyond the last one end immediately.
 # Results: DIR/NAME.h5 for each experiment. Near its time limit a task stops and is requeued. If you
@@ -20,13 +20,14 @@
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
 . jobs/slurm/functions.sh
+refuse --only "select experiments with sbatch --array" "$@"
 ranks=$(tasks 1)
 
 suite="${SUITE:-S}"
 dir="${DIR:-out/suite-$(basename "$suite" .toml)}"
 task="${SLURM_ARRAY_TASK_ID:?this script is a job array: submit it with sbatch}"
 
-listed=$("$python" -m healmpi suite "$suite" -o "$dir" --list)
+listed=$("$python" -m healmpi suite "$suite" -o "$dir" --list "$@")
 mapfile -t names < <(awk '{print $1}' <<< "$listed")
 if [ "$task" = "$SLURM_ARRAY_TASK_MAX" ] && [ "${#names[@]}" -gt $((task + 1)) ]; then
     echo "$suite has ${#names[@]} experiments, but this array runs only the first $((task + 1)): use sbatch --array=0-$((${#names[@]} - 1))" >&2
@@ -40,4 +41,4 @@ name="${names[$task]}"
 echo "task $task: $name"
 mkdir -p "$dir"
 stoppable "$dir/$name.h5.stop" launch "$ranks" "$python" -m mpi4py -m healmpi suite "$suite" -o "$dir" --only "$name" \
-    --checkpoint-every "$every" --set learner.threads="$cpus"
+    --checkpoint-every "$every" --set learner.threads="$cpus" "$@"

@@ -20,6 +20,7 @@
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
 . jobs/slurm/functions.sh
+refuse --set "it runs no experiment; healmpi bench --help lists its options" "$@"
 
 ranks=$(tasks 2)
 out="${OUT:-out/$job.h5}"

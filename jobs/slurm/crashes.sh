@@ -19,6 +19,8 @@
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
 . jobs/slurm/functions.sh
+refuse run.seed "list the seeds in SEEDS" "$@"
+refuse faults.crash_fraction "list the fractions in FRACTIONS" "$@"
 ranks=$(tasks 8)
 
 dir="${DIR:-out/$job}"

@@ -96,13 +96,25 @@ experiment() {
         --set learner.threads="$cpus" -o "$out" "$@"
 }
 
-# step OUT.h5 RANKS ARGUMENTS...   an experiment of a sweep. It is skipped if it is finished. An
-# invalid one does not end the sweep.
+# step OUT.h5 RANKS ARGUMENTS...   an experiment of a sweep. healmpi does not repeat a finished
+# one, and refuses the file of another experiment. An invalid one does not end the sweep.
 worst=0
 step() {
-    [ ! -e "$1" ] || return 0
     experiment "$@" || worst=$?
     case "$worst" in 0 | 3) ;; *) exit "$worst" ;; esac
+}
+
+# refuse OPTION WHY ARGUMENTS...   end with exit code 2 if the arguments have an option, such as
+# --only or run.seed, that the script cannot apply
+refuse() {
+    local option=$1 why=$2 word; shift 2
+    for word in "$@"; do
+        word=${word// /}
+        case "$word" in "$option" | "$option="* | "--set=$option="*)
+            echo "$option is not allowed in this job script: $why" >&2
+            exit 2 ;;
+        esac
+    done
 }
 
 # figures FILE.h5 NAME...   print figures of merit on one line, with "-" for missing ones

@@ -9,6 +9,7 @@
 #   export SLURM_CONF=DIR/slurm.conf             makes sinfo, sbatch, srun and squeue use it
 #   jobs/slurm/local-cluster.sh stop DIR         ends all daemons, jobs and their processes
 #
+# The job scripts ask for larger machines; docs/clusters.md has the options that make them fit.
 # Exit code 77: Slurm cannot run on this machine; the reason is on stderr.
 # All sockets are on the loopback interface and use free ports. A new key excludes other users.
 set -euo pipefail

@@ -2,12 +2,11 @@
 # Scaling: an experiment on 1, 2, 4 ... ranks, up to the whole allocation; then a table and a plot.
 # Takes about five minutes. Adapt jobs/site.sh, then from the top folder of the checkout:
 #   sbatch jobs/slurm/scaling.sh strong [--set section.field=value ...]     the same number of nodes
-#   sbatch jobs/slurm/scaling.sh weak [--set section.field=value ...]       as many nodes per rank
+#   sbatch jobs/slurm/scaling.sh weak [--set section.field=value ...]       the same work per rank
 #   PER_RANK=16 sbatch --nodes=8 --ntasks-per-node=32 jobs/slurm/scaling.sh weak
-# More nodes have fewer samples each; --set learner.local_steps=N keeps their training equal.
 # Results: DIR/MODE-RANKS.h5, with DIR=out/healmpi-scaling-JOBID by default. If you submit the
-# script again with the same DIR, it runs what is missing. The plot, which needs the extra
-# `analysis`, is DIR/report-MODE/figures/time_MODE.png.
+# script again with the same DIR, it runs what is missing, and refuses other options. The plot,
+# which needs the extra `analysis`, is DIR/report-MODE/figures/time_MODE.png.
 #SBATCH --job-name=healmpi-scaling
 #SBATCH --nodes=4
 #SBATCH --ntasks-per-node=4
@@ -26,17 +25,49 @@ cd "${SLURM_SUBMIT_DIR:-.}"
 mode="${1:-strong}"; [ $# = 0 ] || shift
 case "$mode" in strong | weak) ;; *) echo "scaling.sh strong|weak [--set ...]" >&2; exit 2 ;; esac
 most=$(tasks 2)
+per_rank="${PER_RANK:-4}"
+[[ "$per_rank" =~ ^[1-9][0-9]*$ ]] || { echo "PER_RANK = '$per_rank' is not allowed: expected a whole number, at least 1" >&2; exit 2; }
+most_nodes=$((most * per_rank))
 dir="${DIR:-out/$job}"
 # Evaluation and audit are switched off, since they are not part of the algorithm.
-lean=(--set evaluation.every=0 --set results.audit=off --set run.cycles=20 --set data.dataset=mnist10k)
+options=(--set evaluation.every=0 --set results.audit=off --set run.cycles=20 --set data.dataset=mnist10k)
+# Hubs often have neighbouring ids, and would otherwise share a rank.
+options+=(--set run.placement=cyclic)
+
+if [ "$mode" = weak ]; then
+    refuse run.nodes "weak scaling has PER_RANK nodes on each rank" "$@"
+    refuse learner.local_epochs "epochs shrink with more nodes, so set learner.local_steps" "$@"
+    # Each node makes the same steps, hubs too. Batches are full even in the largest run, where a
+    # node has the fewest of the 9,000 digits.
+    samples=$((9000 / most_nodes > 1 ? 9000 / most_nodes : 1))
+    batch=$((samples < 32 ? samples : 32))
+    steps=$((samples / batch < 4 ? samples / batch : 4))
+    options+=(--set learner.batch_size="$batch" --set learner.local_steps="$steps" --set rule.hubs_train=true)
+fi
+options+=("$@")
+
+# healmpi only compares a run with its own file, and there ignores what changes nothing but times.
+size="$per_rank nodes per rank"
+[ "$mode" = weak ] || size="$most_nodes nodes"
+[[ "$*" != *run.nodes=* ]] || size="given nodes"
+study="$size, --cpus-per-task=$cpus --ntasks-per-node=${SLURM_NTASKS_PER_NODE:-any}, ${options[*]}"
+earlier=$(cat "$dir/$mode.study" 2> /dev/null || echo unknown)
+for file in "$dir/$mode"-*.h5*; do
+    if [ -e "$file" ] && [ "$earlier" != "$study" ]; then
+        printf '%s\n' "$dir has runs of another study; choose another DIR" "  there: $earlier" "  now:   $study" >&2
+        exit 2
+    fi
+done
+mkdir -p "$dir"
+echo "$study" > "$dir/$mode.study"
 
 counts=()
 for ((ranks = 1; ranks < most; ranks *= 2)); do counts+=("$ranks"); done
 counts+=("$most")
 
 for ranks in "${counts[@]}"; do
-    if [ "$mode" = strong ]; then nodes=$((most * ${PER_RANK:-4})); else nodes=$((ranks * ${PER_RANK:-4})); fi
-    step "$dir/$mode-$ranks.h5" "$ranks" --set run.nodes="$nodes" "${lean[@]}" "$@"
+    if [ "$mode" = strong ]; then nodes=$most_nodes; else nodes=$((ranks * per_rank)); fi
+    step "$dir/$mode-$ranks.h5" "$ranks" --set run.nodes="$nodes" "${options[@]}"
 done
 
 echo "$mode scaling: cycles per second, and the efficiency compared with one rank"

@@ -20,7 +20,9 @@
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
 . jobs/slurm/functions.sh
-: "${1:?expected a Python program with a healmpi.Peer, and its arguments}"
+expected="expected a Python program with a healmpi.Peer, and its arguments"
+[ $# -gt 0 ] || { echo "$expected" >&2; exit 2; }
+refuse --set "$expected" "$1"
 
 # SIGTERM ends Python without emptying its buffers.
 PYTHONUNBUFFERED=1 "$python" "$@" &

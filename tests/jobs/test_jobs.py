@@ -127,14 +127,13 @@ def german(tmp_path_factory) -> dict[str, str]:
 def test_the_scaling_table_has_the_same_numbers_in_every_locale(
     tmp_path: Path, german: dict[str, str]
 ):
-    for ranks in (1, 2):
-        (tmp_path / f"strong-{ranks}.h5").touch()
+    idle = launcher(tmp_path, 'echo 0 > "$file"')
     program = tmp_path / "python"
     program.write_text(
         '#!/bin/sh\necho "figures of merit:"\necho "  cycles_per_s  12.5 1/s"\necho "  wait_share  0.57"\n'
     )
     program.chmod(0o755)
-    own = {"HEALMPI_PYTHON": str(program), "DIR": str(tmp_path)}
+    own = {"HEALMPI_PYTHON": str(program), "HEALMPI_MPIRUN": str(idle), "DIR": str(tmp_path)}
     done, plain = (
         shell("bash jobs/slurm/scaling.sh strong", **own, **locale) for locale in (german, {})
     )
@@ -149,14 +148,14 @@ def test_without_the_analysis_scaling_says_how_to_make_the_plot_later(tmp_path: 
     folder = tmp_path / "my runs"
     folder.mkdir()
     files = [folder / f"weak-{ranks}.h5" for ranks in (1, 2)]
-    for file in files:
-        file.touch()
+    idle = launcher(tmp_path, 'echo 0 > "$file"')
     program = tmp_path / "python"
     program.write_text(
         '#!/bin/sh\n[ "$2" = healmpi ] || exit 2\nprintf "figures of merit\\n cycles_per_s 1\\n"\n'
     )
     program.chmod(0o755)
-    done = shell("bash jobs/slurm/scaling.sh weak", HEALMPI_PYTHON=str(program), DIR=str(folder))
+    own = {"HEALMPI_PYTHON": str(program), "HEALMPI_MPIRUN": str(idle), "DIR": str(folder)}
+    done = shell("bash jobs/slurm/scaling.sh weak", **own)
     assert done.returncode == 0 and "plot" not in done.stdout, done
     why, install, command = done.stderr.splitlines()
     assert f"{folder}/report-weak/figures/time_weak.png later" in why and "pip install" in install

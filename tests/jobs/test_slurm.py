@@ -307,6 +307,13 @@ def test_scaling_fills_one_machine_after_another_with_every_launcher(slurm, tmp_
 
 
 @on_slurm
+@pytest.mark.parametrize("path", JOBS, ids=lambda path: path.name)
+def test_the_local_cluster_accepts_a_script_with_the_options_of_the_manual(slurm, path):
+    (options,) = re.findall(r"small=\((.*)\)", (ROOT / "docs/clusters.md").read_text())
+    slurm.tool("sbatch", "--test-only", *options.split(), path)
+
+
+@on_slurm
 def test_the_tasks_of_srun_are_peers_that_end_with_the_same_bits(slurm, tmp_path):
     script = ROOT / "tests/support/peer_ranks.py"
     program = interpreter(tmp_path, "mpich")
