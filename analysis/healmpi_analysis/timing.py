@@ -12,8 +12,8 @@ from dataclasses import dataclass
 import numpy as np
 
 from healmpi_analysis import metrics, statistics
-from healmpi_analysis.groups import Group, by_ranks
-from healmpi_analysis.records import Record
+from healmpi_analysis.groups import Group, by_ranks, differences
+from healmpi_analysis.records import Record, by
 
 _BY_SIZE = ("run.nodes", "view_size", "hub_count", "degree")
 """Names or name suffixes of the options that may change with the number of nodes."""
@@ -70,10 +70,25 @@ def series_of(timed: Sequence[Group], kind: str) -> list[tuple[str, list[Group]]
         series.setdefault((share, *sorted(options)), []).append(group)
     found = [
         sorted(groups, key=lambda group: group.ranks[0])
-        for groups in series.values()
+        for candidates in series.values()
+        for groups in _experiments(candidates)
         if len({group.ranks[0] for group in groups}) > 1
     ]
-    return [(_name(groups[0], strong), groups) for groups in found]
+    names = [_name(groups[0], strong) for groups in found]
+    return [
+        (name if names.count(name) == 1 else f"{name} (from {groups[0].label})", groups)
+        for name, groups in zip(names, found, strict=True)
+    ]
+
+
+def _experiments(groups: list[Group]) -> list[list[Group]]:
+    """Split groups by the options that differ on equal ranks, and so do not follow from the size."""
+    varied = [
+        name
+        for rivals in by(groups, lambda group: group.ranks[0]).values()
+        for name in differences([group.config for group in rivals])
+    ]
+    return list(by(groups, lambda group: repr(list(map(group.config.get, varied)))).values())
 
 
 def _name(fewest: Group, strong: bool) -> str:
@@ -129,11 +144,20 @@ fastest, the machine was busy."""
 WAITING = 0.3
 """A warning is given if ranks wait for each other for more than this fraction of the time."""
 
+UNEQUAL_WORK = 1.1
+"""In weak scaling, the steps of a rank may differ by this factor without a warning."""
+
 
 def warnings(groups: Sequence[Group]) -> list[str]:
     """Return one sentence for each sign that the measured times are unreliable."""
     runs = [run for group in groups for run in group.runs]
-    found = [_oversubscribed(runs), _busy(groups), _waiting(runs), _few(groups)]
+    found = [
+        _oversubscribed(runs),
+        _busy(groups),
+        _waiting(runs),
+        _unequal_work(groups),
+        _few(groups),
+    ]
     return [sentence for sentence in found if sentence]
 
 
@@ -197,6 +221,19 @@ def _waiting(runs: Sequence[Record]) -> str:
     text = "Ranks waited for each other {:.0f} % of the time (mean over runs with several ranks)."
     share = statistics.mean(shares)
     return text.format(100 * share) if share > WAITING else ""
+
+
+def _unequal_work(groups: Sequence[Group]) -> str:
+    for name, series in series_of(by_ranks(groups), "weak"):
+        runs = [group.runs[0] for group in series]
+        steps = [run.series["steps_trained"].mean() / run.facts.ranks for run in runs]
+        if max(steps) > UNEQUAL_WORK * min(steps):
+            return (
+                f"Unequal work: a rank makes {min(steps):.0f} to {max(steps):.0f} steps per cycle "
+                f"({name}), so the efficiency of weak scaling is not meaningful. "
+                "learner.local_steps and rule.hubs_train keep the steps equal."
+            )
+    return ""
 
 
 def _few(groups: Sequence[Group]) -> str:
