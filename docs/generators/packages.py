@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import functools
 from html import escape
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import TypeGuard
 
@@ -61,6 +61,9 @@ ROW_OF = {
 }
 
 WIDTH, BOX_WIDTH, BOX_HEIGHT, ROW_HEIGHT, MARGIN = 760, 216, 40, 62, 14
+
+Point = tuple[int, int]
+"""x and y. The place of a box is the middle of its upper edge."""
 
 
 @functools.cache
@@ -137,14 +140,51 @@ def _box(name: str, what: str, x: int, y: int) -> str:
     )
 
 
-def _arrow(start: tuple[int, int], end: tuple[int, int]) -> str:
-    """A curve from the lower edge of a box to the upper edge of another."""
+def _direct(start: Point, end: Point) -> list[Point]:
+    """The corners of an arrow from the lower edge of a box to the upper edge of another."""
     (x, y), (to_x, to_y) = start, end
     side = (to_x > x) - (to_x < x)
-    x, y, to_x = x + 40 * side, y + BOX_HEIGHT, to_x - 40 * side
+    x += 40 * side
+    y += BOX_HEIGHT
+    to_x -= 40 * side
     # A long arrow runs down beside the middle column, and turns in the first or the last gap.
     turn = to_y - 14 if abs(x - WIDTH // 2) > abs(to_x - WIDTH // 2) else y + 8
-    return f'<path d="M{x} {y}V{turn}H{to_x}V{to_y}" class="arrow"/>'
+    return [(x, y), (x, turn), (to_x, turn), (to_x, to_y)]
+
+
+def _detour(start: Point, end: Point) -> list[Point]:
+    """The same from side to side, through the gap beside a column."""
+    (x, y), (to_x, to_y) = start, end
+    side = 1 if to_x > x else -1
+    to_side = side if to_x == x else -side
+    x += side * BOX_WIDTH // 2
+    to_x += to_side * BOX_WIDTH // 2
+    y += BOX_HEIGHT // 2
+    to_y += BOX_HEIGHT // 2
+    lane = x + side * (MARGIN if to_side != side else 2 * MARGIN - 4)
+    return [(x, y), (lane, y), (lane, to_y), (to_x, to_y)]
+
+
+def _crosses(corners: list[Point], box: Point) -> bool:
+    left = box[0] - BOX_WIDTH // 2
+    top = box[1]
+    return any(
+        min(x, to_x) < left + BOX_WIDTH
+        and max(x, to_x) > left
+        and min(y, to_y) < top + BOX_HEIGHT
+        and max(y, to_y) > top
+        for (x, y), (to_x, to_y) in pairwise(corners)
+    )
+
+
+def _arrow(start: str, end: str, places: dict[str, Point]) -> str:
+    """An arrow that passes behind no box, where it would seem to begin."""
+    for route in (_direct, _detour):
+        corners = route(places[start], places[end])
+        if not any(_crosses(corners, box) for box in places.values()):
+            points = " ".join(f"{x},{y}" for x, y in corners)
+            return f'<polyline points="{points}" class="arrow"/>'
+    raise ValueError(f"a box is in the way from {start} to {end}: move one of them in LAYERS")
 
 
 def picture() -> str:
@@ -174,7 +214,7 @@ def picture() -> str:
             '<marker id="tip" refX="7" refY="4" markerWidth="8" markerHeight="8" orient="auto">'
             '<path d="M0 0L8 4L0 8Z" fill="#567"/></marker>',
             *bands,
-            *(_arrow(places[one], places[other]) for one, other in _arrows()),
+            *(_arrow(one, other, places) for one, other in _arrows()),
             *boxes,
             "</svg>\n",
         ]
