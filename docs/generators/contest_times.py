@@ -18,9 +18,12 @@ ENTRANTS = {
     "`butterfly`": "all-reduce (butterfly)",
     "server": "server with standbys",
     "`epidemic`": "epidemic learning",
-    "`heal`": "heal, as published",
+    "`heal`": "heal, tuned",
 }
 """Column of the table -> name in the picture."""
+
+LONGEST_S = 500
+"""Runs of `heal` may last longer than the others. Its misses must not count more for that."""
 
 
 class Bar(NamedTuple):
@@ -45,8 +48,10 @@ def races() -> list[dict[str, str]]:
 
 def bar_of(column: str) -> Bar:
     cells = [race[column] for race in races()]
-    seconds = geometric_mean(float(cell.removeprefix(">")) for cell in cells)
-    return Bar(ENTRANTS[column], seconds, any(cell.startswith(">") for cell in cells))
+    times_s = [float(cell.removeprefix(">")) for cell in cells]
+    seconds = geometric_mean(min(time_s, LONGEST_S) for time_s in times_s)
+    is_bound = max(times_s) > LONGEST_S or any(cell.startswith(">") for cell in cells)
+    return Bar(ENTRANTS[column], seconds, is_bound)
 
 
 def description() -> str:
@@ -55,7 +60,7 @@ def description() -> str:
 
 
 def draw() -> Figure:
-    figure = Figure(figsize=(7.5, 2.5), dpi=150, layout="constrained")
+    figure = Figure(figsize=(7.5, 2.8), dpi=150, layout="constrained")
     axes = figure.subplots()
     for bar in map(bar_of, ENTRANTS):
         colour = "#d95f02" if bar.name.startswith("heal") else "#8693a0"
@@ -66,8 +71,12 @@ def draw() -> Figure:
     axes.set_xticks([])
     axes.tick_params(left=False)
     axes.spines[:].set_visible(False)
-    axes.set_title("Time to reach the target (shorter is better)", loc="left", weight="bold")
-    method = f'Geometric mean of {len(races())} races. "More than": some runs missed the target.'
+    axes.set_title("Simulated time to the target (shorter is better)", loc="left", weight="bold")
+    method = (
+        f"Geometric mean of {len(races())} races, each counted with at most {LONGEST_S} s.\n"
+        '"More than": some runs missed the target. All are tuned; heal is the published\n'
+        "protocol plus Nesterov momentum, training during rounds and mostly int8."
+    )
     axes.set_xlabel(method, loc="left", color="0.35", size="small")
     return figure
 

@@ -301,6 +301,25 @@ def test_a_cell_has_a_colour_only_for_a_win_and_always_shows_heal(runs, cycles, 
     assert (cell.get_facecolor() == (1, 1, 1, 1)) == bool(hatch)
 
 
+def test_a_win_that_fails_holms_correction_loses_its_colour(runs):
+    narrow = runs("ring", 1, (2, 2, 2)) + runs("gossip", 1, (4, 5, 6))  # p is 0.017
+    level = [
+        runs(name, 1, (3, 3, 3), options={"network.model_mb": size})
+        for name in ("ring", "gossip")
+        for size in (2, 3, 4, 5)
+    ]
+    for races, coloured in ((contest(narrow), 1), (contest(narrow, *level), 0)):
+        (axes,) = map_picture(races).figure.axes
+        assert sum(cell.get_facecolor() != (1, 1, 1, 1) for cell in axes.patches) == coloured
+
+
+def test_the_map_names_the_winners_of_races_that_it_leaves_out(runs):
+    races = contest(race(runs, "lan", 3), race(runs, "lan", 6, hubs="all"))
+    (axes,) = map_picture(races).figure.axes
+    texts = [text.get_text() for text in axes.texts]
+    assert "Of the races that are not on this map, heal wins 1." in texts
+
+
 def test_cells_name_their_targets_if_these_differ(runs):
     easier = [
         replace(run, facts=replace(run.facts, config=run.facts.config | {"task": {"goals": [0.7]}}))

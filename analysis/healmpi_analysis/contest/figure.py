@@ -1,11 +1,13 @@
 """The map of a contest: who is fastest, and by what factor, over faults and links.
 
-Only a win has a colour, that of the winner. A tie is grey, and an undecided race is hatched.
+Only a win has a colour, that of the winner. A tie is grey, and an undecided race is hatched. A win
+or tie that fails Holm's correction for all races stays white.
 Positions are in inches from the top left corner.
 """
 
 from __future__ import annotations
 
+import itertools
 import math
 import textwrap
 from collections.abc import Sequence
@@ -23,7 +25,7 @@ from healmpi_analysis.figures.picture import COLUMNS, Picture
 from healmpi_analysis.figures.style import Palette, new_figure, palette_of
 from healmpi_analysis.formatting import extent, short
 from healmpi_analysis.metrics import of_held_models
-from healmpi_analysis.ratios import TIES, WINS
+from healmpi_analysis.ratios import TIES, UNDECIDED, WINS, holm
 from healmpi_analysis.records import by
 from healmpi_analysis.scenario import FAULT_FREE
 
@@ -31,6 +33,7 @@ WIDTH_IN = 9.6
 LEFT_IN = 1.7
 TOP_IN = 1.5
 FOOT_IN = 0.4
+LINE_IN = 0.2
 COLUMN_IN = 1.95
 ROW_IN = 1.3
 GAP_IN = 0.07
@@ -64,13 +67,19 @@ def map_picture(contest: Contest) -> Picture:
     looks = looks_of_entries(contest)
     column_in = max(COLUMN_IN, (WIDTH_IN - LEFT_IN - GAP_IN) / len(grid.columns))
     width_in = LEFT_IN + column_in * len(grid.columns) + GAP_IN
-    height_in = TOP_IN + ROW_IN * len(grid.networks) + FOOT_IN
+    confirmed = _confirmed(contest)
+    notes = _notes(confirmed, grid)
+    foot_y = TOP_IN + ROW_IN * len(grid.networks)
+    height_in = foot_y + FOOT_IN + LINE_IN * (len(notes) - 1)
     figure = new_figure(height_in, width_in=width_in)
     figure.set_layout_engine("none")
     axes = figure.add_axes((0, 0, 1, 1), xlim=(0, width_in), ylim=(height_in, 0))
     axes.set_axis_off()
 
     _surround(axes, grid, len(contest.results))
+    for line, note in enumerate(notes):
+        y = foot_y + FOOT_IN / 2 + LINE_IN * line
+        _write(axes, (0.1, y), note, width_in, ha="left", color=SOFT)
     for row, network in enumerate(grid.networks):
         _name_row(axes, network, TOP_IN + (row + 0.5) * ROW_IN)
     for place, column in enumerate(grid.columns):
@@ -82,7 +91,8 @@ def map_picture(contest: Contest) -> Picture:
             if row not in results:
                 _write(axes, (x, y + ROW_IN / 2), "not run", column_in, color=SOFT)
                 continue
-            _draw_cell(axes, results[row], looks, (x, y), column_in)
+            is_confirmed = any(result is results[row] for result in confirmed)
+            _draw_cell(axes, results[row], is_confirmed, looks, (x, y), column_in)
             if len({result.target for result in grid.results}) > 1:
                 _write(axes, (x, y + 0.82), f"to {tables.goal([results[row]])}", column_in, size=7)
 
@@ -92,6 +102,13 @@ def map_picture(contest: Contest) -> Picture:
         "differ by the ratio of the 90th to the 10th percentile of the nodes' time per byte."
     )
     return Picture(figure, caption, "contest", "The map", wide=True, frame=_frame(contest, grid))
+
+
+def _confirmed(contest: Contest) -> list[Result]:
+    """Return the races whose win or tie survives Holm's correction."""
+    finished = [result for result in contest.results if result.lead]
+    ratios = [result.lead.ratio for result in contest.results if result.lead]
+    return list(itertools.compress(finished, holm(ratios)))
 
 
 def _write(axes: Axes, place: tuple[float, float], text: str, room_in: float, **look: Any) -> None:
@@ -108,9 +125,8 @@ def _write(axes: Axes, place: tuple[float, float], text: str, room_in: float, **
 
 
 def _surround(axes: Axes, grid: Grid, races: int) -> None:
-    """Write the title, the names of the axes and the legend."""
+    """Write the title and the names of the axes."""
     width_in = axes.get_xlim()[1]
-    height_in = axes.get_ylim()[0]
     title = f"Who reaches {tables.goal(grid.results)} first?"
     _write(axes, (0.1, 0.25), title, width_in, size=15, weight="bold", ha="left")
     _write(axes, (0.1, 0.53), _what_was_run(grid.results, races), width_in, ha="left", color=SOFT)
@@ -118,11 +134,20 @@ def _surround(axes: Axes, grid: Grid, races: int) -> None:
         _write(axes, ((LEFT_IN + width_in) / 2, 0.88), "more faults →", width_in, size=10)
     if len(grid.networks) > 1:
         _write(axes, (0.1, TOP_IN - 0.25), "less equal links ↓", LEFT_IN, size=10, ha="left")
-    legend = (
+
+
+def _notes(confirmed: Sequence[Result], grid: Grid) -> list[str]:
+    """Return the legend, and a line for each algorithm that wins races outside the map."""
+    notes = [
         "Colour: faster than all others, with 95 % confidence.    "
-        "Grey: a tie, within 10 %.    Hatched: these seeds do not decide."
-    )
-    _write(axes, (0.1, height_in - FOOT_IN / 2), legend, width_in, ha="left", color=SOFT)
+        "Grey: a tie, within 10 %.    Hatched: these seeds do not decide.",
+        "White: a win or tie that fails Holm's correction for the number of races.",
+    ]
+    shown = {id(result) for result in grid.results}
+    wins = [result for result in confirmed if id(result) not in shown and not result.unclear]
+    for name, races in by(wins, lambda result: result.entries[0].name).items():
+        notes.append(f"Of the races that are not on this map, {name} wins {len(races)}.")
+    return notes
 
 
 def _what_was_run(results: Sequence[Result], races: int) -> str:
@@ -171,17 +196,24 @@ def _name_column(axes: Axes, column: Sequence[Cell], x: float, width_in: float) 
 
 
 def _draw_cell(
-    axes: Axes, result: Result, looks: Palette, top: tuple[float, float], width_in: float
+    axes: Axes,
+    result: Result,
+    is_confirmed: bool,
+    looks: Palette,
+    top: tuple[float, float],
+    width_in: float,
 ) -> None:
     """top: the middle of the upper edge."""
     x, y = top
     corner = (x - (width_in - GAP_IN) / 2, y)
-    axes.add_patch(Rectangle(corner, width_in - GAP_IN, ROW_IN - GAP_IN, **_fill(result, looks)))
+    fill = _fill(result, is_confirmed, looks)
+    axes.add_patch(Rectangle(corner, width_in - GAP_IN, ROW_IN - GAP_IN, **fill))
 
-    look = {"color": SOFT} if result.unclear else {"weight": "bold"}
+    is_won = is_confirmed and not result.unclear
+    look = {"weight": "bold"} if is_won else {"color": SOFT}
     headline, finding, detail = _words(result)
     _write(axes, (x, y + 0.22), headline, width_in, size=13, **look)
-    _write(axes, (x, y + 0.47), finding, width_in, size=8.5 if result.unclear else 13, **look)
+    _write(axes, (x, y + 0.47), finding, width_in, size=13 if is_won else 8.5, **look)
     _write(axes, (x, y + 0.68), detail, width_in, color=look.get("color", INK))
 
     if result.lead is None:
@@ -193,8 +225,10 @@ def _draw_cell(
         _write(axes, (x, y + 1.1 - 0.15 * line), _behind(entry, result), width_in, size=8)
 
 
-def _fill(result: Result, looks: Palette) -> dict[str, Any]:
+def _fill(result: Result, is_confirmed: bool, looks: Palette) -> dict[str, Any]:
     lead = result.lead
+    if lead and lead.ratio.verdict != UNDECIDED and not is_confirmed:
+        return {"facecolor": "white", "edgecolor": "#e3e6e9"}
     if lead and lead.ratio.verdict == WINS:
         depth = min(1.0, math.log(1 / lead.ratio.value, _DEEPEST_LEAD))
         return {"facecolor": mixed(looks[lead.entry.name].colour, 0.75 - 0.3 * depth)}

@@ -1,0 +1,36 @@
+"""The manual's pictures agree with their sources, and can be read in only one way."""
+
+import re
+from itertools import pairwise
+
+import contest_races
+import contest_times
+import packages
+import pytest
+from PIL import Image
+
+
+def test_the_picture_of_the_races_has_all_ratios_of_the_contest():
+    with Image.open(contest_races.PICTURE) as picture:
+        shown = picture.info["Description"]
+    assert shown == contest_races.description(), "run python docs/generators/contest_races.py"
+    coloured = {race.name: race.verdict for race in contest_races.ratios() if race.survives_holm}
+    assert coloured == {"gpt, spot": "wins", "thousand, none": "loses"}
+
+
+def test_a_miss_counts_alike_in_all_bars(monkeypatch):
+    monkeypatch.setattr(contest_times, "races", lambda: [{"`heal`": ">1000", "server": ">500"}])
+    for column in ("`heal`", "server"):
+        assert contest_times.bar_of(column).seconds == pytest.approx(500)
+
+
+def test_no_arrow_passes_behind_a_package():
+    svg = packages.PICTURE.read_text(encoding="utf-8")
+    boxes = [(int(x), int(y)) for x, y in re.findall(r'<rect x="(\d+)" y="(\d+)"', svg)]
+    arrows = re.findall(r'points="(.*?)"', svg)
+    assert boxes and arrows
+    for arrow in arrows:
+        corners = [(int(x), int(y)) for x, y in re.findall(r"(\d+),(\d+)", arrow)]
+        for (x, y), (_, to_y) in pairwise(corners):
+            passed = [left for left, top in boxes if y <= top < to_y]
+            assert not any(left < x < left + packages.BOX_WIDTH for left in passed), arrow
