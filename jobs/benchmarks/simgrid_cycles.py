@@ -21,12 +21,13 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from healmpi.algorithms.allreduce.quorum import COPIES, folded
 from healmpi.bench import pattern
 from healmpi.bench.pattern import Row
 from healmpi.bench.simgrid import Trace, Transfer
 from healmpi.bench_runs import pattern_export, pattern_record
 from healmpi.config.configuration import Config
-from healmpi.messages import HEADER_BYTES
+from healmpi.messages import HEADER_BYTES, PACKET_IDS
 from healmpi.runs.ranks import Ranks
 
 ALGORITHMS = ("heal", "federated", "allreduce")
@@ -52,12 +53,14 @@ def built_cycle(algorithm: str, nodes: int) -> list[Row]:
     if algorithm == "federated":
         return sent(0, "model", 0, to_first) + sent(1, "global_model", 0, back(to_first))
     if algorithm == "allreduce":
+        members = tuple(everybody)
+        listed = folded(members, nodes) if nodes > PACKET_IDS else members
         return [
             *sent(0, "heartbeat", 2, back(to_first)),
             *sent(0, "following", 0, to_first),
-            *sent(4, "ready", 3, 3 * to_first),
-            *sent(5, "join", nodes, 3 * back(to_first)),
-            Row(1, 6, pattern.AVERAGED, -1, -1, 4, 0, tuple(everybody)),
+            *sent(4, "ready", 3, COPIES * to_first),
+            *sent(5, "join", len(listed), COPIES * back(to_first)),
+            Row(1, 6, pattern.AVERAGED, -1, -1, 4, 0, members),
         ]
     # Requests to the 15 other peers in a view are left out. They end long before those to hubs.
     to_hubs = [(node, hub) for node in everybody for hub in hubs if hub != node]

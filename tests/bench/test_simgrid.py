@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections import Counter
 from pathlib import Path
 
 import pytest
 from launch import healmpi, shell
+from simgrid_cycles import built_cycle, settled_cycle
 
 from healmpi.bench import pattern, simgrid
 from healmpi.bench_runs import pattern_export
+from healmpi.messages import PACKET_IDS
 from healmpi.settings import UsageError
 
 needs_simgrid = pytest.mark.skipif(not shutil.which("smpirun"), reason="SimGrid is not installed")
@@ -149,3 +152,13 @@ def test_wrong_usage_of_the_export_is_named(tmp_path, words, reason):
     done = healmpi("pattern", *words.split(), cwd=tmp_path)
     assert (done.code, done.out) == (2, "") and reason in done.err, done
     assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes", [8, PACKET_IDS + 1])
+def test_the_built_cycle_of_the_all_reduce_has_the_messages_of_a_run(nodes):
+    def messages(rows: list[pattern.Row]) -> Counter:
+        return Counter((row.kind, row.bytes) for row in rows if not row.members)
+
+    recorded = settled_cycle("allreduce", nodes, warmup=0)
+    assert messages(built_cycle("allreduce", nodes)) == messages(recorded)
