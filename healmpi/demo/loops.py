@@ -20,6 +20,8 @@ STEP_S = 0.05
 
 RATE_ALONE = 0.004
 RATE_OF_PEERS = 0.008
+"""Each is the best for this tiny model. With your own, begin with the rate of one process."""
+
 WARM_UP_SHARE = 0.05
 CHECKPOINT_EVERY_S = 1.0
 STEPS_PER_REPORT = 20
