@@ -1,13 +1,15 @@
 """The squared distance of each model from the mean of all, with the same bits on any ranks.
 
 Models stay on their ranks. They are added as fixed-point numbers, whose sum does not depend on the
-order, so a single reduction of the size of a model gives every rank the same mean.
+order, so every rank gets the same mean. Large models are added piece by piece, which needs no copy
+of a model, and not at all if their checksums show that all nodes hold the same one.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
@@ -16,16 +18,28 @@ from healmpi.faults.boundary import FaultBoundary
 BLOCK_FLOATS = 2**16
 """Small models are processed together, up to this many floats at a time."""
 
+PIECE_FLOATS = 2**18
+"""Larger models are cut into pieces of this many floats, with one reduction for each."""
+
 LARGEST_SHIFT = 120
 """Scaling by more than this power of two would overflow in float32."""
 
+WHOLE_FROM = 2.0**23
+"""Every float32 of at least this magnitude is a whole number."""
+
+ABOVE_CHECKSUMS = 2**32
+
 
 def squared_distances(
-    models: Sequence[np.ndarray], size: int, transport: FaultBoundary
+    models: Sequence[np.ndarray],
+    size: int,
+    transport: FaultBoundary,
+    checksums: Mapping[int, int] | None = None,
 ) -> np.ndarray:
     """Return float64 [models]; all NaN if any model is not finite. Called on all ranks together.
 
-    models: those of the live nodes of this rank, float32 [size] each
+    - models: those of the live nodes of this rank, float32 [size] each
+    - checksums: id of an array -> its CRC-32, as far as it is known already
     """
     # Clients of a hub often hold the same array.
     unique = list({id(model): model for model in models}.values())
@@ -41,19 +55,58 @@ def squared_distances(
     if not count or not np.isfinite(largest):
         return np.full(len(models), np.nan)
 
-    shift = min(LARGEST_SHIFT, 62 - count.bit_length() - math.frexp(largest)[1])
-    total = np.zeros(size, np.int64)
-    for rows, block in _blocks(unique, size):
-        whole = (block * np.float32(2.0**shift)).astype(np.int64)
+    scale = 2.0 ** min(LARGEST_SHIFT, 62 - count.bit_length() - math.frexp(largest)[1])
+    if size > PIECE_FLOATS and _are_all_equal(unique, checksums or {}, transport):
+        return np.full(len(models), _rounding_error(unique[0], scale) if unique else 0.0)
+
+    distances = np.zeros(len(unique))
+    for start in range(0, size, PIECE_FLOATS):
+        length = min(PIECE_FLOATS, size - start)
+        pieces = [model[start : start + length] for model in unique]
+        total = transport.add_up(_fixed_point_sum(pieces, copies, length, scale))
+        mean = (total / (count * scale)).astype(np.float32)
+        for rows, block in _blocks(pieces, length):
+            apart = (block - mean).astype(np.float64)
+            distances[rows] += np.square(apart, out=apart).sum(axis=1)
+    return distances[places]
+
+
+def _fixed_point_sum(
+    pieces: Sequence[np.ndarray], copies: np.ndarray, length: int, scale: float
+) -> np.ndarray:
+    """The sum of the scaled pieces: int64 [length]. copies: how often each piece counts."""
+    total = np.zeros(length, np.int64)
+    for rows, block in _blocks(pieces, length):
+        whole = (block * np.float32(scale)).astype(np.int64)
         is_single = len(whole) == 1 and copies[rows.start] == 1
         total += whole[0] if is_single else np.einsum("i,ij->j", copies[rows], whole)
-    mean = (transport.add_up(total) / count * 2.0**-shift).astype(np.float32)
+    return total
 
-    found = np.zeros(len(unique))
-    for rows, block in _blocks(unique, size):
-        apart = (block - mean).astype(np.float64)
-        found[rows] = np.square(apart, out=apart).sum(axis=1)
-    return found[places]
+
+def _are_all_equal(
+    models: Sequence[np.ndarray], checksums: Mapping[int, int], transport: FaultBoundary
+) -> bool:
+    """Whether the models of all ranks have the same CRC-32. Called on all ranks together."""
+    seen: set[int] = set()
+    for model in models:
+        seen.add(checksums.get(id(model)) or zlib.crc32(np.ascontiguousarray(model).data))
+        if len(seen) > 1:
+            break
+    highest = transport.allreduce(max(seen, default=0))
+    lowest = -transport.allreduce(-min(seen, default=ABOVE_CHECKSUMS))
+    return lowest == highest
+
+
+def _rounding_error(model: np.ndarray, scale: float) -> float:
+    """The squared distance of a model from its fixed-point form, which is the mean of its copies."""
+    error = 0.0
+    for start in range(0, len(model), BLOCK_FLOATS):
+        magnitudes = np.abs(model[start : start + BLOCK_FLOATS])
+        if magnitudes.min() < WHOLE_FROM / scale:
+            scaled = magnitudes * np.float32(scale)
+            lost = (scaled - np.trunc(scaled)).astype(np.float64)
+            error += np.square(lost, out=lost).sum()
+    return error / scale**2
 
 
 def _blocks(models: Sequence[np.ndarray], size: int) -> Iterator[tuple[slice, np.ndarray]]:

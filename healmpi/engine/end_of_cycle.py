@@ -122,6 +122,8 @@ class EndOfCycle(ABC):
         self.tail_s = 0.0
         # Averaged models that their nodes no longer held, with their results at the last evaluation.
         self._evaluated: list[tuple[np.ndarray, Evaluation]] = []
+        # Id of an array that a node held at the last evaluation -> its CRC-32.
+        self._checksums: dict[int, int] = {}
         self._labels_of: dict[int, np.ndarray] = {}
         self._common_hubs = -1
         average = config.chosen.average
@@ -249,7 +251,13 @@ class EndOfCycle(ABC):
                 own[row] = measured
         # Clients of a hub often hold the same array.
         unique = {id(model): model for model in models.values()}
-        crc = {key: zlib.crc32(learner.completed(model).data) for key, model in unique.items()}
+        crc = {}
+        self._checksums = {}
+        for key, model in unique.items():
+            completed = learner.completed(model)
+            crc[key] = zlib.crc32(completed.data)
+            if completed is model:
+                self._checksums[key] = crc[key]
         crcs = [crc[id(model)] for model in models.values()]
         evaluations.add([*map(self._recorder.index, models)], found, own, crcs)
 

@@ -75,7 +75,10 @@ class JointEndOfCycle(EndOfCycle):
             }
             found = np.full(len(self._population.hosted), np.nan, np.float32)
             size = self._learner.size
-            found[list(models)] = squared_distances([*models.values()], size, transport)
+            found[list(models)] = squared_distances(
+                [*models.values()], size, transport, self._checksums
+            )
+            self._checksums = {}  # other arrays may get these ids
             recorder.measures["consensus_distance"] = found
 
     # Reporting.

@@ -18,6 +18,7 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - codecs: packing and unpacking a model, compared with a copy.
 - ledger: CIDs and proofs, compared with SHA-256.
 - memory: time and memory of runs on files of 100 MB and 1 GB.
+- scoring: time and memory of scoring a large model, compared with a cycle without.
 - tables: reading a csv file of 200 MB, compared with pandas.
 - merging: time and memory of merging and verifying a thousand parts.
 - trace: a run with `--trace`, compared with the same run without.
@@ -33,7 +34,7 @@ from pathlib import Path
 from costs.common import machine
 
 GROUPS = (
-    *("floor", "device", "scaling", "algorithms", "clock"),
+    *("floor", "device", "scaling", "algorithms", "clock", "scoring"),
     *("messaging", "crowds", "codecs", "ledger", "memory", "tables", "merging", "trace"),
 )
 

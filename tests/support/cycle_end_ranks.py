@@ -8,7 +8,7 @@ from healmpi.algorithms.averages.mean import Mean
 from healmpi.clocks.lockstep.mpi import MpiTransport
 from healmpi.clocks.lockstep.transport import LocalTransport
 from healmpi.engine.common_hubs import count_candidates
-from healmpi.engine.consensus import squared_distances
+from healmpi.engine.consensus import PIECE_FLOATS, squared_distances
 from healmpi.transport.interface import blocks
 
 NODES = 7
@@ -41,6 +41,15 @@ for last in (0.0, -1e30, np.inf, -np.nan):
         squared_distances(models, 3, alone)[hosted],
     )
     assert np.isnan(squared_distances(models, 3, alone)).all() == (not np.isfinite(last))
+
+# Large models: all are equal, the last or the first differs, or only the first rank has any.
+size = PIECE_FLOATS + 5
+for values in ([1] * NODES, [1] * (NODES - 1) + [2], [2] + [1] * (NODES - 1), [1], [1, 2]):
+    models = [np.full(size, value, np.float32) for value in values]
+    mine = slice(hosted.start, hosted.stop)
+    distances = squared_distances(models[mine], size, transport)
+    np.testing.assert_array_equal(distances, squared_distances(models, size, alone)[mine])
+    np.testing.assert_allclose(distances, size * (values - np.mean(values))[mine] ** 2, rtol=1e-5)
 
 transport.finish()
 print("all agree")

@@ -476,7 +476,10 @@ def distinct(vectors: Sequence[np.ndarray]) -> tuple[list[np.ndarray], list[int]
     places: dict[int, int] = {}
     vectors = [*vectors]  # the rows of an array are new objects each time
     # Many nodes hold the same array, which is then compared only once.
-    for key, vector in {id(vector): vector for vector in vectors}.items():
+    arrays = {id(vector): vector for vector in vectors}
+    if len(arrays) == 1:
+        return [vectors[0]], [0] * len(vectors)
+    for key, vector in arrays.items():
         bits, like = vector.view(np.uint32), by_checksum.setdefault(zlib.crc32(vector.data), [])
         same = (place for place in like if np.array_equal(found[place].view(np.uint32), bits))
         places[key] = next(same, len(found))

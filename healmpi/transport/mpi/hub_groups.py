@@ -140,6 +140,18 @@ class MpiGroupBackend:
                     [reduction.vectors[member] for member in reduction.members], reduction.counted
                 )
             return
+        averaged = self._average_received(reduction)
+        # The scatter is complete. Its buffers go before the gather takes as much memory again.
+        collectives.received = None
+        collectives.buffers.clear()
+        if self._sliced:
+            self._start_gather(reduction, averaged)
+        else:
+            collectives.result = averaged
+
+    def _average_received(self, reduction: Reduction) -> np.ndarray | None:
+        """Complete the scatter, and average what it has brought to this rank."""
+        collectives: _Collectives = reduction.handle
         assert collectives.received is not None
         collectives.requests.pop().Wait()  # cannot hang: all ranks of the group have started it
         rows = self._checked(
@@ -149,13 +161,7 @@ class MpiGroupBackend:
         )
         row_of = dict(zip(reduction.by_rank, rows, strict=True))
         sums = functools.partial(self._gather_sums, collectives) if self._average.measures else None
-        averaged = self._average(
-            [row_of[one] for one in reduction.members], reduction.counted, sums
-        )
-        if self._sliced:
-            self._start_gather(reduction, averaged)
-        else:
-            collectives.result = averaged
+        return self._average([row_of[one] for one in reduction.members], reduction.counted, sums)
 
     def _gather_sums(self, collectives: _Collectives, own: np.ndarray) -> np.ndarray:
         """Gather the block sums of all ranks, in order: float64 [rows, blocks]. Raises StepTimeout.
