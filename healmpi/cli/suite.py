@@ -101,7 +101,7 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
     given = options.file, options.overrides, ranks.size, options.only, options.out
     suite = running.loaded_suite(lambda: suites.load(*given), ranks)
     if options.list:
-        return _list(options) if ranks.rank == 0 else VALID
+        return _list(options, ranks.size) if ranks.rank == 0 else VALID
     from healmpi.runs import run_suite
     from healmpi.runs.final_lines import conclude_suite
 
@@ -110,12 +110,12 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
     return process.exit_code_of(ranks, code)
 
 
-def _list(options: argparse.Namespace) -> int:
+def _list(options: argparse.Namespace, ranks: int = 1) -> int:
     from healmpi.runs.final_lines import listing
 
     if options.tune:
         raise UsageError("--tune", True, "it cannot be combined with --list")
-    suite = suites.load(options.file, options.overrides, only=options.only, out=options.out)
+    suite = suites.load(options.file, options.overrides, ranks, options.only, options.out)
     for text in notes_on(experiment.config for experiment in suite.experiments):
         process.note(text)
     print(listing(suite, options.out, options.verify))

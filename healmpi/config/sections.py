@@ -383,6 +383,12 @@ class ResultsSection(Section):
     save_models: bool = option(
         False, "Whether to store the final model of each node.", decides=RECORD
     )
+    headline: bool = option(
+        False,
+        "Whether to record the figures of class C: the speed of a cycle beside that of a plain "
+        "MPI_Allreduce, and the time to heal. Only in lockstep, see docs/rules.md.",
+        decides=RECORD,
+    )
     trackers: tuple[str, ...] = option(
         (),
         "Experiment trackers that show the scores during the run (in real time, scores are known "

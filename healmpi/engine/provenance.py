@@ -15,7 +15,7 @@ import sys
 from importlib import metadata
 from pathlib import Path
 
-from healmpi.machine import cores
+from healmpi.machine import cores, memory
 from healmpi.results.commit import PACKAGE, commit
 from healmpi.version import __version__
 
@@ -113,6 +113,7 @@ def of_rank(threads: int) -> dict[str, str | int | float]:
         "pid": os.getpid(),
         "cores": len(cores.GIVEN),
         "threads": threads,
+        "peak_memory_bytes": memory.peak_bytes(),
     }
     return known | {
         "binding": cores.as_text(),

@@ -32,6 +32,11 @@ def available_bytes() -> float:
     return max(0, min(found))
 
 
+def peak_bytes() -> int:
+    """The largest resident memory that this process has had; 0 if unknown."""
+    return _kilobytes("/proc/self/status").get("VmHWM", 0)
+
+
 def require(count: float, what: str) -> None:
     """Raise MemoryError unless so many bytes are available, before the system kills the process."""
     if count > _NEGLIGIBLE_BYTES and count > (available := available_bytes()):

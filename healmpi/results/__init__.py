@@ -14,6 +14,7 @@
     merged_file     writes the contents of OUT
     blocks          reads the same cycles of all parts
     verdict         decides on VALID or INVALID, computes figures of merit
+    headline        computes the figures of class C, and warns if ranks shared cores
     privacy         adds up the epsilon that nodes have spent
     info            `healmpi info`
     verify          `healmpi verify`

@@ -21,7 +21,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.16"
+SCHEMA_VERSION = "1.17"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -362,7 +362,7 @@ _RANKS = (
     *_scales("rank"),
     Column("state", "i1", _RANK, "index", 0, "state of the rank's part file: index into the attribute `states`"),
     Column("survivors_finished", "i1", _RANK, "bool", 0, "whether all nodes of the rank that had not crashed finished the run"),
-    Column("first_node", "i4", _RANK, "node", -1, "first hosted node; the others follow it, unless /provenance has `rank_of_nodes`; -1: none or no part"),
+    Column("first_node", "i4", _RANK, "node", -1, "first hosted node; without `rank_of_nodes` the others follow; -1: none or no part"),
     Column("node_count", "i4", _RANK, "node", 0, "number of hosted nodes; 0: none, or no readable part"),
     Column("cycles", "i4", _RANK, "cycle", 0, "number of cycles that the rank wrote"),
     Column("host", _TEXT, _RANK, "text", b"", "host name"),
@@ -370,6 +370,9 @@ _RANKS = (
     Column("startup_s", "f8", _RANK, "s", np.nan, "wall time of the start-up"),
     Column("checkpoint_s", "f8", _RANK, "s", np.nan, "wall time of saving checkpoints"),
     Column("tail_s", "f8", _RANK, "s", np.nan, "wall time after the last cycle: writing it, and waiting for other ranks that do so"),
+    Column("peak_memory_bytes", "i8", _RANK, "B", 0, "largest resident memory of the process up to the last cycle, libraries included"),
+    Column("model_bytes", "i8", _RANK, "B", 0, "size of a model; only with `results.headline`"),
+    Column("allreduce_s", "f8", _RANK, "s", np.nan, "see the figure of merit; it is the same for all ranks"),
     Column("damage", _TEXT, _RANK, "text", b"", "what is wrong with the rank's part file; empty: nothing"),
     Column("incident", _TEXT, _RANK, "text", b"", "real time: the death or the longest silence of the rank, in a sentence; empty: none"),
 )  # fmt: skip
@@ -458,6 +461,16 @@ _OTHER_FIGURES = {
         "hub groups whose members detected that the coordinator had given them different member lists; only if there were any"),
 }  # fmt: skip
 
+HEADLINE_FIGURES = {
+    "peak_memory_mb": ("MB", "largest `peak_memory_bytes` of a rank; this and the following figures need `results.headline`"),
+    "healing_cycles": ("cycle", "cycles from the first fault until all hubs average together again and each live node gets an average"),
+    "healing_s": ("s", "wall time of the `healing_cycles`, without evaluation"),
+    "allreduce_s": ("s", "median wall time of a plain MPI_Allreduce of one model for each rank; only on several ranks"),
+    "allreduce_gb_per_s": ("GB/s", "size of one model for each rank, divided by `allreduce_s`"),
+    "cycle_s": ("s", "median wall time of a cycle before the first fault in which each node gets an average, without evaluation"),
+    "averaged_gb_per_s": ("GB/s", "the headline figure: size of the models that are trained in such a cycle, divided by `cycle_s`"),
+}  # fmt: skip
+
 
 def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str, Column]:
     """The figures of merit that a run can have, by name, in their order.
@@ -489,6 +502,7 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
         f"honest_{mean}": (main.unit, f"`{mean}` over the nodes that are not Byzantine; {only}"),
         f"honest_{main.name}_{last}": (main.unit, f"`{main.name}_{last}` over the nodes that are not Byzantine; {only}"),
         **_OTHER_FIGURES,
+        **HEADLINE_FIGURES,
     }  # fmt: skip
     return {
         name: Column(name, "f8", (), unit, np.nan, doc) for name, (unit, doc) in declared.items()

@@ -15,7 +15,7 @@ import h5py
 import numpy as np
 
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, Byzantine
-from healmpi.results import custom_rule, privacy
+from healmpi.results import custom_rule, headline, privacy
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
@@ -73,6 +73,7 @@ def conclude(file: h5py.File) -> Conclusion:
     diverged, notes = _diverged(file, survey)
     spent, remarks = privacy.conclude(file)
     notes += _history(file) + remarks + _untrained(file) + custom_rule.notes(file)
+    notes += headline.notes(file)
     return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey, **spent))
 
 
@@ -354,6 +355,7 @@ def _figures(file: h5py.File, survey: _Survey, **spent: float) -> list[FigureOfM
         | _work(file, survey)
         | _groups(file)
         | _ledger(file, survey)
+        | headline.figures(file)
     )
     if _had_byzantine(file, np.inf):
         values |= _honest_learning(file) | _honest_hubs(file)

@@ -10,11 +10,11 @@ import sys
 import textwrap
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from healmpi import settings
-from healmpi.results import info
-from healmpi.results.schema import FigureOfMerit, ResultsError
+from healmpi.results import info, printable
+from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
 from healmpi.runs.process import FAULT, INVALID, USAGE, VALID, say
 from healmpi.runs.run_suite import OPEN, Outcome, result_path, state
@@ -68,8 +68,30 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
         f"{runs} experiments: {runs - failed - invalid - elsewhere} valid, {invalid} invalid, "
         f"{failed} failed{running}"
     )
+    for one in outcomes:
+        if one.experiment.config.results.headline and one.failure is None and not one.elsewhere:
+            _print_headline(result_path(one.experiment, folder))
     sys.stdout.flush()
     return FAULT if failed else INVALID if invalid else VALID
+
+
+def _print_headline(path: Path) -> None:
+    """Print the figures of `results.headline` in a file that has just been checked."""
+    lines, (reasons, figures) = info.with_conclusion(path, _conditions, new=True)
+    print(f"\n{path.stem}: " + "\n".join(map(settings.wrapped, lines)))
+    print_verdict(reasons, [figure for figure in figures if figure.name in HEADLINE_FIGURES])
+
+
+def _conditions(file: Any) -> list[str]:
+    """Lines with the size of a run, and what limits the meaning of its times."""
+    nodes, ranks = int(file.attrs["nodes"]), int(file.attrs["ranks"])
+    notes = list(file["summary"].attrs.get("notes", ()))
+    if nodes != ranks:
+        notes.append("machines are compared with one node on each rank")
+    if len(file["faults/cycle"]) and "healing_s" not in file["summary"]:
+        notes.append("the run did not heal before its end")
+    size = f"{settings.plural(nodes, 'node')} on {settings.plural(ranks, 'rank')}"
+    return [size, *(f"note: {printable(note)}" for note in notes)]
 
 
 class Row(NamedTuple):

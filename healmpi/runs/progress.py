@@ -19,6 +19,7 @@ from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.machine import cores
 from healmpi.results.folder import PartsFolder
+from healmpi.results.headline import NOT_MEANINGFUL
 from healmpi.runs.launchers import in_notebook
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
@@ -148,7 +149,7 @@ def _crowded(config: Config, ranks: Ranks) -> str:
         return lost and f"note: {lost}"
     each = "1 thread" if threads == 1 else f"{threads} threads"
     what = f"{here} ranks with {each} each share {there} cores"
-    return f"note: {what}, so the times are not meaningful"
+    return f"note: {what}, {NOT_MEANINGFUL}"
 
 
 def _sizes(config: Config) -> str:

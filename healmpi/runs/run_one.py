@@ -228,6 +228,7 @@ def _run(
     with ranks.fail_together():
         writer = rank_part.opened(prepared, ranks, folder, run_id, saved)
     with _closing(writer):
+        baseline = _baseline(prepared, ranks) if config.results.headline else {}
         transport = _transport(prepared, ranks)
         real: RealTimeRun | None = None
         if isinstance(prepared.clock, RealTimeClock):
@@ -256,7 +257,7 @@ def _run(
             taps.put_on(host, transport, prepared.learner, writer, saver)
         host.run()
         host.finish()
-        facts: dict[str, Any] = transport.facts.counts | saver.seconds()
+        facts: dict[str, Any] = transport.facts.counts | saver.seconds() | baseline
         faults = list(
             itertools.chain(*filter(None, ranks.allgather(transport.facts.faults or None)))
         )
@@ -273,6 +274,16 @@ def _run(
             with ranks.fail_together():
                 if ranks.leads:
                     real.complete_dead(end, faults)
+
+
+def _baseline(prepared: Prepared, ranks: Ranks) -> dict[str, float]:
+    """The facts that results/headline.py needs. Called on all ranks together."""
+    facts: dict[str, float] = {"model_bytes": 4 * prepared.model_size}
+    if ranks.size > 1:
+        from healmpi.transport.mpi.baseline import allreduce_seconds  # needs mpi4py
+
+        facts["allreduce_s"] = allreduce_seconds(prepared.model_size)
+    return facts
 
 
 def _transport(prepared: Prepared, ranks: Ranks) -> Transport:

@@ -22,6 +22,13 @@ of `base` and `axes`.
 An experiment is named after its values on all axes: heal-crash20-s1. Seeds vary slowest, so a suite
 that is stopped early has all algorithms with fewer seeds.
 
+Options in the table `per_rank` grow with the job, and count as part of `base`. Their value is
+each * ranks + plus, rounded down, or else `least` if that is more:
+
+    [per_rank]
+    "run.nodes" = { each = 1, least = 4 }
+    "topology.view_size" = { each = 1, plus = -1, least = 3 }
+
 The tables `tuning` and `tuned` are described in tuning_file.py.
 """
 
@@ -54,7 +61,7 @@ SHORT = {"algorithm": ("run.algorithm", ""), "nodes": ("run.nodes", "n"), "seed"
 
 LABEL = re.compile(r"[A-Za-z0-9._+]+(-[A-Za-z0-9._+]+)*")
 
-KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned")
+KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned", "per_rank")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +126,7 @@ def from_table(
     - folder: where relative paths start
     - last: changes the tables of each experiment, after everything else
     """
-    places, removed = _places(table), {}
+    places, removed = _places(table, ranks), {}
     if only and name in earlier_names.REMOVED_EXPERIMENTS:
         removed = _places(tomllib.loads(earlier_names.REMOVED_EXPERIMENTS[name]))
     known, tuned, experiments = places | removed, _tuning(table, out), []
@@ -145,7 +152,7 @@ class Trials:
         self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
     ):
         table = read(name, only)
-        places, found = _places(table), _tuning(table, out)
+        places, found = _places(table, ranks), _tuning(table, out)
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
         self._tuning = found
@@ -193,7 +200,7 @@ def folder_of(name: str) -> Path | None:
     return None if name in shipped() else path_of(name).parent
 
 
-def _places(table: dict[str, Any]) -> dict[str, _Place]:
+def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, _Place]:
     """Return the combinations of a suite file by name, in the order in which they run."""
     for key in table:
         if key not in KEYS:
@@ -206,7 +213,7 @@ def _places(table: dict[str, Any]) -> dict[str, _Place]:
     if not axes:
         allowed = "expected at least one axis, since experiments are named after their values"
         raise UsageError("axes", {}, allowed)
-    base, exclusions = _table(table, "base"), _exclusions(table, axes)
+    base, exclusions = _base(table, ranks), _exclusions(table, axes)
     places: dict[str, _Place] = {}
     for choice in itertools.product(*(axis.values for axis in slow_first)):
         chosen = {axis.name: value for axis, value in zip(slow_first, choice, strict=True)}
@@ -306,6 +313,27 @@ def _table(table: dict[str, Any], key: str) -> dict[str, Any]:
     if not isinstance(found, dict):
         raise UsageError(key, found, "expected a table")
     return found
+
+
+def _base(table: dict[str, Any], ranks: int) -> dict[str, Any]:
+    """The common sections, with the options of `per_rank` for this number of ranks."""
+    base = dict(_table(table, "base"))
+    for option, growth in _table(table, "per_rank").items():
+        section, _, field = option.partition(".")
+        if not (field and _is_growth(growth)):
+            example = '"run.nodes" = { each = 1, plus = 0, least = 4 }'
+            allowed = f"expected an entry such as {example}, with numbers up to 1e9"
+            raise UsageError(f"per_rank.{option}", growth, allowed)
+        grown = growth["each"] * ranks + growth.get("plus", 0)
+        value = int(max(grown, growth.get("least", 0)))
+        base[section] = _table(base, section) | {field: value}
+    return base
+
+
+def _is_growth(given: Any) -> bool:
+    if not isinstance(given, dict) or given.keys() - {"plus", "least"} != {"each"}:
+        return False
+    return all(type(number) in (int, float) and abs(number) <= 1e9 for number in given.values())
 
 
 def _axis(name: str, given: Any) -> _Axis:

@@ -25,6 +25,7 @@ from healmpi.results import info, integrity, merge, verdict
 from healmpi.results.folder import PartsFolder
 from healmpi.results.schema import (
     FIGURES,
+    HEADLINE_FIGURES,
     PART_TABLES,
     PHASES,
     ROBUST,
@@ -129,6 +130,7 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         "startup_s": 1,
         "checkpoint_s": 1.0,
         "tail_s": 1.0,
+        "peak_memory_bytes": 9,
         "odd_s": 2.0,
         "pid": 3,
         "word": "w",
@@ -205,6 +207,9 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         "models_unproven",
     )
     simulated |= {f"summary/{name}" for name in FIGURES if name.startswith(of_ledger)}
+    # tests/results/test_headline.py has these.
+    simulated |= {f"summary/{name}" for name in HEADLINE_FIGURES}
+    simulated |= {"ranks/model_bytes", "ranks/allreduce_s"}
     assert set(seen) == set(declared) - {"ranks/damage", "ranks/incident"} - simulated, (
         "a complete run has every declared dataset"
     )

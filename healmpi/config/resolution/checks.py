@@ -109,6 +109,9 @@ def _check_clock(draft: Draft, chosen: Chosen) -> None:
         plan.check_without_time(faults, no_time)
     if draft.sections["evaluation"].every_s and kind == LOCKSTEP:
         raise draft.sections["evaluation"].refusal("every_s", f"expected 0{no_time}")
+    if draft.sections["results"].headline and not (kind == LOCKSTEP and chosen.rule.learns):
+        allowed = f"expected false unless the run trains models and clock.kind is {LOCKSTEP!r}"
+        raise draft.sections["results"].refusal("headline", allowed)
     check_asynchronous(draft)
 
 

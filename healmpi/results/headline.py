@@ -1,0 +1,105 @@
+"""The figures by which machines are compared, and whether times mean anything (docs/rules.md).
+
+A cycle is *whole* if the run has all its hubs, they average together, and all live nodes get an
+average. Whole cycles before the first fault give the speed, and the first one after it ends the
+healing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from typing import NamedTuple
+
+import h5py
+import numpy as np
+
+from healmpi.results.hosting import as_index, of_ranks
+from healmpi.results.schema import PHASES
+from healmpi.results.writer import row_ranges
+from healmpi.settings import plural
+
+NOT_MEANINGFUL = "so the times are not meaningful"
+
+FIRST_TIMED_CYCLE = 2
+"""In cycle 1 the ranks map their memory and open their connections."""
+
+
+class _Cycles(NamedTuple):
+    """Arrays with a value for each cycle.
+
+    - seconds: wall time of the slowest rank, without evaluation
+    - trained: number of nodes that have trained
+    """
+
+    seconds: np.ndarray
+    trained: np.ndarray
+    is_whole: np.ndarray
+
+
+def figures(file: h5py.File) -> dict[str, float]:
+    """The figures of `results.headline`; none for a run without it, or an incomplete one."""
+    ranks = file["ranks"]
+    if "model_bytes" not in ranks or not file.attrs["complete"]:
+        return {}
+    model_gb = ranks["model_bytes"][0] / 1e9
+    found = {"peak_memory_mb": ranks["peak_memory_bytes"][:].max() / 1e6}
+    if "allreduce_s" in ranks:
+        found["allreduce_s"] = ranks["allreduce_s"][0]
+        found["allreduce_gb_per_s"] = file.attrs["ranks"] * model_gb / found["allreduce_s"]
+
+    cycles = _cycles(file)
+    numbers = file["cycles/cycle"][:]
+    faults = file["faults/cycle"][:][file["faults/kind"][:] != b"none"]
+    is_before = numbers < min(faults, default=np.inf)
+    is_timed = cycles.is_whole & is_before & (numbers >= FIRST_TIMED_CYCLE)
+    if is_timed.any():
+        found["cycle_s"] = np.median(cycles.seconds[is_timed])
+        models = np.median(cycles.trained[is_timed])
+        found["averaged_gb_per_s"] = models * model_gb / found["cycle_s"]
+    if (whole_again := np.flatnonzero(cycles.is_whole[~is_before])).size:
+        found["healing_cycles"] = whole_again[0] + 1
+        found["healing_s"] = cycles.seconds[~is_before][: whole_again[0] + 1].sum()
+    return found
+
+
+def _cycles(file: h5py.File) -> _Cycles:
+    group = file["cycles"]
+    first, count = (file["ranks"][name][:].tolist() for name in ("first_node", "node_count"))
+    hosted = of_ranks(file["provenance"].attrs, int(file.attrs["nodes"]), first, count)
+    phases = [phase != "evaluation" for phase in PHASES]
+    hub_count = file.attrs["hub_count"]
+    with_small_group = file["groups/cycle"][:][file["groups/size"][:] < hub_count]
+    blocks = []
+    for start, stop in row_ranges([group["seconds"]]):
+        of_nodes = group["seconds"][start:stop][:, :, phases].sum(axis=2)
+        seconds = np.max([of_nodes[:, as_index(nodes)].sum(axis=1) for nodes in hosted], axis=0)
+        alive = group["alive"][start:stop] != 0
+        is_stale = alive & (group["staleness"][start:stop] != 0)
+        has_hubs = group["is_hub"][start:stop].sum(axis=1) >= hub_count
+        are_apart = np.isin(group["cycle"][start:stop], with_small_group)
+        is_whole = alive.any(axis=1) & ~is_stale.any(axis=1) & has_hubs & ~are_apart
+        blocks.append(_Cycles(seconds, group["trained"][start:stop].sum(axis=1), is_whole))
+    return _Cycles(*map(np.concatenate, zip(*blocks, strict=True)))
+
+
+def notes(file: h5py.File) -> list[str]:
+    """A warning about the first host whose ranks had more threads than cores, if there is one."""
+    names = "host", "threads", "cores", "binding"
+    if not all(name in file["ranks"] for name in names):
+        return []
+    threads_on = Counter[bytes]()
+    cores_of_a_rank = Counter[bytes]()  # a lower bound, in case a long binding was cut off
+    cores_on = defaultdict[bytes, set[int]](set)
+    columns = [file["ranks"][name][:].tolist() for name in names]
+    for host, threads, cores, binding in zip(*columns, strict=True):
+        threads_on[host] += threads
+        cores_of_a_rank[host] = max(cores_of_a_rank[host], cores)
+        for first, last in re.findall(rb"(\d{1,5})(?:-(\d{1,5}))?", binding):
+            cores_on[host].update(range(int(first), int(last or first) + 1))
+    for host, threads in threads_on.items():
+        cores = max(len(cores_on[host]), cores_of_a_rank[host])
+        if threads > cores:
+            where = f"{plural(cores, 'core')} on {host.decode(errors='replace')}"
+            return [f"{threads} threads shared {where}, {NOT_MEANINGFUL}"]
+    return []

@@ -1,0 +1,116 @@
+"""The figures of class C equal those worked out by hand, and the class ends with them."""
+
+import h5py
+import pytest
+from launch import healmpi_mpi, sets
+from results_sample import config, finish, group_row, open_writer, random_run, write_run
+
+from healmpi.config.configuration import Config
+from healmpi.results import info, merge
+from healmpi.results.schema import HEADLINE_FIGURES, PHASES
+from healmpi.results.writer import FaultRow
+from healmpi.runs import suite_file
+from healmpi.settings import UsageError
+
+SECONDS = [50, 2, 4, 9, 10, 20, 40]
+FACTS = {"model_bytes": 2 * 10**9, "allreduce_s": 0.5, "peak_memory_bytes": 7 * 10**6}
+
+
+def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]:
+    """Three nodes on two ranks, with a fault in cycle 5. The arguments are cycles."""
+    rows = random_run(folder, cycles=len(SECONDS))
+    for of_rank in rows:
+        for row, seconds in zip(of_rank, SECONDS, strict=True):
+            row.seconds[:] = 0
+            row.seconds[:, PHASES.index("train")] = seconds / 2  # rank 0 has two nodes
+            row.seconds[:, PHASES.index("evaluation")] = 1000
+            row.trained[:] = True
+            row.staleness[:] = row.cycle in stale
+            row.is_hub[:] = row.cycle not in without_hub
+    groups = [group_row(cycle=cycle, members=(0,)) for cycle in apart]
+    faults = [FaultRow(5, 2, 0, "crash", "start")]
+    out = write_run(folder / "a.h5", rows, groups, faults, rank_facts=FACTS)
+    _, figures = info.conclusion(merge.merge(out, remove_parts=True))
+    return {figure.name: figure.value for figure in figures if figure.name in HEADLINE_FIGURES}
+
+
+@pytest.mark.parametrize("flaw", ["stale", "without_hub", "apart"])
+def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
+    assert figures_with(tmp_path, **{flaw: (4, 5)}) == {
+        "peak_memory_mb": 7,
+        "healing_cycles": 2,
+        "healing_s": 10 + 20,
+        "allreduce_s": 0.5,
+        "allreduce_gb_per_s": 2 * 2 / 0.5,
+        "cycle_s": 3,
+        "averaged_gb_per_s": 3 * 2 / 3,
+    }
+
+
+def test_a_run_that_does_not_heal_has_no_time_to_heal(tmp_path):
+    assert "healing_s" not in figures_with(tmp_path, stale=(5, 6, 7))
+
+
+@pytest.mark.parametrize(
+    ("host", "binding", "expected"),
+    [
+        ("a", "2-3", []),
+        ("b", "0-1", []),
+        ("a", "1,5", ["4 threads shared 3 cores on a, so the times are not meaningful"]),
+    ],
+)
+def test_the_file_warns_if_ranks_shared_their_cores(host, binding, expected, tmp_path):
+    out = tmp_path / "a.h5"
+    places = [{"host": "a", "binding": "0-1"}, {"host": host, "binding": binding}]
+    for rank, (row,) in enumerate(random_run(out, counts=(1, 1), cycles=1)):
+        writer = open_writer(out, rank, 2, range(rank, rank + 1), 2, config(1, 2))
+        writer.append(row, [], [])
+        finish(writer, 1, rank_facts={"threads": 2, "cores": 2} | places[rank])
+    with h5py.File(merge.merge(out, remove_parts=True)) as file:
+        assert list(file["summary"].attrs.get("notes", ())) == expected
+
+
+@pytest.mark.parametrize("option", ["clock.kind=realtime", "run.algorithm=elevator"])
+def test_the_figures_need_models_and_lockstep(option):
+    with pytest.raises(UsageError, match=r"results\.headline"):
+        Config.load(None, ["results.headline=true", option]).resolve()
+
+
+@pytest.mark.parametrize(("ranks", "nodes", "hubs"), [(1, 4, 2), (5, 5, 2), (1001, 1001, 125)])
+def test_class_c_grows_with_the_ranks(ranks, nodes, hubs):
+    (experiment,) = suite_file.load("C", ranks=ranks).experiments
+    assert experiment.config.run.nodes == nodes
+    assert experiment.config.elevator.hub_count == hubs
+    assert experiment.config.topology.view_size == nodes - 1
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        "run.nodes = {each = 1}",
+        '"run.nodes" = 1',
+        '"run.nodes" = {least = 4}',
+        '"run.nodes" = {each = nan}',
+        '"run.nodes" = {each = "1"}',
+        '"run.nodes" = {each = 1, most = 4}',
+    ],
+)
+def test_a_wrong_entry_of_per_rank_is_refused(entry, tmp_path):
+    (tmp_path / "a.toml").write_text(f"[axes]\nseed = [1]\n[per_rank]\n{entry}")
+    with pytest.raises(UsageError, match=r"per_rank\.run"):
+        suite_file.load(str(tmp_path / "a.toml"))
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+def test_class_c_ends_with_its_figures_and_records_the_memory_of_each_rank(tmp_path):
+    small = sets("model.hidden=[10]")
+    done = healmpi_mpi("mpich", 4, "suite", "C", *small, "-o", "C", cwd=tmp_path)
+    assert done.code == 0, done.err
+    ending = done.out.partition("\nVALID\n")[2].splitlines()
+    assert [line.split()[1] for line in ending] == list(HEADLINE_FIGURES)
+    assert "FOM healing_cycles 1 cycle" in ending
+    with h5py.File(tmp_path / "C/heal-s1.h5") as file:
+        assert file["ranks/model_bytes"][0] == 4 * (101 * 10 + 11 * 10)
+        assert (file["ranks/peak_memory_bytes"][:] > 10**7).all()
+        assert file["ranks/communicators_created"][:].all()
