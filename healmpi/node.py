@@ -269,6 +269,7 @@ class Setup(NamedTuple):
       the model. All nodes share this table
     - lineage: receives what the rule records about its averages; None: nobody does
     - capacities: the true rates of all links, and who accepts no connections
+    - id_limit: all ids are below it. Under true churn it is larger than `nodes`; 0: the same
     """
 
     node: int
@@ -290,6 +291,7 @@ class Setup(NamedTuple):
     parameters: Mapping[str, tuple[int, int, tuple[int, ...]]] = {}
     lineage: Lineage | None = None
     capacities: Capacities = UNLIMITED
+    id_limit: int = 0
 
 
 class Rule(Stateful):
@@ -305,7 +307,8 @@ class Rule(Stateful):
     - message_vectors: names of the vectors in a message, each as long as the model, which is first
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
-    - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer`
+    - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer` and
+      with `faults.churn_ids = "new"`
     - sends_updates: it sends updates instead of whole models
     - sends_entries: a message has only some entries of a model
     - sends_slices: these entries are a slice that one node averages for all
@@ -560,6 +563,8 @@ class Rule(Stateful):
 class Node(Stateful):
     """A participant of the learning algorithm.
 
+    - id: its place in the run. Under true churn its overlay and rule have another id, see
+      faults/node_ids.py
     - wake: the next tick in which it must be called even if nothing arrives
     - training: it is training. The host sets this if training takes time.
     """

@@ -149,7 +149,7 @@ class AskingNode(Node):
 
     def _answer(self, tick: int, asking: Message) -> Message:
         assert self.rule is not None
-        head = self.id, asking.source, asking.cycle, tick
+        head = asking.target, asking.source, asking.cycle, tick
         if asking.kind == RESTARTED:
             return Message(OFFER, *head, None, self.updated_in or 0)
         return Message(HANDOVER, *head, *self.rule.hand_over())

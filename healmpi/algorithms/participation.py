@@ -76,8 +76,8 @@ class Draw(Configured):
     def takes_part(self, node: int, cycle: int, hubs: Collection[int] = ()) -> bool:
         """Whether this node takes part. hubs: nodes that it knows not to be clients."""
         places = self._places_in(cycle)
-        mine = places[node]
-        passed = [places[hub] for hub in hubs if places[hub] >= 0]
+        mine = places[node % self._nodes]
+        passed = self._eligible(hubs, places)
         return (
             0
             <= mine
@@ -87,8 +87,12 @@ class Draw(Configured):
     def share(self, cycle: int, hubs: Collection[int] = ()) -> float:
         """Return |S| / N, the share of clients that take part after C K is rounded down."""
         places = self._places_in(cycle)
-        clients = len(self._able) - sum(places[hub] >= 0 for hub in hubs)
+        clients = len(self._able) - len(self._eligible(hubs, places))
         return self._count(clients) / max(1, clients)
+
+    def _eligible(self, hubs: Collection[int], places: list[int]) -> set[int]:
+        """Return the positions of the eligible hubs. A newcomer has that of its predecessor."""
+        return {places[hub % self._nodes] for hub in hubs} - {-1}
 
     def _count(self, clients: int) -> int:
         # The small number corrects rounding errors: 0.29 * 100 is a little less than 29.

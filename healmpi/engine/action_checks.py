@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.config.catalogue import Chosen
+from healmpi.faults.node_ids import NodeIds
 from healmpi.messages import Message, numbered
 from healmpi.node import (
     NEVER,
@@ -37,12 +38,12 @@ _LARGEST_TICK = 2**48 - 1  # see transport/wire.py
 class ActionChecks:
     """Checks the actions of the nodes of one rank.
 
-    - nodes: number of nodes in the run
+    - ids: the ids of the nodes of the run
     - model_size: number of floats in a model
     """
 
-    def __init__(self, chosen: Chosen, nodes: int, model_size: int):
-        self._nodes, self._model_size = nodes, model_size
+    def __init__(self, chosen: Chosen, ids: NodeIds, model_size: int):
+        self._ids, self._model_size = ids, model_size
         self._vector_size = chosen.vector_size(model_size)
         self._kinds, self._of_overlay = frozenset(chosen.kinds), frozenset(chosen.topology.kinds)
         self._has_trained: set[int] = set()  # nodes that have returned Train in their cycle
@@ -65,9 +66,10 @@ class ActionChecks:
             )
         if type(event) is CycleStarted:
             self._has_trained.discard(node.id)
+        node_id = self._ids.id_at(node.id)
         for place, action in enumerate(actions):
             if type(action) is Message:
-                self._check_message(node.id, tick, end, action)
+                self._check_message(node_id, tick, end, action)
                 if type(action.payload) not in (NoneType, tuple, np.ndarray):
                     # Counters and codecs know no subclasses, and other ranks get none either.
                     actions[place] = action._replace(payload=np.asarray(action.payload))
@@ -79,7 +81,7 @@ class ActionChecks:
                     what = f"node {node.id} passes a gradient correction that is"
                     self._check_vector(what, action.correction, self._model_size)
             elif type(action) is EnterGroup:
-                self._check_group(node.id, action)
+                self._check_group(node_id, action)
             elif type(action) is not GroupReport:
                 raise Misuse(
                     f"node {node.id} returns {action!r}, "
@@ -118,9 +120,10 @@ class ActionChecks:
             raise Misuse(
                 f"{what}, which is not declared: add it to `kinds` of the topology or rule"
             )
-        if not (_is_whole(message.target) and 0 <= message.target < self._nodes):
+        if not (_is_whole(message.target) and 0 <= message.target < self._ids.limit):
             raise Misuse(
-                f"{what} to {message.target!r}, which is not a node id from 0 to {self._nodes - 1}"
+                f"{what} to {message.target!r}, "
+                f"which is not a node id from 0 to {self._ids.limit - 1}"
             )
         if message.source != node:
             raise Misuse(f"{what} with the source {message.source!r}: it must be the node's own id")
@@ -152,7 +155,7 @@ class ActionChecks:
         if (
             members != sorted(set(members))
             or node not in members
-            or not all(_is_whole(one) and 0 <= one < self._nodes for one in members)
+            or not all(_is_whole(one) and 0 <= one < self._ids.limit for one in members)
         ):
             raise Misuse(
                 f"{what} of {members}: members must be ascending node ids and include the node"

@@ -60,9 +60,7 @@ class Driver(ABC):
         self.ledger: Members | None = None
         chosen, size = self._config.chosen, self._learner.size if self._learner else 0
         self._is_custom = chosen.choices["topology"].own or chosen.choices["rule"].own
-        self._checks = (
-            ActionChecks(chosen, self._config.run.nodes, size) if self._is_custom else None
-        )
+        self._checks = ActionChecks(chosen, self._population.ids, size) if self._is_custom else None
         self._is_private = self._config.privacy.unit != NONE
         # Whether a tick is a unit of time, so that the results tell how long nodes are at work.
         self._is_timed = self._transport.clock.period > 0

@@ -319,6 +319,7 @@ class EndOfCycle(ABC):
         recorder, population, isolated = self._recorder, self._population, self._transport.isolated
         nodes = [population.nodes[node] for node in population.hosted]
         alive = [node.id not in isolated for node in nodes]
+        present = population.ids.present
         recorder.measures |= spending.columns(self._context)
         recorder.pass_on(
             self._sink,
@@ -331,7 +332,7 @@ class EndOfCycle(ABC):
             staleness=[
                 -1 if node.updated_in is None else cycle - node.updated_in for node in nodes
             ],
-            views=[node.view for node in nodes] if self._shows_views(cycle) else None,
+            views=[present(node.view) for node in nodes] if self._shows_views(cycle) else None,
             **self._simulated(nodes, tick),
         )
 

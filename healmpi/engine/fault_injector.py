@@ -66,8 +66,6 @@ class FaultInjector:
         self._cycle = self._tick = 0
         # Victims of this cycle whose ranks are killed, with kind and point of the crash.
         self._killed = list[tuple[int, str, str]]()
-        # Ids of the nodes that this cycle's newcomers may know.
-        self._known: list[int] | None = None
         boundary.attackers.hubs_of = lambda node: population.nodes[node].overlay.hubs()
         boundary.attackers.topology = population.topology
 
@@ -77,7 +75,7 @@ class FaultInjector:
 
     def begin_cycle(self, cycle: int, tick: int) -> None:
         """Carry out the faults that are due now, and prepare those due later in this cycle."""
-        self._cycle, self._tick, self._known = cycle, tick, None
+        self._cycle, self._tick = cycle, tick
         boundary, attackers = self._boundary, self._boundary.attackers
         boundary.begin_cycle()
         for node in attackers.begin_cycle(cycle):
@@ -105,10 +103,13 @@ class FaultInjector:
         """Restart nodes, and return them. due: what each restarts from."""
         for node in due:
             self._boundary.restart(node)
-        known = sorted(self._boundary.live) if due else []
+        known = self._live_ids() if due else []
         for node, source in due.items():
             self._guard(functools.partial(self._restart_node, node, source, known))
         return due.keys()
+
+    def _live_ids(self) -> Sequence[int]:
+        return self._boundary.ids.ids_at(sorted(self._boundary.live))
 
     def _restart_node(self, node: int, source: str, known: Sequence[int]) -> None:
         population = self._population
@@ -151,9 +152,10 @@ class FaultInjector:
         degrees: Counter[int] = Counter()
         if self._plan.needs_degrees(cycle):
             nobody: Counter[int] = Counter()
+            present = self._boundary.ids.present
             known = self._guard.value(
                 lambda: Counter(
-                    peer for node in self._population.standing() for peer in set(node.view)
+                    peer for node in self._population.standing() for peer in set(present(node.view))
                 ),
                 nobody,
             )
@@ -208,16 +210,17 @@ class FaultInjector:
         if hosted and self._rank_killer is None:
             self._recorder.fault(self._tick, node, kind, detail)
 
-    def replace(self, node: int, kind: str) -> None:
-        self._boundary.attackers.remove(node)
-        # Newcomers know only nodes that survive this cycle's crashes.
-        if self._known is None:
-            self._known = sorted(self._boundary.live)
-        if self._population.replace(node, self._known, self._cycle):
-            self.on_newcomer(node, self._tick, self._cycle, self._known)
-            self._recorder.fault(
-                self._tick, node, kind, f"incarnation {self._population.incarnation[node]}"
-            )
+    def replace(self, nodes: Sequence[int], kind: str) -> None:
+        for node in nodes:
+            self._boundary.attackers.remove(node)
+            self._boundary.ids.replace(node, self._tick)
+        # Newcomers know only nodes that are there after this cycle's crashes and churn.
+        known = self._live_ids()
+        for node in nodes:
+            if self._population.replace(node, known, self._cycle):
+                self.on_newcomer(node, self._tick, self._cycle, known)
+                incarnation = self._population.incarnation[node]
+                self._recorder.fault(self._tick, node, kind, f"incarnation {incarnation}")
 
     def lose_messages(self, share: float) -> None:
         self._boundary.lose_messages(share)
@@ -236,7 +239,7 @@ class FaultInjector:
     def _attack_group(self, nodes: Sequence[int], event: Any) -> AttackGroup:
         kinds = behaviours.kinds_of(event.behaviour)
         return AttackGroup(
-            nodes=tuple(nodes),
+            nodes=tuple(self._boundary.ids.ids_at(nodes)),
             size=self._population.topology.view_size,
             until=max(event.cycle, event.last_cycle),
             live=len(self._boundary.live),

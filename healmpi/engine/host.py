@@ -66,7 +66,9 @@ class Host(ABC):
         recorder = self._recorder = Recorder(
             hosted, chosen.kinds, chosen.topology.view_size, *_sizes(chosen, learner)
         )
-        boundary = FaultBoundary(transport, nodes, seed, recorder.traffic, recorder.fault)
+        boundary = FaultBoundary(
+            transport, nodes, seed, recorder.traffic, recorder.fault, chosen.renews_ids
+        )
         self._transport = boundary
         self._guard = Guard(boundary)
         self.population = Population(config, hosted, learner, boundary)

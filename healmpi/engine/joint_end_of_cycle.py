@@ -62,9 +62,7 @@ class JointEndOfCycle(EndOfCycle):
             return
         transport, recorder = self._transport, self._recorder
         # This wait has a deadline, and leaves the core to others.
-        recorder.measures |= count_steps(
-            self._population.lineages, self._config.run.nodes, transport
-        )
+        recorder.measures |= count_steps(self._population.lineages, transport.ids, transport)
         if self._global_models is not None:
             recorder.measures |= self._global_models.columns(transport.allgather)
         if evaluates:
@@ -95,7 +93,10 @@ class JointEndOfCycle(EndOfCycle):
         objections = self._objections(cycle)
         mine = [len(standing), hubs, *sums, is_scored.sum(), bool(records or objections)]
         if self._counts_common:
-            views = self._guard.value(lambda: {node.id: node.view for node in standing}, nothing)
+            present = self._transport.ids.present
+            views = self._guard.value(
+                lambda: {node.id: present(node.view) for node in standing}, nothing
+            )
             mine += count_candidates(views, self._config.run.nodes, self._transport)
         live, hubs, total, averaged_total, evaluated, reporting, *named = self._transport.totals(
             np.array(mine, np.float64)
@@ -134,7 +135,7 @@ class JointEndOfCycle(EndOfCycle):
             return {}
         live = self._transport.live
         return {
-            node: _record(self._population.nodes[node])
+            self._transport.ids.id_at(node): _record(self._population.nodes[node])
             for node in self._population.hosted
             if node in live
         }

@@ -10,20 +10,26 @@ from collections.abc import Mapping
 
 import numpy as np
 
+from healmpi.faults.node_ids import NodeIds
 from healmpi.lineage import Lineage
 from healmpi.transport.interface import Transport
 
 
 def count_steps(
-    lineages: Mapping[int, Lineage], nodes: int, transport: Transport
+    lineages: Mapping[int, Lineage], ids: NodeIds, transport: Transport
 ) -> dict[str, np.ndarray]:
     """The columns `schema.STEPS` of this cycle, by name. Called on all ranks together.
 
     - lineages: those of the nodes of this rank, by ascending id
-    - nodes: number of nodes in the run. A custom rule may report any number as a sender
+    - ids: those of the run. A custom rule may report any number as a sender
     """
     mine = lineages.values()
-    used = {pair for one in mine for pair in one.used if 0 <= pair[0] < nodes}
+    used = {
+        (ids.place_of(sender), tick)
+        for lineage in mine
+        for sender, tick in lineage.used
+        if 0 <= sender < ids.limit
+    }
     for node, tick in sorted(transport.deliver(used)):
         lineages[node].shared(tick)
     found = np.array([(one.steps_trained, one.steps_kept, one.steps_open) for one in mine])

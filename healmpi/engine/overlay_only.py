@@ -49,6 +49,8 @@ def fits(config: Config, ranks: int) -> bool:
         return False
     if any(config.chosen.choices[part].own for part in ("topology", "rule")):
         return False  # a custom subclass may behave differently
+    if config.chosen.renews_ids:
+        return False  # the arrays have a row for each id
     between = all(
         plan.FAULTS[event.kind].is_between_cycles(event) for event in config.fault_events()
     )
@@ -79,7 +81,7 @@ class OverlayOnlyHost:
         self._guard = Guard(transport)
         self._checkpointing = Checkpointing(transport, self._guard, saver, self._next_cycle)
         self._plan = plan.Plan(config.fault_events(), config.run.seed, topology.spared)
-        self._incarnation, self._newcomers = np.zeros(config.run.nodes, np.int32), list[int]()
+        self._incarnation = np.zeros(config.run.nodes, np.int32)
 
     def run(self) -> None:
         """Run all cycles. Raises RunFailed, Stopped or StepTimeout."""
@@ -185,19 +187,16 @@ class OverlayOnlyHost:
             for kind, text in plan.remarks(cycle, due):
                 self._recorder.fault(self._tick, -1, kind, text)
         plan.carry_out(due, self)
-        if self._newcomers:
-            overlay.introduce(np.array(self._newcomers), cycle)
-            self._newcomers = []
 
     def crash(self, node: int, kind: str, detail: str) -> None:
         self._overlay.alive[node] = False
         self._record(node, kind, detail)
 
-    def replace(self, node: int, kind: str) -> None:
-        # All newcomers of a cycle know the same nodes, so they are introduced together.
-        self._newcomers.append(node)
-        self._incarnation[node] += 1
-        self._record(node, kind, f"incarnation {self._incarnation[node]}")
+    def replace(self, nodes: Sequence[int], kind: str) -> None:
+        self._overlay.introduce(np.array(nodes), self._recorder.cycle)
+        for node in nodes:
+            self._incarnation[node] += 1
+            self._record(node, kind, f"incarnation {self._incarnation[node]}")
 
     def _record(self, node: int, kind: str, detail: str) -> None:
         if node in self._hosted:

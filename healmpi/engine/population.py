@@ -35,6 +35,7 @@ class Population:
     learner: None if only the overlay runs
 
     topology: the topology of the run
+    ids: the ids by which the nodes know each other
     incarnation: how often each node of the run was replaced
     sends_updates: whether the rule sends updates, or parts of models, instead of models
     lineages: what becomes of the training of each node; empty without learning
@@ -51,6 +52,7 @@ class Population:
         self.hosted, self.topology = hosted, config.chosen.topology
         rule = config.chosen.rule
         self.sends_updates = rule.sends_updates or rule.sends_entries
+        self.ids = transport.ids
         self.incarnation = [0] * config.run.nodes
         self.counts = Counts()  # counters of averages in this cycle
         self._draw = self._drawn()  # None if all nodes take part in each round
@@ -102,7 +104,8 @@ class Population:
 
     def _first(self, node: int, asks: bool = False) -> Node:
         """A node as it is at the start of a run. asks: see `_make`."""
-        everybody, first_cycle = range(self._config.run.nodes), 1 - self._config.run.warmup_cycles
+        everybody = self.ids.ids_at(range(self._config.run.nodes))
+        first_cycle = 1 - self._config.run.warmup_cycles
         model = self._learner.initial(node) if self._learner else None
         return self._make(node, everybody, model, first_cycle, asks)
 
@@ -124,12 +127,14 @@ class Population:
         chosen = self._config.chosen
         links = self._transport.clock.links
         capacities = UNLIMITED if links is None else links.capacities
-        unreachable = capacities.unreachable
+        node_id = self.ids.id_at(node)
+        unreachable = self.ids.all_ids_at(capacities.unreachable)
         if node in unreachable:  # it knows some addresses even if nobody is there now
-            everybody = range(self._config.run.nodes)
+            everybody = self.ids.ids_at(range(self._config.run.nodes))
             known = sorted(set(known) - unreachable or set(everybody) - unreachable)
         picker = streams.picker(seed, "overlay", node, incarnation)
-        overlay = chosen.topology.overlay(Start(node, known, cycle, picker, unreachable))
+        start = Start(node_id, known, cycle, picker, unreachable, self.ids.renews)
+        overlay = chosen.topology.overlay(start)
         pace = self._transport.clock.pace
         if model is None:
             return Node(node, overlay, None, pace)
@@ -142,7 +147,7 @@ class Population:
         steps = chosen.learner.steps_of_job(samples)
         rate = LearningRate(chosen.learner.settings, self._config.run.cycles, steps)
         setup = Setup(
-            node,
+            node_id,
             self._config.run.nodes,
             chosen.rule_settings,
             overlay,
@@ -161,6 +166,7 @@ class Population:
             parameters=self._learner.places,
             lineage=self.lineages[node],
             capacities=capacities,
+            id_limit=self.ids.limit,
         )
         if not chosen.restarts_ask:
             return Node(node, overlay, chosen.rule(setup), pace)
@@ -233,6 +239,7 @@ class Population:
         """The state that lasts from one cycle to the next, for a checkpoint."""
         return {
             "incarnation": self.incarnation,
+            "newcomers": self.ids.newcomers,
             "nodes": {node: one.state() for node, one in self.nodes.items()},
             "codec": self.codec.state() if self.codec else None,
             "lineages": {node: one.saved() for node, one in self.lineages.items()},
@@ -245,6 +252,7 @@ class Population:
         ranks that had died. Raises Misuse if it does not fit.
         """
         self.incarnation = state["incarnation"]
+        self.ids.newcomers = state.get("newcomers", {})  # version 0.3 had no new ids
         for node, saved in state["nodes"].items():
             if self.incarnation[node]:
                 self.nodes[node] = self._first(node, AskingNode.was_asking(saved))

@@ -113,20 +113,21 @@ class GlobalModels:
         """The rounds of this rank's nodes in this cycle, also of those that crashed during it."""
         recorder, found = self._context.recorder, {}
         asks = self._context.config.chosen.restarts_ask
+        places_of = self._context.population.ids.places_of
         for place, (node, one) in enumerate(self._context.population.nodes.items()):
             if not isinstance(one.rule, Heal) or one.rule._cycle != recorder.cycle:
                 continue
             record = one.rule.record
             hubs: tuple[tuple[int, int], ...] = ()
             if record.result is not None:
-                weights = zip(record.members, record.weights, strict=True)
+                weights = zip(places_of(record.members), record.weights, strict=True)
                 hubs = tuple(pair for pair in weights if pair[1]) or ((node, 1),)
-            sources = (node,) if hubs else record.answered
+            sources = (node,) if hubs else places_of(record.answered)
             # A node without a global model trains on from its noisy one.
             is_own = bool(sources) and recorder.begun[place] > 0
             is_own &= not (asks and recorder.traffic.sent_so_far()[0][place, HANDOVER])
             counts = 0 if record.sent is None else record.counts
-            found[node] = Round(counts, record.contributors, hubs, sources, bool(is_own))
+            found[node] = Round(counts, places_of(record.contributors), hubs, sources, bool(is_own))
         return found
 
 

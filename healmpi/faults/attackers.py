@@ -30,12 +30,14 @@ class Attackers:
     A node can have several behaviours, which share its random stream. Each alters what the previous
     one returns.
 
+    - id_at: returns the id by which other nodes and behaviours know a node, see node_ids.py
     - hubs_of: returns the ids that a node of this rank considers hubs
     - topology: the topology of the run
     """
 
-    def __init__(self, seed: int):
+    def __init__(self, seed: int, id_at: Callable[[int], int] = int):
         self._seed = seed
+        self._id_at = id_at
         self.hubs_of: Callable[[int], Sequence[int]] = lambda node: ()
         self.topology: Any = None
         self._behaviours: dict[int, list[Behaviour]] = {}
@@ -63,7 +65,9 @@ class Attackers:
     def _add(self, node: int, behaviour: str, group: AttackGroup) -> None:
         self.remove(node)
         rng = streams.picker(self._seed, "byzantine", node)
-        self._behaviours[node] = [kind(node, group, rng) for kind in kinds_of(behaviour)]
+        self._behaviours[node] = [
+            kind(self._id_at(node), group, rng) for kind in kinds_of(behaviour)
+        ]
         for one in self._behaviours[node]:
             one.hubs, one.topology = functools.partial(self.hubs_of, node), self.topology
 
@@ -135,10 +139,11 @@ class Attackers:
         for one in self._model_attacks():
             # If a node has several attacks, the first one sees its honest models.
             own.setdefault(one.node, one.trace)
+        honest = {self._id_at(node): trace for node, trace in self._traces.items()}
         found = []
         for group in self._informed:
             traces = {node: trace for node, trace in own.items() if node in group.nodes}
-            traces |= self._traces if group.knowledge == OMNISCIENT else {}
+            traces |= honest if group.knowledge == OMNISCIENT else {}
             sent = {node: trace.sent for node, trace in traces.items() if trace.sent is not None}
             found.append(
                 {

@@ -7,6 +7,8 @@ reductions that the node had promised to join, so that no other rank waits in a 
 Message loss is decided at the receiver, for each message, from the receiver's random stream. If a
 lost message was the commit of a hub group, the receiver's rank contributes zeros to that group, as
 for a crashed node. The boundary also counts all traffic: sent, accepted and dropped.
+
+Under true churn it translates between the ids of nodes and their places (node_ids.py).
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ import numpy as np
 from healmpi import streams
 from healmpi.algorithms.codecs.codec import Codec
 from healmpi.faults.attackers import Attackers
+from healmpi.faults.node_ids import NodeIds
 from healmpi.messages import (
     GROUP_REDUCTION,
     HEADER_BYTES,
@@ -235,7 +238,9 @@ class FaultBoundary:
     - nodes: number of nodes in the run
     - traffic: counts the messages
     - log: records the crashes inside a cycle
+    - renews_ids: whether newcomers get new ids
 
+    - ids: the id of the node in each place
     - attackers: the Byzantine nodes of this rank
     - codec: packs models that leave; None if they are sent as they are
     - ledger: signs models that leave, and knows which nodes are dropped; None without a ledger
@@ -246,7 +251,15 @@ class FaultBoundary:
     - kill_rank: kills this rank when one of its nodes crashes; None unless `faults.real` is set
     """
 
-    def __init__(self, transport: Transport, nodes: int, seed: int, traffic: Traffic, log: Log):
+    def __init__(
+        self,
+        transport: Transport,
+        nodes: int,
+        seed: int,
+        traffic: Traffic,
+        log: Log,
+        renews_ids: bool = False,
+    ):
         self._transport, self._seed, self._traffic, self._log = transport, seed, traffic, log
         self.rank, self.size, self.hub_groups = transport.rank, transport.size, transport.hub_groups
         self.seconds, self.facts, self.clock = transport.seconds, transport.facts, transport.clock
@@ -255,7 +268,8 @@ class FaultBoundary:
         self.allgather, self.add_up = transport.allgather, transport.add_up
         self.totals, self.deliver = transport.totals, transport.deliver
         self.give_up, self.finish = transport.give_up, transport.finish
-        self.attackers = Attackers(seed)
+        self.ids = NodeIds(nodes, renews_ids)
+        self.attackers = Attackers(seed, self.ids.id_at)
         self.byzantine_actions: dict[int, list[Action]] | None = None
         self.packed_actions: dict[int, list[Action]] = {}
         self.codec: Codec | None = None
@@ -379,7 +393,7 @@ class FaultBoundary:
             group = actions[entry]
             assert isinstance(group, EnterGroup)
             self._crash_now(node, tick)
-            self.hub_groups.absent(
+            self._report_absent(
                 node,
                 Commitment(group.epoch, group.members, group.weights, group.reused, group.checked),
             )
@@ -416,7 +430,10 @@ class FaultBoundary:
         """
         commitment = numbered(message.kind).commitment
         if commitment is not None and not self.clock.pace.asynchronous:
-            self.hub_groups.absent(node, commitment(message))
+            self._report_absent(node, commitment(message))
+
+    def _report_absent(self, node: int, group: Commitment) -> None:
+        self.hub_groups.absent(node, group._replace(members=self.ids.places_of(group.members)))
 
     def _crash_now(self, node: int, tick: int) -> None:
         point = self._points[node]
@@ -450,6 +467,8 @@ class FaultBoundary:
             self._traffic.sent(node, actions)
             if self.byzantine_actions is not None:
                 self._record(node, actions, self.byzantine_actions)
+            if self.ids.newcomers:
+                actions = [*map(self.ids.by_place, actions)]
             actions = self._transport.act(node, tick, actions)
         if self._is_dying:
             self._die()
@@ -463,7 +482,7 @@ class FaultBoundary:
         if is_byzantine or self.codec is not None:
             received = actions if self.codec is None else self.codec.as_received(node, actions)
             (byzantine_actions if is_byzantine else self.packed_actions).setdefault(
-                node, []
+                self.ids.id_at(node), []
             ).extend(one for one in received if type(one) in (Message, EnterGroup))
 
     def next_arrival(self, limit: int) -> Arrival | None:
@@ -492,15 +511,18 @@ class FaultBoundary:
                     arrived.append(message)
             messages = arrived
         self._traffic.accepted(node, messages)
-        return messages
+        return self.ids.by_id(messages) if self.ids.newcomers else messages
 
     @property
     def _drops(self) -> bool:
-        return self.ledger is not None and self.ledger.has_dropped
+        """Whether a node has left for good, or was dropped by one of this rank."""
+        return bool(self.ids.newcomers) or (self.ledger is not None and self.ledger.has_dropped)
 
     def _is_lost(self, message: Message) -> bool:
         """Whether a message to a live node is lost, or comes from a node that it has dropped."""
         if message.payload is LOST or (self.ledger is not None and self.ledger.ignores(message)):
+            return True
+        if self.ids.newcomers and self.ids.is_lost(message):
             return True
         source, target = message.source, message.target
         for sides in self._partitions:

@@ -6,7 +6,7 @@ and `hit` pass the fault to an `Injector`, which carries it out.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from pathlib import PurePath
 from typing import Any, ClassVar, Protocol
@@ -56,8 +56,8 @@ class Injector(Protocol):
         - detail: one of boundary.POINTS
         """
 
-    def replace(self, node: int, kind: str) -> None:
-        """Replace the node by a new one."""
+    def replace(self, nodes: Sequence[int], kind: str) -> None:
+        """Replace these nodes by new ones, all at once. nodes: ascending."""
 
     def lose_messages(self, share: float) -> None:
         """Lose this share of the messages in this cycle."""
@@ -218,8 +218,8 @@ class FaultKind:
         """
 
     @staticmethod
-    def hit(node: int, event: Any, injector: Injector) -> None:
-        """Hit one victim at the start of a cycle."""
+    def hit(victims: Mapping[int, Any], injector: Injector) -> None:
+        """Hit all victims of this kind in a cycle. victims: the entry of each, by ascending id."""
 
     @staticmethod
     def where(event: Any) -> str:
@@ -315,8 +315,9 @@ class Crash(FaultKind):
         return bool(event.point == START) and not Crash.restarts(event)
 
     @staticmethod
-    def hit(node: int, event: Any, injector: Injector) -> None:
-        injector.crash(node, Crash.name, event.point)
+    def hit(victims: Mapping[int, Any], injector: Injector) -> None:
+        for node, event in victims.items():
+            injector.crash(node, Crash.name, event.point)
 
     @staticmethod
     def where(event: Any) -> str:
@@ -351,6 +352,9 @@ def _restart_wording(event: Any) -> str:
 RANDOM, INITIAL = "random", "initial"
 """The model of a newcomer, see `faults.newcomer_model`."""
 
+REUSED, NEW = "reused", "new"
+"""The id of a newcomer, see `faults.churn_ids` and node_ids.py."""
+
 
 class Churn(FaultKind):
     """Nodes leave, and new nodes replace them.
@@ -364,7 +368,7 @@ class Churn(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
-        """Churn from the command line, and the model of newcomers."""
+        """Churn from the command line, and the ids and models of newcomers."""
 
         churn_fraction: float = option(
             0.0,
@@ -374,6 +378,13 @@ class Churn(FaultKind):
         )
         churn_first_cycle: int = option(10, "First cycle of churn.", low=1)
         churn_last_cycle: int = option(20, "Last cycle of churn.", low=1)
+        churn_ids: str = option(
+            REUSED,
+            "Id of a newcomer, also for churn in `plan`. 'new': one that nobody knows, so the node "
+            "that has left is gone, and messages to it are lost. 'reused': that of the node that "
+            "it replaces, with its place in all views, so churn removes no hub.",
+            choices=(REUSED, NEW),
+        )
         newcomer_model: str = option(
             RANDOM,
             "Model of a newcomer: 'random', or 'initial', the initial model of the node "
@@ -393,8 +404,8 @@ class Churn(FaultKind):
         return True
 
     @staticmethod
-    def hit(node: int, event: Any, injector: Injector) -> None:
-        injector.replace(node, Churn.name)
+    def hit(victims: Mapping[int, Any], injector: Injector) -> None:
+        injector.replace(list(victims), Churn.name)
 
 
 class Loss(FaultKind):

@@ -22,10 +22,13 @@ from healmpi.faults.kinds import (
     ALL,
     ANY,
     FAULTS,
+    NEW,
     NO_END,
     OUTAGES,
+    REUSED,
     STATE,
     Byzantine,
+    Churn,
     Common,
     Injector,
     ShortFields,
@@ -140,6 +143,12 @@ def events_of(section: Any) -> tuple[Any, ...]:
     return (*short, *section.plan)
 
 
+def wants_new_ids(section: Any) -> bool:
+    """Whether the plan has churn whose newcomers are to get new ids."""
+    has_churn = any(event.kind == Churn.name for event in events_of(section))
+    return has_churn and section.churn_ids == NEW
+
+
 def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[str] = ()) -> None:
     """Raise UsageError for an entry that is impossible with these nodes, rule and cycles.
 
@@ -242,16 +251,18 @@ def when(event: Any) -> str:
     return f"{event.cycle}-{'end' if last == NO_END else last}"
 
 
-def wording(event: Any) -> str:
+def wording(event: Any, churn_ids: str = REUSED) -> str:
     """Return an entry in a few words, for example '20% crash at 10, hubs spared'."""
     spared = ", hubs spared" if event.spare_hubs else ""
     where = FAULTS[event.kind].where(event)
+    if event.kind == Churn.name and churn_ids == NEW:
+        where = " (new ids)"
     return f"{whom(event)} {event.kind} {when(event)}{where}{spared}".lstrip()
 
 
-def scenario(events: Sequence[Any]) -> str:
+def scenario(events: Sequence[Any], churn_ids: str = REUSED) -> str:
     """Return the whole plan in a few words."""
-    return ", ".join(wording(event) for event in events) or FAULT_FREE
+    return ", ".join(wording(event, churn_ids) for event in events) or FAULT_FREE
 
 
 # The victims.
@@ -387,8 +398,8 @@ def carry_out(due: Sequence[tuple[Any, list[int]]], injector: Injector) -> None:
         for event, victims in mine:
             kind.begin(event, injector, sorted(victims))
         hits = {node: event for event, victims in mine for node in victims}
-        for node in sorted(hits):
-            kind.hit(node, hits[node], injector)
+        if hits:
+            kind.hit({node: hits[node] for node in sorted(hits)}, injector)
 
 
 def _among(nodes: Sequence[int], live: Sequence[int]) -> list[int]:

@@ -29,6 +29,7 @@ class Start(NamedTuple):
     - cycle: first cycle of the node
     - rng: random stream of the node
     - unreachable: the nodes that accept no connections, which their addresses would show
+    - ids_change: whether nodes leave for good, and others join under new ids
     """
 
     node: int
@@ -36,6 +37,7 @@ class Start(NamedTuple):
     cycle: int
     rng: random.Random
     unreachable: frozenset[int] = frozenset()
+    ids_change: bool = False
 
 
 class Tally(Protocol):

@@ -50,7 +50,7 @@ def created(
         config_changed=texts["changed"],
         config_hash=hash_of(texts["json"]),
         title=config.title,
-        scenario=plan.scenario(config.fault_events()),
+        scenario=plan.scenario(config.fault_events(), config.faults.churn_ids),
         kinds=config.chosen.kinds,
         view_size=config.chosen.topology.view_size,
         hub_count=config.hubs_wanted,

@@ -49,8 +49,8 @@ class Injector:
     def crash(self, node, kind, detail):
         self.hits.append((node, kind if detail == "start" else detail))
 
-    def replace(self, node, kind):
-        self.hits.append((node, kind))
+    def replace(self, nodes, kind):
+        self.hits += [(node, kind) for node in nodes]
 
     def lose_messages(self, share):
         self.shares.append(share)

@@ -99,6 +99,21 @@ def restarting(number: int, name: str) -> list[str]:
     return [*of_algorithm(number, name), *clock, f"faults.plan={toml_list(events)}"]
 
 
+def true_churn(number: int) -> list[str]:
+    """Return a configuration with open membership, newcomers under new ids, and other faults.
+
+    Odd numbers are in simulated time.
+    """
+    rng = random.Random(f"true churn {number}")
+    name = OPEN_ALGORITHMS[number // 2 % len(OPEN_ALGORITHMS)]
+    churn = {"kind": "churn", "cycle": rng.randint(1, 4), "last_cycle": rng.randint(4, 8)}
+    churn |= rng.choice([{"fraction": 0.2}, {"fraction": 0.5}, {"hubs": "all", "dose": 2}])
+    others = with_restarts([_event(rng) for _ in range(rng.randint(0, 2))], rng, 0.5)
+    clock = simulated(rng) if number % 2 else []
+    plan = f"faults.plan={toml_list([churn, *others])}"
+    return [*of_algorithm(number, name), *clock, plan, "faults.churn_ids=new"]
+
+
 def with_restarts(events: list[dict], rng: random.Random, share: float = 1.0) -> list[dict]:
     """Return the events, with restarts after about this share of the crashes."""
     return [
@@ -177,6 +192,10 @@ def simulated(rng: random.Random) -> list[str]:
 
 ALGORITHM_NAMES = [
     name for name, one in ALGORITHMS.items() if one.rule in LEARNING and one.topology in SIZABLE
+]
+
+OPEN_ALGORITHMS = [
+    name for name in ALGORITHM_NAMES if TOPOLOGIES[ALGORITHMS[name].topology].open_membership
 ]
 
 

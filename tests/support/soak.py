@@ -104,7 +104,9 @@ def _round(seed: int) -> list[str]:
 
 def _job(rng: random.Random) -> list[str]:
     number = rng.randrange(10**9)
-    kind = rng.choice(("heal", "pair", "algorithm", "ledger", "restarts"))
+    kind = rng.choice(("heal", "pair", "algorithm", "ledger", "restarts", "churn"))
+    if kind == "churn":
+        return drawn.true_churn(number)
     if kind == "ledger":
         return [*ledger_runs.job(number, attacked=rng.random() < 0.7), *ledger_runs.LEDGER]
     if kind == "restarts":

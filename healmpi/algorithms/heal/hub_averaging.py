@@ -30,7 +30,7 @@ class HubAveraging(Stateful):
 
     Arguments:
 
-    - nodes: number of nodes in the run
+    - nodes: all ids of the run are below this number
     - pace: how long messages may take
     - most: largest weight of a hub's average
 

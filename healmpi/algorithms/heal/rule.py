@@ -117,12 +117,13 @@ class Heal(RuleWithHubs):
     @staticmethod
     def _among_hubs(setup: Setup, most: int) -> HubAveraging:
         settings = setup.settings
+        id_limit = setup.id_limit or setup.nodes
         if settings.hub_exchange == P2P:
             average = setup.average.among_hubs
-            return HubExchange(setup.node, setup.nodes, setup.overlay, average, setup.pace, most)
+            return HubExchange(setup.node, id_limit, setup.overlay, average, setup.pace, most)
         return Agreement(
             setup.node,
-            setup.nodes,
+            id_limit,
             attempts=settings.group_attempts,
             overlay=setup.overlay,
             pace=setup.pace,

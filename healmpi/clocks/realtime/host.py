@@ -84,8 +84,8 @@ class RealTimeHost(Host):
     def _prepare_cycle(self) -> Driver:
         # All nodes stay eligible for rounds, so that no choice depends on the timing of crashes.
         returning, self._returning = self._returning, []
-        for identity in sorted(self._transport.remaining.intersection(returning)):
-            self._guard(lambda: self._injector.replace(identity, Churn.name))  # noqa: B023
+        if replaced := sorted(self._transport.remaining.intersection(returning)):
+            self._guard(lambda: self._injector.replace(replaced, Churn.name))
         return self._driver
 
     def _leads(self) -> bool:
@@ -183,6 +183,7 @@ class RealTimeHost(Host):
         if has_died(state):
             self._next_cycle, self._tick = cycle + 1, state["tick"]
             self.population.incarnation = state["incarnation"]
+            self.population.ids.newcomers = state.get("newcomers", {})
             self._injector.restarts.pending = state.get("restarts", {})  # since format 5
             for node in set(range(self._config.run.nodes)) - state["remaining"]:
                 self._transport.crash(node, node in self.population.hosted)
@@ -197,7 +198,8 @@ class RealTimeHost(Host):
             self._journal.restore(state["real_time"][1])
             for node in mine:
                 life = self.population.incarnation[node]
-                self._journal.put(Code.RETURNED, node, self._tick, [life])
+                node_id = self.population.ids.id_at(node)
+                self._journal.put(Code.RETURNED, node, self._tick, [life, node_id])
 
 
 def state_of_dead(
@@ -214,6 +216,7 @@ def state_of_dead(
         "remaining": state["remaining"],
         "restarts": state["restarts"],
         "incarnation": state["population"]["incarnation"],
+        "newcomers": state["population"]["newcomers"],
         "real_time": (state["real_time"][0], journal),
         "facts_of_death": dict(facts),
     }

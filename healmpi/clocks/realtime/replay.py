@@ -21,6 +21,7 @@ from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, fits
 from healmpi.config.configuration import Config
 from healmpi.engine.population import Population
 from healmpi.faults.kinds import ASK, STATE
+from healmpi.faults.node_ids import NodeIds
 from healmpi.learning.learners.learner import Learner, TrainJob, TrainResult
 from healmpi.messages import Message
 from healmpi.network.links import Links
@@ -75,7 +76,8 @@ class Replay:
         self._config, self._learner, self._kinds = config, learner, kinds
         # The attributes of a transport that Population needs.
         clock = SimpleNamespace(pace=pace, links=links)
-        transport: Any = SimpleNamespace(clock=clock, isolated=frozenset())
+        self._ids = NodeIds(config.run.nodes, config.chosen.renews_ids)
+        transport: Any = SimpleNamespace(clock=clock, ids=self._ids, isolated=frozenset())
         self.population = Population(config, range(config.run.nodes), learner, transport)
         self._waiting: dict[int, deque[Entry]] = defaultdict(deque)
         # (source, target) -> messages that have not been received yet
@@ -120,11 +122,14 @@ class Replay:
         if code is Code.DIED:
             return True
         if code is Code.REPLACED:
+            self._ids.replace(node, tick)
             self.population.replace(node, more[1:], more[0])
         elif code is Code.RESTARTED:
             self.population.restart(node, ASK if more[1] else STATE, more[2:], more[0])
         elif code is Code.RETURNED:
             self.population.incarnation[node] = more[0]
+            if self._ids.renews:
+                self._ids.newcomers[node] = more[1], tick
         elif code is Code.PACED:
             self.population.nodes[node].set_pace(_pace_of(more))
         elif code is Code.EVALUATED:
@@ -149,7 +154,7 @@ class Replay:
         codec = self.population.codec
         for action in actions if codec is None else codec.encode(node, actions):
             if isinstance(action, Message):
-                kept = self._sent[node, action.target]
+                kept = self._sent[action.source, action.target]
                 kept.append(action)
                 del kept[:-MOST_KEPT]
             elif isinstance(action, Train):
@@ -167,7 +172,7 @@ class Replay:
         taken: set[int] = set()
         for place in range(0, len(more), OF_MESSAGE):
             source, cycle, tick, kind, number = more[place : place + OF_MESSAGE]
-            kept = self._sent[source, node]
+            kept = self._sent[source, self._ids.id_at(node)]
             one = next(
                 (
                     one
@@ -196,11 +201,12 @@ class Replay:
         """The outcome of a hub group; None if a member has not entered it yet."""
         came = self._groups[epoch]
         group = came[node]
-        if any(member not in came for member in group.members):
+        members = self._ids.places_of(group.members)
+        if any(member not in came for member in members):
             return None
         result, refused = averaged(
             group,
-            [came[member].vector for member in group.members],
+            [came[member].vector for member in members],
             self._config.chosen.average.among_hubs,
         )
         return GroupAveraged(tick, epoch, result, len(group.members), refused)

@@ -180,6 +180,7 @@ def _of_faults() -> dict[str, Needs]:
         **each("faults", "churn_fraction loss_fraction partition_cut plan"),
         **each("faults", "churn_first_cycle churn_last_cycle", with_any("faults.churn_fraction")),
         "rule.newcomers_ask": (Fact("runs with churn, or restarts from 'ask'", _has_newcomers),),
+        "faults.churn_ids": (CHURN,),
         "faults.newcomer_model": (LEARNS, CHURN),
         **each("faults", "loss_first_cycle loss_last_cycle", with_any("faults.loss_fraction")),
         **each("faults", "partition_first_cycle partition_last_cycle", cut),

@@ -15,7 +15,7 @@ from healmpi.config.effects.run import Run
 from healmpi.config.effects.table import notes_on_options
 from healmpi.faults import plan
 from healmpi.faults.behaviours import kinds_of
-from healmpi.faults.kinds import Byzantine
+from healmpi.faults.kinds import NEW, Byzantine, Churn
 
 
 def notes_on(configs: Iterable[Config]) -> list[str]:
@@ -45,8 +45,27 @@ def _on_faults(config: Config) -> Iterator[str]:
     for event in config.fault_events():
         if reason := why_idle(event, run):
             yield f"the fault {plan.wording(event)!r} has no effect on {config.title}: {reason}"
+        elif event.kind == Churn.name:
+            yield from _on_reused_ids(config)
         elif event.kind == Byzantine.name:
             for behaviour in kinds_of(event.behaviour):
                 if target := missing_target(behaviour, run):
                     attack = f"the Byzantine behaviour {behaviour.name!r}"
                     yield f"{attack} has no effect on {config.title}: it alters only {target}"
+
+
+def _on_reused_ids(config: Config) -> Iterator[str]:
+    """Say so if churn is milder than it sounds, because newcomers keep the ids of those that left."""
+    fixed = config.chosen.fixed_membership
+    is_new = config.faults.churn_ids == NEW
+    if is_new and fixed:
+        name = config.chosen.choices[fixed].label
+        yield (
+            f"faults.churn_ids = {NEW!r} has no effect on {config.title}: the {fixed} {name!r} has "
+            "fixed members, so a newcomer takes over the id and the links of the node that has left"
+        )
+    elif not is_new and not fixed:
+        yield (
+            "in churn, a newcomer takes over the id of the node that has left, and so its place in "
+            f"all views, even as a hub; with faults.churn_ids = {NEW!r} that node is gone"
+        )

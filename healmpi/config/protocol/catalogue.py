@@ -26,7 +26,7 @@ from healmpi.algorithms import ask_for_model, averages
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.messages import MODEL, PROOF, Kind
-from healmpi.node import HUBS, Rule
+from healmpi.node import ALONE, HUBS, PEERS, Rule
 from healmpi.overlay.standby import Standby
 from healmpi.overlay.topology import Topology
 from healmpi.plugins.finding import (
@@ -178,6 +178,7 @@ class ChosenProtocol:
     - given: the sections by title, before anything was filled in
     - has_ledger: whether nodes keep a ledger
     - restarts_ask: whether nodes that restart can ask others for a model
+    - renews_ids: whether the newcomers of churn get new ids
     """
 
     topology: Topology
@@ -188,6 +189,16 @@ class ChosenProtocol:
     given: Mapping[str, Any]
     has_ledger: bool = False
     restarts_ask: bool = False
+    renews_ids: bool = False
+
+    @property
+    def fixed_membership(self) -> str:
+        """What needs the same ids throughout a run: 'topology', 'rule', or '' if neither does."""
+        if not self.topology.open_membership:
+            return "topology"
+        # Shipped rules without hubs know only the ids of their views.
+        follows_view = self.rule.needs in (PEERS, ALONE) and not self.choices["rule"].own
+        return "" if self.rule.open_membership or follows_view else "rule"
 
     @property
     def kinds(self) -> tuple[Kind, ...]:

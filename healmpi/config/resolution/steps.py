@@ -68,6 +68,7 @@ def resolve(
         given=draft.given,
         has_ledger=draft.sections["ledger"].kind != NO_LEDGER,
         restarts_ask=sends_messages and restarts.may_ask(plan.events_of(draft.sections["faults"])),
+        renews_ids=plan.wants_new_ids(draft.sections["faults"]) and not protocol.fixed_membership,
         data=data,
         partition=partition,
         model=model,

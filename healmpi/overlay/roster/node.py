@@ -20,6 +20,7 @@ from typing import Any, ClassVar
 from healmpi.messages import Message, kind, to_each
 from healmpi.node import NEVER, Overlay
 from healmpi.overlay.roster.leader import ORDINARY, SETTLED, STANDINGS, UNKNOWN, Leader, Roster
+from healmpi.overlay.roster.recent_peers import RecentPeers
 from healmpi.overlay.topology import Start, first_view
 from healmpi.pace import LOCKSTEP
 
@@ -81,12 +82,15 @@ class RosterNode(Overlay):
     unsaved: ClassVar[frozenset[str]] = frozenset(("pace",))
     not_owned: ClassVar[frozenset[str]] = unsaved
     duty = ORDINARY
+    _recent: RecentPeers | None = None  # renews the view if nodes leave for good
 
     def __init__(self, start: Start, settings: Any):
         self.node = start.node
         self._rng = start.rng
         self.pace = LOCKSTEP
         self.view = tuple(first_view(start, settings.view_size))
+        if start.ids_change:
+            self._recent = RecentPeers(settings.view_size, start.unreachable)
         self.cost = UNKNOWN
         self.standing = SETTLED
         self.weight = 1
@@ -184,6 +188,8 @@ class RosterNode(Overlay):
         if self.claim is None:
             return []
         self.view = self.view or (message.source,)  # it has joined while no other node was alive
+        if self._recent is not None:
+            self.view = self._recent.after_hearing(self.view, message.source)
         if message.kind == ROSTER:
             return self._take_roster(tick, (message.number, message.source), message.payload)
         if message.kind == CLAIM:
@@ -271,7 +277,11 @@ class RosterNode(Overlay):
         self._dead = [*self._dead[1 - REMEMBERED :], self.claim]
 
     def _meet(self, peer: int) -> None:
-        """Renew the view. Its first quarter stays, and so outlasts a partition of any length."""
-        if peer != self.node and peer not in self.view:
+        """Renew the view. With fixed ids its first quarter stays, and so outlasts any partition."""
+        if peer == self.node or peer in self.view:
+            return
+        if self._recent is not None:
+            self.view = self._recent.after_introduction(self.view, peer)
+        else:
             place = self._rng.randrange(len(self.view) // 4, len(self.view))
             self.view = (*self.view[:place], peer, *self.view[place + 1 :])

@@ -27,6 +27,7 @@ def test_runs_that_change_their_ranks_at_each_stop_give_the_same_tables(tmp_path
     """One process, three ranks of Open MPI, two of MPICH, and one process again."""
     runs = [RUNS[name] for name in NAMED]
     runs += [drawn.overrides(number) for number in (1, 2)]
+    runs += [drawn.true_churn(number) for number in (0, 3)]
     runs += [drawn.pair(number) + drawn.simulated(random.Random(number)) for number in range(3)]
     for number, overrides in enumerate(runs):
         until(overrides, tmp_path / f"{number}.h5", 2)
