@@ -33,7 +33,7 @@ from healmpi_analysis.results.commit import with_commit
 
 OK, USAGE, REGRESSED, NOT_EVALUATED, INTERRUPTED = 0, 2, 3, 4, 130
 
-_QUESTIONS = ("hubs", "first", "survive", "cost", "heal", "machine", "all")
+_QUESTIONS = ("paired", "hubs", "first", "survive", "cost", "heal", "machine", "all")
 """Keys of sections.HEADINGS, repeated here because importing that module takes a second."""
 
 _LIBRARIES = (

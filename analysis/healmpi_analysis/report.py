@@ -11,7 +11,7 @@ replaces the old one only when it is complete (folder.py).
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -26,8 +26,10 @@ from healmpi_analysis.folder import Folder
 from healmpi_analysis.groups import DETAILED, Group, Task, chosen, group_records, split_tasks
 from healmpi_analysis.hubs.timeline import dullness, has_hubs
 from healmpi_analysis.metrics import final_distance
+from healmpi_analysis.paired import texts as paired_texts
+from healmpi_analysis.paired.differences import Comparison, comparisons_of
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
-from healmpi_analysis.sections import FIRST, HEADINGS, HUBS, Result
+from healmpi_analysis.sections import FIRST, HEADINGS, HUBS, PAIRED, Result
 from healmpi_analysis.source import find_peer_logs, open_source
 from healmpi_analysis.tables import all_tables, run_table
 from healmpi_analysis.verdicts import Sentence, matrix, sentences
@@ -56,7 +58,7 @@ class Report:
     - used: number of runs in the figures
     - refused: (path, reason) of unreadable files
     - left_out: one sentence for each file that does not count
-    - answer: who reaches the target first, for a terminal; empty without a contest
+    - answer: for a terminal, who reaches the target first, or else who ends best; it can be empty
     - what: 'runs', or 'peers' if their logs were read instead
     """
 
@@ -136,18 +138,28 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
     makers = contest_tables.race_table, contest_tables.entry_table, contest_tables.duel_table
     races = [make(contest) for make in makers] if contest else []
     draws, brief = wanted.figures, _is_brief(contest, wanted, len(groups))
-    wanted = _with_questions(wanted, contest, brief, any(map(has_hubs, used)))
+    compares = PAIRED in (wanted.questions or HEADINGS) and not brief
+    comparisons = comparisons_of(tasks) if compares else []
+    paired = paired_texts.table(comparisons)
+    applies = {
+        PAIRED: bool(comparisons),
+        HUBS: any(map(has_hubs, used)) and wanted.figures and wanted.detailed > 0,
+        FIRST: contest is not None,
+    }
+    wanted = _with_questions(wanted, applies, brief)
     tables = all_tables(groups, _distances(used)) if "all" in wanted.questions else []
     answers = sections.answer_table(results)
     labels = {run.path: group.label for group in groups for run in group.runs}
     runs = run_table(reading.records, labels)
     with folder:
         drawn = _draw_contest(folder, contest) if contest and draws else []
+        differences = _draw_paired(folder, comparisons) if comparisons and draws else []
         hubs, script = _draw(folder, results, wanted, quiet) if wanted.figures else ("", "")
-        for table in (*races, answers, *tables, runs):
+        for table in (paired, *races, answers, *tables, runs):
             for ending, data in table.files().items() if len(table.frame) else ():
                 folder.save(f"tables/{table.name}.{ending}", data)
         bodies = {
+            PAIRED: lambda: sections.paired(comparisons, paired, differences),
             HUBS: lambda: hubs,
             FIRST: lambda: sections.first(contest, races, drawn),
             "survive": lambda: sections.survival(results, found),
@@ -171,7 +183,11 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
         folder.save(PAGE, page.page(name, parts, script))
         folder.swap()
     place = folder.out / PAGE
-    answer = contest_tables.for_terminal(contest, races[0]) if contest else ""
+    answer = (
+        contest_tables.for_terminal(contest, races[0])
+        if contest
+        else paired_texts.for_terminal(comparisons)
+    )
     counts = len(reading.records), len(used)
     return Report(place, *counts, reading.refused, reading.left_out(), answer)
 
@@ -183,11 +199,10 @@ def _is_brief(contest: Contest | None, wanted: Wanted, groups: int) -> bool:
     return groups > MOST_TUNED_GROUPS and contest_tables.is_tuned(contest)
 
 
-def _with_questions(wanted: Wanted, contest: Contest | None, brief: bool, hubs: bool) -> Wanted:
+def _with_questions(wanted: Wanted, applies: dict[str, bool], brief: bool) -> Wanted:
     """Fill in the questions that apply, unless the caller chose some."""
     if brief:
         return replace(wanted, questions=(FIRST, "all"), figures=False)
-    applies = {HUBS: hubs and wanted.figures and wanted.detailed > 0, FIRST: contest is not None}
     usual = tuple(question for question in HEADINGS if applies.get(question, True))
     return replace(wanted, questions=wanted.questions or usual)
 
@@ -219,10 +234,23 @@ def _draw_contest(folder: Folder, contest: Contest) -> list[str]:
     """Save the pictures of a contest, and return their HTML."""
     from healmpi_analysis.contest.figure import map_picture  # imports matplotlib
     from healmpi_analysis.contest.profile import profile_picture
+
+    return _saved(folder, lambda: (draw(contest) for draw in (map_picture, profile_picture)))
+
+
+def _draw_paired(folder: Folder, comparisons: Sequence[Comparison]) -> list[str]:
+    """Save the picture of paired differences, and return its HTML."""
+    from healmpi_analysis.paired.figure import paired_picture  # imports matplotlib
+
+    return _saved(folder, lambda: iter([paired_picture(comparisons)]))
+
+
+def _saved(folder: Folder, draw: Callable[[], Iterator[Picture]]) -> list[str]:
+    """Draw and save pictures that are about all tasks, and return their HTML."""
     from healmpi_analysis.figures.catalogue import styled
 
     drawn = []
-    for one in styled(lambda: (draw(contest) for draw in (map_picture, profile_picture))):
+    for one in styled(draw):
         place, files = f"figures/{one.name}", one.files()
         for ending, data in files.items():
             folder.save(f"{place}.{ending}", data)

@@ -1,6 +1,7 @@
 """The sections of a report's page as HTML.
 
 header        what was run, and links to the sections
+paired        which algorithm ends best: a sentence for each opponent, and a picture
 first         who reaches the target first: a sentence, the pictures, a row for each race
 survival      sentences, matrices and figures on which algorithms survive which faults
 cost          sentences and figures on what the algorithms sent
@@ -24,6 +25,8 @@ from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest
 from healmpi_analysis.groups import Group, Task, differences
 from healmpi_analysis.page import escape
+from healmpi_analysis.paired import texts as paired_texts
+from healmpi_analysis.paired.differences import Comparison
 from healmpi_analysis.ratios import LOSES, WINS
 from healmpi_analysis.records import Reading, Record, by
 from healmpi_analysis.results.scores import ACCURACY
@@ -38,10 +41,14 @@ QUESTIONS = {
     "machine": "Can the measured times be trusted?",
     "all": "All figures and tables",
 }
-HUBS, FIRST = "hubs", "first"
-HEADINGS = {HUBS: "Who is hub, and who takes over?", FIRST: contest_tables.TITLE} | QUESTIONS
-"""The question HUBS applies only to runs with hubs (hubs/section.py), and FIRST only to several
-algorithms in simulated time."""
+PAIRED, HUBS, FIRST = "paired", "hubs", "first"
+HEADINGS = {
+    PAIRED: paired_texts.TITLE,
+    HUBS: "Who is hub, and who takes over?",
+    FIRST: contest_tables.TITLE,
+} | QUESTIONS
+"""The question PAIRED applies only to several algorithms with common seeds, HUBS only to runs with
+hubs (hubs/section.py), and FIRST only to several algorithms in simulated time."""
 
 RUNS = "Runs in this report"
 
@@ -79,8 +86,9 @@ def header(
     contest: Contest | None,
 ) -> str:
     """Return the header of the page. used: the runs in figures and tables."""
-    # The hubs come before the contest, whose answer must still be on the first screen.
-    winner = page.answer(answers.first(contest)) if contest and HUBS in questions else ""
+    # The answer of a contest must be on the first screen, even if other sections come before it.
+    comes_later = PAIRED in questions or HUBS in questions
+    winner = page.answer(answers.first(contest)) if contest and comes_later else ""
     headings = {key: text for key, text in HEADINGS.items() if key in questions} | {"runs": RUNS}
     links = "".join(f'<a href="#{target}">{escape(text)}</a>' for target, text in headings.items())
     return (
@@ -129,6 +137,24 @@ def _problems(reading: Reading, used: Sequence[Record]) -> str:
 
 def _any_used(records: Sequence[Record], used: Sequence[Record]) -> bool:
     return bool({record.path for record in records} & {record.path for record in used})
+
+
+# Which algorithm ends best?
+
+
+def paired(comparisons: Sequence[Comparison], table: formatting.Table, drawn: Sequence[str]) -> str:
+    """Return the answer. drawn: HTML of the picture, if there is one."""
+    if not comparisons:
+        return (
+            "<p>This question needs several algorithms with at least two common seeds, and with the "
+            "same task, faults and length.</p>"
+        )
+    boxes = [
+        page.answer(sentence, escape(details))
+        for sentence, details in paired_texts.answers(comparisons)
+    ]
+    shown = _folded(boxes, paired_texts.MOST_ANSWERS)
+    return shown + page.pictures(drawn) + page.fold("All differences", page.table(table))
 
 
 # Who is first?
@@ -237,10 +263,10 @@ def _subject(faults: str, task: str) -> str:
     return escape(faults) + (f' <span class="soft">{escape(task)}</span>' if task else "")
 
 
-def _folded(texts: Sequence[str]) -> str:
-    more = "".join(texts[MOST_SENTENCES:])
-    rest = page.fold(f"{len(texts) - MOST_SENTENCES} more", more) if more else ""
-    return "".join(texts[:MOST_SENTENCES]) + rest
+def _folded(texts: Sequence[str], most: int = MOST_SENTENCES) -> str:
+    more = "".join(texts[most:])
+    rest = page.fold(f"{len(texts) - most} more", more) if more else ""
+    return "".join(texts[:most]) + rest
 
 
 def _majority(task: Task) -> str:
