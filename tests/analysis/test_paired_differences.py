@@ -66,7 +66,7 @@ def test_each_opponent_gets_a_sentence(against):
         "heal ends worse than ring.",
     ]
     assert answers[1].details.startswith(
-        "The difference is +3.0 [+2.5, +3.5] points with no faults"
+        "The difference is +3.0 [+2.5, +3.5] points (no faults)."
     )
 
 
@@ -75,7 +75,7 @@ def test_a_sentence_on_several_settings_hides_no_loss(against):
     duels = [dataclasses.replace(against[name], opponent="x", setting=name) for name in names]
     ((sentence, details),) = texts.answers(duels)
     assert sentence == "heal ends better than x in 2 of 4 settings and worse in 1."
-    assert re.match(r"At worst: -5.0 .* ring\. At best: \+3.0 .* needed in 1 of 4\.", details)
+    assert re.match(r"At worst: -5.0 .* \(ring\)\. At best: \+3.0 .* needed in 1 of 4\.", details)
 
 
 def test_a_higher_error_is_worse(against):

@@ -99,7 +99,8 @@ def _draw_panel(axes: Axes, duels: Sequence[Comparison], rows: Sequence[Row]) ->
     for duel in duels:
         row = rows.index((duel.task, duel.setting))
         text = DIVERGED if duel.verdict == DIVERGED else texts.with_interval(duel)
-        axes.text(1, row - 0.2, text, transform=axes.get_yaxis_transform(), ha="right", fontsize=8)
+        label = axes.text(1, row - 0.24, text, transform=axes.get_yaxis_transform())
+        label.set(ha="right", fontsize=8, bbox={"color": "white", "pad": 0})
         if duel.verdict != DIVERGED:
             mean, low, high = texts.in_shown_unit(duel)
             colour, marker = MARKS[duel.verdict]

@@ -78,8 +78,8 @@ def _details(duels: Sequence[Comparison], names_task: bool) -> str:
 
     def with_setting(duel: Comparison) -> str:
         unit = " points" if duel.score == ACCURACY else f" in {duel.score.name}"
-        task = f" on {duel.task}" if names_task else ""
-        return f"{with_interval(duel)}{unit} with {duel.setting}{task}"
+        task = f"; {duel.task}" if names_task else ""
+        return f"{with_interval(duel)}{unit} ({duel.setting}{task})"
 
     measured = [duel for duel in duels if duel.verdict != DIVERGED]
     measured.sort(key=lambda duel: duel.lead)
