@@ -247,6 +247,7 @@ def _of_the_run() -> dict[str, Needs]:
     return {
         **each("run", "algorithm nodes megabytes until_goal warmup_cycles seed"),
         "run.cycles": (without("run.seconds", "run.megabytes"),),
+        "run.placement": (LEARNS, without("faults.real", "data.local")),
         "run.give_up_after": (with_any("run.until_goal"),),
         "run.seconds": (HAS_TIME,),
         "evaluation.every": (without("evaluation.every_s"),),
@@ -254,7 +255,7 @@ def _of_the_run() -> dict[str, Needs]:
         "evaluation.nodes": (with_any("evaluation.every", "evaluation.every_s"),),
         **each("results", "views_every flush_every trackers wire_checks"),
         "results.save_models": ALWAYS,  # Experiment sets it, even if nothing is learnt.
-        "results.audit": (LEARNS,),
+        **each("results", "audit headline", LEARNS),
         "results.journal_mb": (OneOf("clock.kind", (REALTIME,)),),
         "limits.step_timeout_s": ALWAYS,
     }
