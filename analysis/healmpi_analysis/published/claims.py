@@ -60,6 +60,8 @@ def claims(library: Library) -> list[str]:
         effects = {task: one for task, one in effects.items() if one.values}
         for task, effect in (effects or {"": Effect((), 0)}).items():
             title = library.data["tasks"][task]["title"] if task else DASH
+            if remark := claim.get("remarks", {}).get(task):
+                title += f" ({remark})"
             rows.append([claim["text"], claim["published"], title, *_result(claim, effect)])
         tested = [one for one in effects.values() if len(one.values) >= FEWEST_SEEDS]
         if tested:

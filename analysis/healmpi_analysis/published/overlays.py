@@ -13,7 +13,7 @@ from healmpi_analysis import statistics
 from healmpi_analysis.formatting import DASH, extent
 from healmpi_analysis.published.runs import Library, Run
 from healmpi_analysis.published.tables import section, whole
-from healmpi_analysis.records import Record
+from healmpi_analysis.records import CHURN, Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.source import open_source
@@ -33,6 +33,7 @@ def overlay_numbers(record: Record, watched: Container[int]) -> dict[str, float]
 
     settled, again: cycles until the intended number of hubs exists, from the first cycle and from
         the first fault on.
+    hubs_in_churn: mean number of hubs in the cycles with churn.
     widest: largest diameter in the watched cycles and the last one.
     All others describe the last cycle: hubs, live; in_degree, in_degree_deviation and
         in_degree_most of nodes that are not hubs; diameter, path, clustering.
@@ -52,10 +53,12 @@ def overlay_numbers(record: Record, watched: Container[int]) -> dict[str, float]
                 graphs[moment.cycle] = measures(moment.graph)
     first = next((episode.first for episode in episodes(record)), None)
     wanted, last = record.facts.hub_count, graphs[max(graphs)]
+    with_churn = set(record.faults["cycle"][record.faults["kind"] == CHURN])
     return {
         "settled": _hubs_after(hubs, min(hubs), wanted),
         "again": np.nan if first is None else _hubs_after(hubs, first, wanted),
         "hubs": hubs[max(hubs)],
+        "hubs_in_churn": statistics.mean([hubs[cycle] for cycle in hubs if cycle in with_churn]),
         "live": float(record.series["live"].iloc[-1]),
         **_in_degrees(moment.graph),
         "diameter": last.diameter,

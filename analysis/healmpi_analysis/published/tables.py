@@ -225,7 +225,7 @@ def churn(library: Library, task: str) -> list[str]:
     for algorithm in library.algorithms:
         for scenario in data["scenarios"]:
             if runs := found.get((algorithm, scenario)):
-                known = published.get(scenario, {}).get(algorithm, [])
+                known = published.get(scenario.removesuffix(" (new ids)"), {}).get(algorithm, [])
                 drops = [spread(run[name] for run in runs) for name in ("drop", "drop_settled")]
                 texts = "/".join(f"{value:.4f}" for value in known)
                 rows.append([algorithm, scenario, texts, accuracies(runs), *drops])
