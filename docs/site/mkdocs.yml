@@ -47,6 +47,7 @@ nav:
       - Many ranks: docs/scale.md
       - Benchmark the network: docs/bench.md
   - Results:
+      - The paper's claim: docs/claim.md
       - The contest: docs/contest.md
       - Findings: docs/findings.md
       - Reproduction:

@@ -65,9 +65,7 @@ def test_each_opponent_gets_a_sentence(against):
         "These runs do not tell whether heal ends better than epidemic.",
         "heal ends worse than ring.",
     ]
-    assert answers[1].details.startswith(
-        "The difference is +3.0 [+2.5, +3.5] points (no faults)."
-    )
+    assert answers[1].details.startswith("The difference is +3.0 [+2.5, +3.5] points (no faults).")
 
 
 def test_a_sentence_on_several_settings_hides_no_loss(against):

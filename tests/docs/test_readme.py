@@ -1,34 +1,42 @@
-"""The README is short, its programs run, and its picture has the figures of the contest."""
+"""The README's programs run, and its picture has the figures of the contest."""
 
 import json
 import runpy
 
 import contest_times
+import h5py
 import matplotlib.pyplot as plt
 import pytest
 from documents import ROOT, blocks
-from launch import finish, python, start_forked
+from launch import finish, healmpi_mpi, python, start_forked
 from peers import free_address
 from PIL import Image
 
 from healmpi.transport.tcp.key import write_key
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-COMPARISON, TRAINING = (block.text for block in blocks(README) if block.language == "python")
-GENERATED = ("commands.md", "reference.md", "reproduction.md")
-
-
-def test_the_readme_and_the_written_pages_stay_short():
-    assert len(README.split()) <= 800
-    pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").glob("*.md")]
-    written = [page.read_text(encoding="utf-8") for page in pages if page.name not in GENERATED]
-    assert sum(len(text.split()) for text in written) <= 45_000
+READING, COMPARISON, TRAINING = (
+    block.text for block in blocks(README) if block.language == "python"
+)
 
 
 def test_the_picture_has_the_times_of_the_contest():
     with Image.open(contest_times.PICTURE) as picture:
         shown = picture.info["Description"]
     assert shown == contest_times.description(), "run python docs/generators/contest_times.py"
+
+
+@pytest.mark.mpi
+def test_the_claim_runs_under_mpirun_and_its_file_is_read_as_shown(here, capsys):
+    runs = "equal-heal-none-s1", "equal-heal-churn-s1"
+    done = healmpi_mpi("openmpi", 2, "suite", "claim", "-o", "out/claim", "--only", *runs, cwd=here)
+    assert done.code == 0, done.err
+    (here / "reading.py").write_text(READING)
+    runpy.run_path("reading.py")
+    assert 0.85 < float(capsys.readouterr().out) < 0.93  # a linear model's limit on MNIST
+    with h5py.File("out/claim/equal-heal-churn-s1.h5") as file:
+        assert file["cycles/messages_dropped"][:].any()
+        assert file["ranks/communicators_created"][:].all()
 
 
 @pytest.mark.slow

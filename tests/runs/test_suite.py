@@ -219,8 +219,9 @@ def test_invalid_suites_are_rejected_with_the_reason(tmp_path, change, words):
 
 def test_for_an_unknown_suite_the_shipped_ones_are_listed():
     byzantine = ["byzantine", "byzantine-elevator", "byzantine-hubs", "byzantine-share", "capture"]
-    known = [*"ABSW", *byzantine, "contest", "cost", "crowds", "dumbbell", "elevator", "faults"]
+    known = [*"ABCSW", *byzantine, "claim", "contest", "cost", "crowds", "dumbbell", "elevator"]
     known += [
+        "faults",
         "heal-options",
         "hubs",
         "language",

@@ -61,7 +61,8 @@ ELSEWHERE = {
     r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
-    r"healmpi-report (\w+ )?out/(deaths|whole|same|slack|harder|spared|level|narrow|reference|privacy)\b": "its suite is only listed",
+    r"healmpi-report (\w+ )?out/(deaths|whole|same|slack|harder|spared|level|narrow|reference"
+    r"|objections|privacy)\b": "its suite is only listed",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
     r"healmpi ledger (verify|anchor)": "exit code 3, or needs a chain; tested by test_ledger.py",
@@ -81,6 +82,7 @@ SHORTER = (
         r"|privacy|reproduction|uplinks|ledger-cost|ledger)\b(?!.*--list)",
         r"suite \1 --list",
     ),
+    (r"suite claim ", "suite claim --only 'equal-*-none-s[12]' "),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
     (r"run --preset main", "run --preset main --set run.cycles=10"),
