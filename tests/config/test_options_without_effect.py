@@ -244,7 +244,11 @@ def test_a_note_names_the_option_and_what_it_needs(options, note):
         ["rule.hub_average=krum", "rule.tolerated=0", "run.nodes=20"],
         ["run.algorithm=gasloc", "rule.outer_rate=0.3"],
         ["run.algorithm=heal-diloco", "rule.outer=none"],
-        ["rule.newcomers_ask=true", "faults.plan=[{kind='churn', fraction=0.5}]"],
+        [
+            "rule.newcomers_ask=true",
+            "faults.plan=[{kind='churn', fraction=0.5}]",
+            "faults.churn_ids=new",
+        ],
         ["faults.crash_mtbf_s=1", "faults.crash_restart_after=1", "clock.kind=virtual"],
     ],
 )
