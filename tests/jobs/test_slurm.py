@@ -317,7 +317,9 @@ def test_the_local_cluster_accepts_a_script_with_the_options_of_the_manual(slurm
 def test_the_tasks_of_srun_are_peers_that_end_with_the_same_bits(slurm, tmp_path):
     script = ROOT / "tests/support/peer_ranks.py"
     program = interpreter(tmp_path, "mpich")
-    done = slurm.tool("srun", "--mpi=pmi2", "-N3", program, script, "together", cwd=tmp_path)
+    command = "srun", "--mpi=pmi2", "-N3", program, script, "together"
+    # As in slurm_jobs.SITES: the addresses of UCX can be too long for Slurm's PMI2.
+    done = slurm.tool(*command, cwd=tmp_path, MPIR_CVAR_CH4_NETMOD="ofi")
     first, *others = json.loads(done.out)
     assert others == [first, first]
     assert first["start"] == 0
