@@ -432,7 +432,7 @@ def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
     with pytest.raises(SystemExit):
         main([*given, "--question", "why"])
     assert (
-        "'why' is not allowed: expected hubs, first, survive, cost, heal, machine, all"
+        "'why' is not allowed: expected paired, hubs, first, survive, cost, heal, machine, all"
         in capsys.readouterr().err
     )
 
