@@ -118,7 +118,8 @@ def drawn_less_stored(trace, results, ranks):
     """Phase -> its seconds in the trace less those in the results, for each rank and cycle."""
     with h5py.File(results) as file:
         seconds, cycles = file["cycles/seconds"][:], file["cycles/cycle"][:]
-    stored = np.sum(np.split(seconds, ranks, axis=1), axis=2)
+    # The main job gives its nodes to the ranks in turn.
+    stored = np.array([seconds[:, rank::ranks].sum(axis=1) for rank in range(ranks)])
     differences = {}
     for place, phase in enumerate(PHASES):
         drawn = [
@@ -181,7 +182,7 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
     crashes = [one for one in trace.of("i") if one["name"] == "crash"]
     assert len(victims) == 2
     assert {(node, one["pid"] - 1) for one in crashes for node in one["args"]["nodes"]} == {
-        (node, node // 4) for node in victims
+        (node, node % 2) for node in victims
     }
     assert {one["args"]["cycle"] for one in crashes} == {3}
     new = [one for one in trace.of("b") if one["name"] == "new hub group"]
@@ -196,8 +197,8 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
     assert Counter(start["name"] for start, _ in trace.arrows) == sent
     for start, end in trace.arrows:
         assert (start["pid"], end["pid"]) == (
-            start["args"]["from"] // 4 + 1,
-            start["args"]["to"] // 4 + 1,
+            start["args"]["from"] % 2 + 1,
+            start["args"]["to"] % 2 + 1,
         )
         assert trace.around(end)["args"]["tick"] == trace.around(start)["args"]["tick"] + 1
 
