@@ -28,9 +28,10 @@ from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan, require_exact
 from healmpi.peer.post import Post, TcpPost, is_reachable
 from healmpi.peer.rank_post import RankPost
+from healmpi.peer.resume import start_of
 from healmpi.peer.runner import Runner
 from healmpi.peer.samples import count_of, needs_samples
-from healmpi.peer.start import belongings_of, start_of, steps_in
+from healmpi.peer.start import belongings_of, steps_in
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.runs import launchers
 from healmpi.settings import UsageError

@@ -1,8 +1,7 @@
-"""The state with which a peer begins: that of its checkpoint, or its model if that is further."""
+"""Describes the user's model to the thread, and fits a checkpoint to it."""
 
 from __future__ import annotations
 
-import logging
 import operator
 from typing import Any
 
@@ -10,7 +9,6 @@ import numpy as np
 
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.admission import Belongings, frozen_differences
-from healmpi.peer.checkpoints import Folder
 from healmpi.peer.layout import LARGEST_FRAGMENT, Layout
 from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan, described, differences
@@ -18,8 +16,6 @@ from healmpi.peer.origin import origin_of
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import LARGEST, Terms
 from healmpi.settings import UsageError
-
-LOG = logging.getLogger("healmpi.peer")
 
 
 def steps_in(progress: Any) -> int | None:
@@ -75,13 +71,8 @@ def _tied_names(model: BorrowedModel) -> dict[str, str]:
     }
 
 
-def start_of(model: BorrowedModel, own: Belongings, steps: int, folder: Folder | None) -> Snapshot:
-    """steps: those of the model. Raises UsageError."""
-    if folder is not None and (saved := folder.load()) is not None:
-        _check_fit(saved, own, folder)
-        if saved.progress >= steps:
-            LOG.info("the checkpoint in %s has %d steps", folder.path, saved.progress)
-            return _adapted(saved, own)
+def state_of(model: BorrowedModel, own: Belongings, steps: int) -> Snapshot:
+    """The user's model, which has had so many steps."""
     fragments = [model.read(span) for span in own.layout.fragments]
     origin = origin_of(own.layout, fragments)
     return Snapshot(
@@ -96,18 +87,16 @@ def start_of(model: BorrowedModel, own: Belongings, steps: int, folder: Folder |
     )
 
 
-def _check_fit(saved: Snapshot, own: Belongings, folder: Folder) -> None:
+def misfit(saved: Snapshot, own: Belongings) -> str:
+    """Why a checkpoint is not one of this model, or ''. It needs only the checkpoint's head."""
     own_shapes = own.terms.of_model
     saved_shapes = saved.terms.of_model
-    why = frozen_differences(own.frozen_digests(), saved.digests)
     if [*own_shapes.items()] != [*saved_shapes.items()]:
-        why = differences(own_shapes, saved_shapes)
-    if why:
-        expected = "expected a new folder, or one of this model"
-        raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
+        return differences(own_shapes, saved_shapes)
+    return frozen_differences(own.frozen_digests(), saved.digests)
 
 
-def _adapted(saved: Snapshot, own: Belongings) -> Snapshot:
+def adapted(saved: Snapshot, own: Belongings) -> Snapshot:
     """The options may have changed since, and with them the fragments and the outer optimizer."""
     keeps_momentum = own.has_momentum and len(saved.momentum) > 0
     return saved._replace(
