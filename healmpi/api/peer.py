@@ -40,7 +40,8 @@ class Peer:
     - join: addresses of peers or hubs, of which one must be running. The first peer has none
     - key: the file that `healmpi key` has written; all peers have the same
     - options: healmpi's options, or a TOML file with them; all peers have the same
-    - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among ranks
+    - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among
+      ranks. If given, it also limits the wait of 180 s for a folder that another machine has locked
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
       until all have finished. Unless it is 0, steps that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address,
@@ -55,8 +56,8 @@ class Peer:
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count
 
-    On SIGTERM it hands over its last steps and saves, before your own handler runs.
-    Raises UsageError, also if the team has another model or other options.
+    After an exception, and on a signal such as SIGTERM, it hands over its last steps and saves.
+    Raises UsageError, also if the team has another model, other options or an unrelated training.
     """
 
     def __init__(
@@ -208,11 +209,11 @@ class Peer:
         return self._part.global_model()
 
     def close(self) -> None:
-        """Leave the team. `with` does this at its end, and leaves at once after an exception.
+        """Leave the team. `with` does this at its end; after an exception it waits for no other loop.
 
         The peer first waits for the others to finish too, for at most `linger` seconds, and then
         for the last average. So they end with the same model. Otherwise it logs a warning that says
-        what is missing.
+        what is missing. If the last save fails, it logs an error that counts the unsaved steps.
         """
         self._part.close()
 
@@ -227,6 +228,7 @@ class Peer:
             self.close()
         else:
             self._part.leave()
+            FAREWELL.hold()  # a signal may have caused the exception
 
 
 def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:

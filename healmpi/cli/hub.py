@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import VALID
+from healmpi.runs.process import FAULT, VALID
 from healmpi.settings import UsageError
 
 MOST_VALUES = 10**9
@@ -20,7 +20,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     text = (
         "Is a member of a team of healmpi.Peer that averages and remembers, without data, torch or "
         "the code of the model. It learns the model and the options from the first peer, and runs "
-        "until Ctrl-C or SIGTERM."
+        "until a signal such as Ctrl-C ends it. If its last save fails, the exit code is 1."
     )
     hub = commands.add_parser("hub", help="average for a team of peers", description=text)
     text = "HOST:PORT at which it accepts connections"
@@ -46,6 +46,8 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.keeper import interval_of
     from healmpi.peer.post import TcpPost
     from healmpi.peer.serving import serve
+    from healmpi.peer.signals import USUAL, further_endings
+    from healmpi.peer.training import fingerprint_of
 
     if options.max_values < 1:
         raise UsageError("--max-values", options.max_values, "expected at least 1")
@@ -56,16 +58,17 @@ def execute(options: argparse.Namespace) -> int:
         largest = largest_envelope(options.max_values)
         return TcpPost(options.listen, join, options.key, largest, options.advertise)
 
-    signals: list[int] = []
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda number, _: signals.append(number))
     with _logging(), contextlib.ExitStack() as undo:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # nothing is lost while it waits for a lock
         folder = None
         if options.checkpoint is not None:
-            folder = Folder(options.checkpoint, "--checkpoint")
+            folder = Folder(options.checkpoint, "--checkpoint", fingerprint_of(options.key))
             undo.callback(folder.close)
-        serve(open_post, folder, interval, options.max_values, must_stop=lambda: bool(signals))
-    return VALID
+        signals: list[int] = []
+        for number in (*USUAL, *further_endings()):
+            signal.signal(number, lambda number, _: signals.append(number))
+        has_saved = serve(open_post, folder, interval, options.max_values, lambda: bool(signals))
+    return VALID if has_saved else FAULT
 
 
 @contextlib.contextmanager

@@ -27,8 +27,8 @@ CLEAR = "\x1b[H\x1b[J"
 def add_parser(commands: argparse._SubParsersAction) -> None:
     text = (
         "Asks one member of a team of healmpi.Peer for the members, their roles, speeds, last "
-        "averages and traffic, and the team's progress. That changes nothing in the team. Without "
-        "an answer the exit code is 1."
+        "averages, saves, errors and traffic, and the team's progress. That changes nothing in the "
+        "team. Without an answer the exit code is 1."
     )
     status = commands.add_parser("status", help="show the members of a team", description=text)
     status.add_argument("address", metavar="ADDRESS", help="HOST:PORT of a hub or a peer")

@@ -1,8 +1,10 @@
 """A node of the benchmark around the user's own training loop (api/peer.py). Any peer may die.
 
 the user's thread    membership.py   joins and leaves; samples.py checks what a step reports
-                     start.py        the state with which it begins; origin.py guesses if it is trained
-                     farewell.py     SIGTERM
+                     resume.py       the state with which it begins; origin.py guesses if it is trained
+                     start.py        describes the model to the second thread
+                     farewell.py     delays SIGTERM and the other signals of signals.py
+                     last_steps.py   hands over and saves, however the loop ends
                      site.py         makes the ranks of a process group one member
                      lightning.py    the callback for Lightning; transformers.py has the Trainer's
                      loop.py         hands over the model's changes, and puts averages into it
@@ -10,7 +12,7 @@ the user's thread    membership.py   joins and leaves; samples.py checks what a 
                      budget.py       counts what that costs
 between the two      desk.py         what they leave for each other
 a second thread      member.py       stays in touch with a team, and passes messages on
-                     admission.py    which team that is: the furthest
+                     admission.py    which team that is: the furthest of its training (training.py)
                      progress.py     counts its steps into the roll of all members (roll.py)
                      runner.py       averages by the wall clock, in one of two ways:
                      exact.py          with hubs, so that each step counts once; it uses
@@ -18,10 +20,10 @@ a second thread      member.py       stays in touch with a team, and passes mess
                      fragment.py         the round of one fragment (layout.py), with repair.py
                      by_rule.py        as any other rule says; groups.py has its hub groups
                      download.py     how a newcomer gets the model
-                     saving.py       when it saves
+                     saving.py       when it saves; copies.py asks whether others have its last steps
                      ending.py       when a peer that has finished may leave
                      directory.py    the other peers: addresses, connections, who lives
-                     attendance.py   logs who comes and goes
+                     attendance.py   logs who comes and goes; alerts.py warns of what goes wrong
                      envelope.py     the format of what peers send; courier.py applies it
                      contents.py     which messages a node can handle
                      post.py         carries the bytes; rank_post.py does so with MPI

@@ -4,14 +4,16 @@ A member calls the addresses that it was given. If it may, and nobody answers, i
 that returns with a saved state does so too, and also if the team that answers is less far. When two
 teams meet, the members of the one with fewer steps join the other. If they are about level, the
 older one wins. The sides of a partition remain one team, and their nodes find each other again.
+Teams of unrelated trainings (training.py) stay apart.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from healmpi.messages import Message
 from healmpi.peer import download, options, roll
@@ -22,6 +24,7 @@ from healmpi.peer.envelope import (
     BLANK,
     BYE,
     HELLO,
+    HISTORY,
     JOIN,
     ORIGIN,
     REFUSAL,
@@ -35,6 +38,7 @@ from healmpi.peer.origin import are_alike
 from healmpi.peer.runner import Runner
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import Terms
+from healmpi.peer.training import SAVED, UNKNOWN, Training, are_unrelated
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
@@ -107,7 +111,10 @@ class _Asked(NamedTuple):
 
 
 def new_team(state: Snapshot) -> Entry:
-    return Entry(team=time.time_ns() // 1000, state=state, rows=[])
+    team = time.time_ns() // 1000
+    if state.training.id == UNKNOWN and not state.progress:
+        state = state._replace(training=Training(team))
+    return Entry(team, state, rows=[])
 
 
 def outranks(theirs: Envelope, ours: Envelope) -> bool:
@@ -129,7 +136,8 @@ def _is_older(theirs: Envelope, ours: Envelope) -> bool:
 
 
 def digests_in(welcome: Envelope) -> dict[str, str]:
-    return {name: text for name, text in welcome.description.items() if name not in (TEXT, ORIGIN)}
+    others = TEXT, ORIGIN, HISTORY
+    return {name: text for name, text in welcome.description.items() if name not in others}
 
 
 def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
@@ -145,7 +153,7 @@ class Admission:
     """Times are ticks. say: see Member. `ours` is what the member says of itself.
 
     - start: the state with which it would found a team; None once it is in one
-    - origin: that of its team, see origin.py
+    - origin, training: those of its team, see origin.py and training.py
     - is_awaited: another member wants this one's model
     - stays: it gives way to no member that differs
     - served_at: when it has last sent a piece of that
@@ -165,6 +173,8 @@ class Admission:
         self._say = say
         self.start = start
         self.origin = start.origin if start else ""
+        self.training = start.training if start else Training()
+        self._folder = start.folder if start else None
         self.is_awaited = False
         self.stays = False
         self.served_at = 0
@@ -207,11 +217,15 @@ class Admission:
         )
         return new_team(self.start)
 
-    def entered(self, entry: Entry, progress: int, has_learnt: bool) -> None:
-        """Warn if training is lost. The arguments describe the state that is replaced."""
+    def entered(self, entry: Entry) -> None:
+        training = entry.state.training
+        if training.id == UNKNOWN and self.training.source == SAVED:
+            training = training.told(self.training.id, SAVED)
         if entry.welcome is not None:
-            self._warn_of_loss(entry.welcome.sender, entry.state, progress, has_learnt)
             self.is_awaited = False
+        if training.id != self.training.id:
+            self._folder = None
+        self.training = training
         self.origin = entry.state.origin
         self.start = None
         self._asked = None
@@ -219,32 +233,33 @@ class Admission:
         self._source = None
         self._outranked_until = 0
 
-    def _warn_of_loss(self, sender: str, new: Snapshot, progress: int, has_learnt: bool) -> None:
-        if has_learnt or progress > new.progress:
-            LOG.warning(
-                "your trained model was replaced, after %d steps, by that of the team of %s, which "
-                "has %d: of two teams the further one goes on, or the older if they are about level",
-                progress,
-                sender,
-                new.progress,
+    def loss(self, entry: Entry, progress: int, has_learnt: bool) -> str:
+        """A warning if the entry costs training, or ''. The arguments describe the present state."""
+        if entry.welcome is None:
+            return ""
+        new = entry.state
+        team = f"the team of {entry.welcome.sender}, which has {new.progress}"
+        if has_learnt or progress > new.progress or not new.training.contains(self.training):
+            return (
+                f"your trained model was replaced, after {progress} steps, by that of {team}: of "
+                "two teams the further one goes on, or the older if they are about level"
             )
-        elif not (self._own.is_counted or are_alike(self.origin, new.origin)):
-            LOG.warning(
-                "your model was replaced by that of the team of %s, which has %d steps. Yours may "
-                "have had more, since it is unlike the team's first one. If it is from your own "
-                "checkpoint, pass progress=STEPS, so that the furthest wins; if not, progress=0",
-                sender,
-                new.progress,
-            )
+        if self._own.is_counted or are_alike(self.origin, new.origin):
+            return ""
+        return (
+            f"your model was replaced by that of {team} steps. Yours may have had more, since it "
+            "is unlike the team's first one. If it is from your own checkpoint, pass "
+            "progress=STEPS, so that the furthest wins; if not, progress=0"
+        )
 
     # As a newcomer.
 
     def consider(self, letter: Envelope, sender: Contact, ours: Envelope, now: int) -> Entry | None:
         """Handle an envelope from another team. Returns that team once its model has arrived."""
-        if self.start is not None:
-            ours = ours._replace(progress=self.start.progress)
-        if not outranks(letter, ours):
-            self.is_awaited |= self.start is not None
+        ours = ours._replace(**self._of_start())
+        is_unrelated = self.refuses(letter, sender, ours)
+        if is_unrelated or not outranks(letter, ours):
+            self.is_awaited |= self.start is not None and not is_unrelated
             if self._source is sender:
                 self._source = None
             if self._asked and self._asked.contact is sender:
@@ -301,6 +316,7 @@ class Admission:
             carried=carried,
             digests=self._digests,
             origin=welcome.description.get(ORIGIN, ""),
+            training=Training.of_welcome(welcome),
         )
         return Entry(welcome.team, state, rows, welcome)
 
@@ -320,11 +336,12 @@ class Admission:
         if download.is_last(vectors, carried, number) or not carried:
             newcomer.carried = None
         digests = {} if number else self._own.frozen_digests()
+        history = json.dumps(self.training.history)
         self._say(
             newcomer,
             WELCOME,
             addresses=self._directory.addresses(runner.view),
-            description={**digests, TEXT: rows, ORIGIN: self.origin},
+            description={**digests, TEXT: rows, ORIGIN: self.origin, HISTORY: history},
             part=number,
             message=Message(
                 kind=0, source=0, target=0, cycle=0, tick=0, payload=piece, number=len(carried)
@@ -333,6 +350,30 @@ class Admission:
 
     # Strangers.
 
+    def _of_start(self) -> dict[str, Any]:
+        """The fields that a member without a team leaves out of its envelopes."""
+        if self.start is None:
+            return {}
+        number, source, _ = self.training
+        return {"progress": self.start.progress, "training": number, "source": source}
+
+    def refuses(self, letter: Envelope, sender: Contact, ours: Envelope) -> bool:
+        """Whether the sender has an unrelated training. Both sides then tell their users."""
+        if not are_unrelated(letter, ours):
+            return False
+        if sender.id not in self._warned:
+            self._say(sender, BYE, **self._of_start())
+        own = f"the one from {self._folder}" if self._folder else "this member's"
+        why = (
+            f"has a training of {letter.progress} steps that is unrelated to {own}, which has "
+            f"{ours.progress} (to continue either one, restart the members of the other with new "
+            "checkpoint folders)"
+        )
+        # A model that is in no folder would end with its loop.
+        is_newcomer = self._folder is not None and _is_older(letter, ours)
+        self._give_way(sender, why, is_newcomer)
+        return True
+
     def meet_stranger(self, letter: Envelope, sender: Contact, ours: Envelope) -> None:
         """Handle a member with another model or other options, or a hub that has none yet."""
         sender.is_live = False
@@ -340,8 +381,9 @@ class Admission:
         if letter.mark == BLANK and options.has_protocol(letter.description):
             self._say(sender, TERMS, description={TEXT: terms.as_json()})
         elif letter.says == HELLO and ours.team:
-            # Earlier releases cannot read a head with the progress.
-            self._say(sender, REFUSAL, description=terms.description, progress=0, speed=0)
+            # Earlier releases cannot read a head with these fields.
+            later = {"progress": 0, "speed": 0, "training": 0, "source": 0}
+            self._say(sender, REFUSAL, description=terms.description, **later)
         elif letter.says == REFUSAL and letter.mark == BLANK and TEXT in letter.description:
             why = options.printable(letter.description[TEXT])
             self._give_way(sender, f"is a hub that refuses: {why}", is_newcomer=not ours.team)

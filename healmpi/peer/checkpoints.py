@@ -3,6 +3,7 @@
     team-00000041.npz   the checkpoint before the newest
     team-00000042.npz   the newest; the number counts the saves in this folder
     team.lock           locked by the process that saves
+    given-up/           a folder like this one for each state that another has replaced
 
 A file gets its name only when it is whole and on the disk, and never changes after that. So readers
 need no lock. Hubs use this module, so it imports no torch.
@@ -16,15 +17,17 @@ import logging
 import os
 import re
 import secrets
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from healmpi.peer.lock import Lock, Taken
+from healmpi.peer.lock import LEASE_S, Lock, Taken
 from healmpi.peer.snapshot import (
     VERSION,
     Damaged,
     LaterVersion,
     Snapshot,
+    read_head,
     read_snapshot,
     remove_snapshot,
     write_snapshot,
@@ -36,6 +39,7 @@ LOG = logging.getLogger("healmpi.peer")
 NAME = re.compile(r"team-([0-9]{8,})\.npz")
 TEMPORARY_NAME = re.compile(r"team-[0-9a-f]{16}\.tmp")
 LOCK_NAME = "team.lock"
+GIVEN_UP = "given-up"
 
 
 class Folder:
@@ -43,16 +47,21 @@ class Folder:
 
     - argument: the name by which errors refer to the path
     - path: absolute, since the loop may change the working directory
+    - key: the fingerprint of the member's key
+    - lease_s: see Lock
     """
 
-    def __init__(self, path: Path, argument: str = "checkpoint"):
+    def __init__(
+        self, path: Path, argument: str = "checkpoint", key: str = "", lease_s: float = LEASE_S
+    ):
+        self.key = key
         self.path = path.absolute()
         self._argument = argument
         self._last_saved: _Stamp | None = None
         try:
             with contextlib.ExitStack() as undo:
                 _make_folder(self.path)
-                self._lock = Lock(self.path / LOCK_NAME)
+                self._lock = Lock(self.path / LOCK_NAME, lease_s)
                 undo.callback(self._lock.release)
                 self._temporary().touch()  # shows that the folder is writable
                 self._remove_temporaries()
@@ -66,7 +75,8 @@ class Folder:
 
     def load(self) -> Snapshot | None:
         """The newest checkpoint that opens; None if there is no file yet. Raises UsageError."""
-        return _newest(self.path, self._argument)
+        saved = _newest(self.path, self._argument, read_snapshot)
+        return None if saved is None else saved.under_key(self.key)
 
     def save(self, snapshot: Snapshot) -> None:
         """Add a checkpoint, and keep the last good one beside it. Raises OSError.
@@ -76,20 +86,32 @@ class Folder:
         self._check_open()
         older = _checkpoints_in(self.path)
         number = _number_of(older[0]) + 1 if older else 1
-        path = self.path / f"team-{number:08d}.npz"
+        path = self.path / _name_of(number)
+        self._write(snapshot, path)
+        self._keep_last_good(older)
+        self._last_saved = _Stamp.of(path)
+
+    def new_place(self, given_up: Snapshot) -> Path:
+        """A name for `set_aside`."""
+        return self.path / GIVEN_UP / f"{given_up.progress}-steps-{secrets.token_hex(4)}"
+
+    def set_aside(self, given_up: Snapshot, place: Path) -> None:
+        """Save a state in a folder from which nothing is ever removed. Raises OSError."""
+        _make_folder(place)
+        self._write(given_up, place / _name_of(1))
+
+    def _write(self, snapshot: Snapshot, path: Path) -> None:
         temporary = self._temporary()
         try:
             with temporary.open("xb") as file:
-                write_snapshot(file, snapshot)
+                write_snapshot(file, snapshot._replace(key=snapshot.key or self.key))
                 file.flush()
                 os.fsync(file.fileno())
             self._check_open()
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)
-        _sync_folder(self.path)
-        self._keep_last_good(older)
-        self._last_saved = _Stamp.of(path)
+        _sync_folder(path.parent)
 
     def close(self) -> None:
         """Let others use the folder. A save that is still writing fails."""
@@ -144,19 +166,24 @@ class _Stamp(NamedTuple):
 
 def read_latest(path: Path, argument: str) -> Snapshot:
     """The newest checkpoint in a folder that opens, also while a member saves. Raises UsageError."""
-    snapshot = _newest(path, argument)
+    snapshot = _newest(path, argument, read_snapshot)
     if snapshot is None:
         why = "expected a folder with the checkpoint of a team; this one has none"
         raise UsageError(argument, str(path), why)
     return snapshot
 
 
-def _newest(folder: Path, argument: str) -> Snapshot | None:
+def read_latest_head(path: Path, argument: str) -> Snapshot | None:
+    """The same without vectors and records; None if there is no file. Raises UsageError."""
+    return _newest(path, argument, read_head)
+
+
+def _newest(folder: Path, argument: str, read: Callable[[Path], Snapshot]) -> Snapshot | None:
     try:
         # This repeats only if a member has saved twice between the listing and the reading.
         while paths := _checkpoints_in(folder):
             try:
-                return _first_that_opens(paths, argument)
+                return _first_that_opens(paths, argument, read)._replace(folder=folder)
             except OSError:
                 if _checkpoints_in(folder) == paths:
                     raise
@@ -165,12 +192,14 @@ def _newest(folder: Path, argument: str) -> Snapshot | None:
     return None
 
 
-def _first_that_opens(paths: list[Path], argument: str) -> Snapshot:
+def _first_that_opens(
+    paths: list[Path], argument: str, read: Callable[[Path], Snapshot]
+) -> Snapshot:
     folder = str(paths[0].parent)
     faults = []
     for path in paths:
         try:
-            snapshot = read_snapshot(path)
+            snapshot = read(path)
         except Damaged as damage:
             faults.append(f"{path.name} is damaged ({damage})")
         except LaterVersion as version:
@@ -189,6 +218,10 @@ def _checkpoints_in(folder: Path) -> list[Path]:
     """The newest comes first."""
     paths = [path for path in folder.iterdir() if NAME.fullmatch(path.name)]
     return sorted(paths, key=_number_of, reverse=True)
+
+
+def _name_of(number: int) -> str:
+    return f"team-{number:08d}.npz"
 
 
 def _number_of(path: Path) -> int:

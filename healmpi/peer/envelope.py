@@ -28,11 +28,14 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE, WHO, HERE, ROLL, ASK, TERMS, I
 - BYE: the sender leaves
 - NODE: it has a message from node to node
 - WHO: has the address that was called, and asks for a HERE, which repeats it
-- ROLL: what the sender knows of all members (roll.py). With the `part` 1 it asks for the same
+- ROLL: what the sender knows of all members (roll.py). Its `part` says what it asks for
 - ASK: asks for a ROLL, and is no sign of life (status.py)
 - TERMS: tells a hub whose mark is BLANK what the team trains (lobby.py)
 - INVITATION: from a hub that has no model. The receiver may found a team
 """
+
+FOR_NOTHING, FOR_ROLL, FOR_VERSIONS = range(3)
+"""What a ROLL asks for. The last is answered by a roll with VERSIONS."""
 
 BLANK = ""
 
@@ -41,6 +44,12 @@ TEXT = "text"
 
 ORIGIN = "origin"
 """In a description, the key of the team's origin (origin.py)."""
+
+VERSIONS = "versions"
+"""In a description, the key of how new the sender's model is (copies.py)."""
+
+HISTORY = "history"
+"""In a description, the key of the JSON of its training's history (training.py)."""
 
 LENGTH_BYTES = 4
 """Those before the head, which say how long it is."""
@@ -71,6 +80,7 @@ class Envelope(NamedTuple):
       shows at its end (ending.py), in a HELLO or BYE
     - part: the position of a NODE, which tells its fragment (fragment.py); the piece in a JOIN or WELCOME
     - progress, speed: the steps of the sender's team, so far and in a second
+    - training, source: the id of its training, and where it has its state from (training.py)
     """
 
     says: int
@@ -88,6 +98,8 @@ class Envelope(NamedTuple):
     part: int = 0
     progress: int = 0
     speed: int = 0
+    training: int = 0
+    source: int = 0
     message: Message | None = None
 
     def within_limits(self) -> Envelope:
@@ -102,7 +114,26 @@ class Envelope(NamedTuple):
         )
 
 
-TYPES = [int, int, str, str, int, int, int, int, int, bool, int, list, dict, int, int, int]
+TYPES = [
+    int,
+    int,
+    str,
+    str,
+    int,
+    int,
+    int,
+    int,
+    int,
+    bool,
+    int,
+    list,
+    dict,
+    int,
+    int,
+    int,
+    int,
+    int,
+]
 """The types in a head: VERSION, then the fields of an envelope without the message."""
 
 ALWAYS = 13

@@ -520,6 +520,14 @@ class ExactRunner(Runner):
     def heard_at(self) -> int:
         return max((fragment.heard_at for fragment in self._fragments), default=0)
 
+    @property
+    def versions(self) -> list[int]:
+        return [
+            fragment.exchange.copy.version(span)
+            for fragment in self._fragments
+            for span in fragment.exchange.spans.values()
+        ]
+
     def conclude(self, now: int) -> str:
         if not self.has_delivered:
             return ""

@@ -1,4 +1,4 @@
-"""SIGTERM waits until the peers of this process have handed over their last steps, and have saved.
+"""A signal that ends the process waits until its peers have handed over their steps, and saved.
 
 A handler can interrupt anything, also a peer's own locks. So it only starts a thread, which sees the
 peers off and then sends the signal again. That one goes to the user's handler, or ends the process.
@@ -15,11 +15,13 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Protocol
 
+from healmpi.peer.signals import FURTHER, USUAL, further_endings
+
 NEXT_STEP_S = 1.0
 """How long a farewell waits for the loop's next step, in which the model is known to be at rest."""
 
 NEEDED_STEP_S = 10.0
-"""The same for peers that can hand over only in a step."""
+"""The same for sites, private peers, and a model that has other weights at present."""
 
 SAVING_S = 20.0
 """Longest wait for the team and the disk."""
@@ -44,7 +46,7 @@ class _Handler:
         if not is_installed:
             if callable(self.following):
                 self.following(number, frame)
-        elif self._farewell.lets_pass(ends=self.following == signal.SIG_DFL):
+        elif self._farewell.lets_pass(number, ends=self.following == signal.SIG_DFL):
             with self._farewell.children.resuming():
                 self._pass_on(number, frame)
 
@@ -58,7 +60,7 @@ class _Handler:
 
 
 class _Children:
-    """SIGTERM may kill the workers of a DataLoader too, and torch's handler of SIGCHLD then raises."""
+    """A signal may kill the workers of a DataLoader too, and torch's handler of SIGCHLD then raises."""
 
     def __init__(self) -> None:
         self._handler: Any = None
@@ -72,14 +74,29 @@ class _Children:
         self._has_died = True
 
     @contextlib.contextmanager
+    def ignored(self) -> Iterator[None]:
+        """The death of one worker has ended the loop, and that of the next must not end the save."""
+        is_first = self._handler is None and _is_main_thread()
+        if is_first:
+            self.defer()
+        try:
+            yield
+        finally:
+            if is_first:
+                self._restore()
+
+    def _restore(self) -> None:
+        if self._handler is not None:
+            signal.signal(signal.SIGCHLD, self._handler)
+            self._handler = None
+
+    @contextlib.contextmanager
     def resuming(self) -> Iterator[None]:
         """Unless its body raises, the handler is told of what it has missed."""
         try:
             yield
         finally:
-            if self._handler is not None:
-                signal.signal(signal.SIGCHLD, self._handler)
-                self._handler = None
+            self._restore()
         if self._has_died:
             self._has_died = False
             signal.raise_signal(signal.SIGCHLD)
@@ -91,7 +108,9 @@ class Farewell:
     def __init__(self) -> None:
         self._leavers: list[Leaver] = []
         self._thread: threading.Thread | None = None
-        self._is_done = False
+        self._is_running = False
+        self._pending: set[int] = set()  # the signals that come again
+        self._has_further = False  # whether it stands before those of FURTHER
         self.children = _Children()
 
     def add(self, leaver: Leaver) -> None:
@@ -101,39 +120,56 @@ class Farewell:
     def remove(self, leaver: Leaver) -> None:
         if leaver in self._leavers:
             self._leavers.remove(leaver)
-        if not self._leavers and self._thread is None:
+        if not (self._leavers or self._pending):
             self._step_aside()
 
     def stay_first(self) -> None:
         """The user may have set a handler since. One that Python has not set cannot be called."""
-        present = signal.getsignal(signal.SIGTERM)
-        if not isinstance(present, _Handler) and present is not None and _is_main_thread():
-            signal.signal(signal.SIGTERM, _Handler(self, present))
+        if not _is_main_thread():
+            return
+        for number in USUAL:
+            present = signal.getsignal(number)
+            is_meant = present != signal.SIG_IGN or number == signal.SIGTERM
+            if is_meant and present is not None and not isinstance(present, _Handler):
+                signal.signal(number, _Handler(self, present))
+        if not self._has_further:
+            self._has_further = True
+            for number in further_endings():
+                signal.signal(number, _Handler(self, signal.SIG_DFL))
 
     def _step_aside(self) -> None:
-        present = signal.getsignal(signal.SIGTERM)
-        if isinstance(present, _Handler) and _is_main_thread():
-            signal.signal(signal.SIGTERM, present.following)
+        self._has_further = False
+        for number in (*USUAL, *FURTHER):
+            present = signal.getsignal(number)
+            if isinstance(present, _Handler) and _is_main_thread():
+                signal.signal(number, present.following)
 
-    def lets_pass(self, ends: bool) -> bool:
+    def lets_pass(self, number: int, ends: bool) -> bool:
         """Whether this signal shall take its course. Otherwise it comes again after the farewell."""
-        if self._thread is None and self._leavers:
-            self._is_done = False
-            self.children.defer()
-            self._thread = threading.Thread(target=self._run, args=(ends,), name="healmpi farewell")
-            self._thread.start()
+        is_repeated = number in self._pending
+        self._pending.add(number)
+        is_impatient = is_repeated and number == signal.SIGINT
+        if self._is_running and not is_impatient:
             return False
-        if self._is_done:
-            self._thread = None
-        return self._thread is None
+        if is_repeated or not self._leavers:
+            self._pending.discard(number)
+            return True
+        self._is_running = True
+        self.children.defer()
+        self._thread = threading.Thread(target=self._run, args=(ends,), name="healmpi farewell")
+        # Python 3.12 starts no thread once the program is ending. The peers are leaving then.
+        with contextlib.suppress(RuntimeError):
+            self._thread.start()
+        return False
 
     def _run(self, ends: bool) -> None:
         try:
             for leaver in [*self._leavers]:
                 leaver.see_off(ends)
         finally:
-            self._is_done = True
-            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+            self._is_running = False
+            for number in [*self._pending]:
+                signal.pthread_kill(threading.main_thread().ident or 0, number)
 
     def hold(self) -> None:
         """Wait for a farewell that has begun. Each of its own waits has a deadline."""
@@ -144,6 +180,8 @@ class Farewell:
         """A forked process, such as a worker of a DataLoader, has no peers."""
         self._leavers = []
         self._thread = None
+        self._is_running = False
+        self._pending = set()
         self._step_aside()
 
 

@@ -26,6 +26,7 @@ from healmpi.peer.post import Post
 from healmpi.peer.runner import Runner
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import Terms
+from healmpi.peer.training import SAVED
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -45,6 +46,9 @@ TICKS_FOR_BYTE = 10
 
 STALLED = 60 * TICKS_IN_S
 """After this time without a piece, it asks anew for what is carried."""
+
+CATCHING_UP = 3 * TICKS_IN_S
+"""Longest wait of a hub that is stopped for the versions that its peers have."""
 
 
 class HubMember(Member):
@@ -78,6 +82,7 @@ class HubMember(Member):
         self._next_invitation = FOUNDING if post.has_join else REVIEW
         self._renewal: Download | None = None
         self._next_renewal = 0
+        self._stops_at = 0
 
     @property
     def is_in_vain(self) -> bool:
@@ -92,6 +97,16 @@ class HubMember(Member):
     @property
     def _shown(self) -> Mapping[str, str]:
         return {MODEL: self._last_digest} if self._last_digest else {}
+
+    def _may_stop(self) -> bool:
+        if self.runner is None:
+            return True
+        if self._copies is None:
+            self._stops_at = self._now + CATCHING_UP
+        copies = self._copies or self._new_copies()
+        live = self.directory.live()
+        copies.ask(live, self._now)
+        return copies.are_within(self.runner.versions, live) or self._now >= self._stops_at
 
     def _turn(self) -> int:
         self._now = self._tick()
@@ -131,6 +146,9 @@ class HubMember(Member):
             self._invite()
         self._applicants = {}
         peers = [contact for contact in self.directory.live() if contact.id in self._peers]
+        if self._peers and not peers:
+            self._admission.training = self._admission.training.told(self._team, SAVED)
+            self.save_soon()
         self._peers = {contact.id for contact in peers}
         if peers:
             self._attended_at = self._now

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 import math
 import threading
+from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from healmpi.peer.checkpoints import Folder
 from healmpi.peer.snapshot import Snapshot
@@ -36,32 +38,67 @@ def interval_of(argument: str, seconds: Any, folder: Any) -> int:
     return round(min(seconds, LONGEST_INTERVAL_S) * TICKS_IN_S)
 
 
+class Saved(NamedTuple):
+    """A checkpoint that is on the disk: its steps, and the tick of its state."""
+
+    progress: int
+    tick: int
+
+
 class Keeper:
-    """For the member's thread. Times are ticks."""
+    """For the member's thread. Times are ticks.
+
+    - saved: its last good checkpoint
+    - error: why its last save has failed, or ''
+    """
 
     def __init__(self, folder: Folder, interval: int):
-        self._folder = folder
+        self.folder = folder
+        self.saved: Saved | None = None
+        self.error = ""
         self._interval = interval
         self._due = interval
         self._version: Hashable = None  # of the state that is saved, or being saved
-        self._has_failed = False
+        self._given_up = deque[tuple[Snapshot, Path]]()
         self._thread: threading.Thread | None = None
 
     @property
     def is_busy(self) -> bool:
         return self._thread is not None and self._thread.is_alive()
 
+    @property
+    def has_given_up(self) -> bool:
+        """Whether such a state is still to be written."""
+        return bool(self._given_up)
+
     def is_due(self, now: int) -> bool:
         return now >= self._due and not self.is_busy
 
+    def hurry(self) -> None:
+        """Make the next save due. Any thread may call this."""
+        self._due = 0
+
+    def give_up(self, state: Snapshot) -> Path:
+        """Keep a state that is replaced, and return where. No save succeeds before that has."""
+        if state.folder is not None and state.folder != self.folder.path:  # it stays there
+            return state.folder
+        place = self.folder.new_place(state)
+        self._given_up.append((state, place))
+        self.hurry()
+        return place
+
     def save(self, now: int, version: Hashable, state: Callable[[], Snapshot]) -> None:
-        """Begin to write, unless this version is saved."""
-        if version == self._version or self.is_busy:
+        """Begin to write, unless this version is saved. With None, only what is given up."""
+        is_new = version not in (None, self._version)
+        if self.is_busy or not (is_new or self._given_up):
             return
         self._version = version
         self._due = now + self._interval
         self._thread = threading.Thread(
-            target=self._write, args=(state(),), name="healmpi.Peer checkpoint", daemon=True
+            target=self._write,
+            args=(state() if is_new else None, now),
+            name="healmpi.Peer checkpoint",
+            daemon=True,
         )
         try:
             self._thread.start()
@@ -69,22 +106,32 @@ class Keeper:
             self._thread.run()
             self._thread = None
 
-    def _write(self, state: Snapshot) -> None:
+    def _write(self, state: Snapshot | None, now: int) -> None:
         try:
-            self._folder.save(state)
-        except OSError as error:
+            while self._given_up:
+                self.folder.set_aside(*self._given_up[0])
+                self._given_up.popleft()
+            if state is not None:
+                self.folder.save(state)
+                self.saved = Saved(state.progress, now)
+        except Exception as error:  # whatever it is, the training goes on
             self._version = None
-            if not self._has_failed:
-                LOG.warning(
-                    "the state after %d steps cannot be saved in %s (%s); earlier checkpoints stay",
-                    state.progress,
-                    self._folder.path,
-                    error.strerror,
-                )
-            self._has_failed = True
+            self._note_error(getattr(error, "strerror", None) or repr(error))
         else:
-            self._has_failed = False
+            self._note_error("")
+
+    def _note_error(self, error: str) -> None:
+        path = self.folder.path
+        if error and error != self.error:
+            LOG.warning(
+                "the state cannot be saved in %s (%s); earlier checkpoints stay", path, error
+            )
+        elif self.error and not error:
+            LOG.warning("the state is saved in %s again", path)
+        self.error = error
 
     def wait(self) -> None:
         if self._thread is not None:
             self._thread.join(CLOSING_S)
+        if self.is_busy:
+            self._note_error(f"the disk has not answered for {CLOSING_S:g} s")

@@ -33,6 +33,8 @@ class Loop:
 
     - wake: makes the thread look at the desk
     - guard: of a private peer, which has only one fragment
+    - is_interrupted: an exception has come while it changed the model or handed it over
+    - is_hurried: the last fragments wait for no turn. Any thread may set it
     """
 
     def __init__(
@@ -48,6 +50,8 @@ class Loop:
         self._desk = desk
         self._wake = wake
         self._guard = guard
+        self.is_interrupted = False
+        self.is_hurried = False
         self._team = 0
         self._serial = 0
         self._cost_ns = 0
@@ -68,6 +72,11 @@ class Loop:
         if others.team == self._team:
             self._other_steps = others.steps
         return self._other_steps + self._desk.steps
+
+    @property
+    def unsent_steps(self) -> int:
+        """The steps that it has not handed over in all fragments."""
+        return self._desk.steps - min(self._handed_steps)
 
     def join(self, timeout_s: float) -> bool:
         """Wait for the model of a team, as long as pieces of it arrive. Returns whether it has come."""
@@ -97,6 +106,7 @@ class Loop:
         if not (offers or turn):
             return
         begun_ns = time.thread_time_ns()
+        self.is_interrupted = True
         due = turn.fragments if turn else ()
         not_due = [index for index in offers if index not in due]
         for index in not_due[: desk.portion]:
@@ -104,12 +114,28 @@ class Loop:
             self._last_taken = index
         for index in due:
             self._hand_over(index, offers.get(index), turn.kept if turn else 1.0)
+        self.is_interrupted = False
         self._cost_ns += time.thread_time_ns() - begun_ns
 
     def flush(self) -> None:
-        """Hand over all fragments out of turn. Unless the peer is private, this only reads."""
+        """Hand over all fragments out of turn."""
+        self.is_interrupted = True
         for index in range(len(self._layout.fragments)):
-            self._hand_over(index, None)
+            self._hand_over(index, self._new_offers().get(index))
+        self.is_interrupted = False
+
+    def hand_over_copy(self, vector: np.ndarray) -> None:
+        """The same with the model's values, and without touching it. Not for a private peer."""
+        for index, (start, stop) in enumerate(self._layout.fragments):
+            self._put_unloaded(index, vector[start:stop], self._desk.steps, linger=None)
+
+    def end_without_model(self, linger_s: float) -> None:
+        """End the loop with what it has handed over so far. See `hand_over_last`."""
+        self._raise_failure()
+        last = len(self._layout.fragments) - 1
+        for index in range(last + 1):
+            linger = round(linger_s * TICKS_IN_S) if index == last else None
+            self._put_unloaded(index, self._bases[index], self._handed_steps[index], linger)
 
     def hand_over_last(self, linger_s: float, patience_s: float = 0) -> None:
         """End the loop.
@@ -118,7 +144,7 @@ class Loop:
         - patience_s: how long a fragment waits for its turn. After that all others follow at once
         """
         self._raise_failure()
-        self._model.after_step()
+        self.is_interrupted = True
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
             if index and not self._await_turn(patience_s):
@@ -137,21 +163,26 @@ class Loop:
     def _await_turn(self, patience_s: float) -> bool:
         deadline = time.monotonic() + patience_s
         while not self._is_current(self._desk.turn):
-            if time.monotonic() >= deadline or self._desk.failure is not None:
+            if time.monotonic() >= deadline or self._desk.failure is not None or self.is_hurried:
                 return False
             time.sleep(NAP_S)
         return True
 
-    def take_last(self) -> str:
-        """Wait for the end, and load the last model. Returns what it lacks, or ''."""
+    def await_end(self) -> str:
+        """Returns what the last model lacks, or ''."""
         self._desk.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
         self._raise_failure()
+        return self._desk.missing or ""
+
+    def take_last(self) -> str:
+        """The same, but it loads that model."""
+        missing = self.await_end()
         for index, offer in self._offers().items():
             self._seen[index] = offer
             if offer.serial == self._serials[index]:
                 self._bases[index] = offer.model
                 self._load(index, offer.model, exactly=True)
-        return self._desk.missing or ""
+        return missing
 
     def release(self) -> np.ndarray:
         """The model's values as others may see them. No other ones leave the loop."""
@@ -234,7 +265,34 @@ class Loop:
         base = self._bases[index]
         if self._diverges(values, base):
             values = self._reset(index)
-        step = self._desk.steps
+        self._put(index, values, base, self._desk.steps, linger)
+        self._bases[index] = values
+        if kept < 1:
+            damped = values - base
+            damped *= np.float32(kept)
+            damped[self._layout.trained_in(index) :] = 0  # so it has the team's buffers
+            damped += base
+            self._bases[index] = self._load(index, damped)
+
+    def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
+        """Hand over these values as if the model had taken the last offer."""
+        base = self._bases[index]
+        values = own
+        offer = self._new_offers().get(index)
+        if offer is not None and offer.serial == self._serials[index]:
+            trained = self._layout.trained_in(index)
+            values = own - base
+            values += offer.model
+            values[trained:] = own[trained:]
+            values.flags.writeable = False
+            base = offer.model
+        self._put(index, values, base, step, linger)
+        self._bases[index] = own
+
+    def _put(
+        self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
+    ) -> None:
+        """See Handover."""
         now_ns = time.thread_time_ns()
         self._serial += 1
         handover = Handover(
@@ -249,7 +307,6 @@ class Loop:
             linger=linger,
             fragment=index,
         )
-        self._bases[index] = values
         self._serials[index] = self._serial
         self._handed_steps[index] = step
         if index == 0:
@@ -257,12 +314,6 @@ class Loop:
             self._cost_ns = 0
         self._desk.handovers.put(handover)
         self._wake()
-        if kept < 1:
-            damped = values - base
-            damped *= np.float32(kept)
-            damped[self._layout.trained_in(index) :] = 0  # so it has the team's buffers
-            damped += base
-            self._bases[index] = self._load(index, damped)
 
     def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:
         with np.errstate(over="ignore", invalid="ignore"):

@@ -15,10 +15,12 @@ from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
 from healmpi.peer import download, options, roll
 from healmpi.peer.admission import Admission, Belongings, Entry
+from healmpi.peer.alerts import Alerts
 from healmpi.peer.attendance import Attendance
 from healmpi.peer.contents import is_sound
+from healmpi.peer.copies import Copies, text_of
 from healmpi.peer.courier import Courier
-from healmpi.peer.desk import Desk
+from healmpi.peer.desk import Desk, Handover
 from healmpi.peer.diary import Diary
 from healmpi.peer.directory import CONNECTING, Contact, Directory
 from healmpi.peer.ending import Ending
@@ -26,6 +28,9 @@ from healmpi.peer.envelope import (
     ANSWER,
     ASK,
     BYE,
+    FOR_NOTHING,
+    FOR_ROLL,
+    FOR_VERSIONS,
     HELLO,
     HERE,
     INVITATION,
@@ -33,6 +38,7 @@ from healmpi.peer.envelope import (
     NODE,
     ROLL,
     TEXT,
+    VERSIONS,
     WELCOME,
     WHO,
     Envelope,
@@ -45,6 +51,7 @@ from healmpi.peer.runner import Arrival, Runner, Standing, Surroundings
 from healmpi.peer.saving import Flush, Saving
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.status import answer_to_question
+from healmpi.peer.training import SAVED
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -77,7 +84,7 @@ BYTES_IN_TICK = 300
 class Member:
     """One peer's part in a team. start: see Admission. It tells diary and keeper what happens.
 
-    The user's thread may call `start`, `wake` and `stop`, use `desk`, and read:
+    The user's thread may call `start`, `wake`, `save_soon` and `stop`, use `desk`, and read:
 
     - members: the addresses of this peer and the live ones
     - runner: None until it is in a team
@@ -100,7 +107,9 @@ class Member:
         self._own = own
         self._post = post
         self._diary = diary
-        self._saving = Saving(keeper, self._state, self._version)
+        self._keeper = keeper
+        first_progress = start.progress if start and start.folder else 0
+        self._saving = Saving(keeper, self._state, self._version, first_progress)
         self._mark = options.mark_of(own.terms.description)
         self.directory = Directory(post)
         self._courier = Courier(post, self.directory, diary)
@@ -113,18 +122,23 @@ class Member:
         self._admission = Admission(own, start, self.directory, self.desk, self._say)
         self._ending: Ending | None = None
         self._attendance = Attendance()
+        self.alerts = Alerts(post, self.directory)
         self._must_stop = False
         self._origin = time.monotonic_ns()
         self._now = 0
         self._team = 0  # see Envelope
+        self._branch = 0  # see Training
+        self._handovers = 0  # those with steps
         self._founded = 0  # when that team was founded
         self._entered = 0  # when this member entered it
         self._entries = 0  # the teams that it has entered
         self._next_review = 0
         self._reviews = 0
         self._lonely = 0  # reviews in a row without a live peer
+        self._copies: Copies | None = None
         self._flush: Flush | None = None
-        self._flushed_step: int | None = None
+        self._flushed_handovers: int | None = None
+        self._has_stopped = threading.Event()  # an exception in Thread.join can spoil later ones
         self._lock = threading.Lock()  # nobody wakes a post that is closed
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
 
@@ -136,7 +150,12 @@ class Member:
     def stop(self) -> None:
         """Leave the team. The thread waits only for the post and the keeper, with deadlines."""
         self.wake(stops=True)
+        self._has_stopped.wait()
         self._thread.join()
+
+    def save_soon(self) -> None:
+        if self._keeper:
+            self._keeper.hurry()
 
     def wake(self, stops: bool = False) -> None:
         """Make the thread look at the desk."""
@@ -150,19 +169,35 @@ class Member:
     def _run(self) -> None:
         try:
             with np.errstate(over="ignore", invalid="ignore"):  # averages reject such models
-                while not self._must_stop:
-                    next_turn = self._turn()
-                    self._post.wait((next_turn - self._tick()) / TICKS_IN_S)
-            self._say_goodbye()
-            is_saved = self._ending is None and self.desk.steps == self._flushed_step
-            self._saving.finish(self._now, saves=not is_saved)
+                self._serve()
         except Exception as error:  # the user's thread raises it
             self.desk.failure = error
         finally:
             self.wake(stops=True)
             self.desk.has_joined.set()
             self.desk.has_ended.set()
-            self._post.close()
+            try:
+                self._post.close()
+            finally:
+                self._has_stopped.set()
+
+    def _serve(self) -> None:
+        """It saves at its end, also after an error of its own."""
+        try:
+            while not (self._must_stop and self._may_stop()):
+                next_turn = self._turn()
+                self._post.wait((next_turn - self._tick()) / TICKS_IN_S)
+            if self.runner is not None:
+                self._take_handovers(self.runner)
+                self.alerts.warn_if_lonely()
+            self._say_goodbye()
+        finally:
+            is_flushed = self._ending is None and self._handovers == self._flushed_handovers
+            self._saving.finish(self._now, is_flushed)
+            self._saving.report_failure(self.progress.total)
+
+    def _may_stop(self) -> bool:
+        return True
 
     def _tick(self) -> int:
         return (time.monotonic_ns() - self._origin) // 1000
@@ -208,14 +243,25 @@ class Member:
         self._review_end(runner)
 
     def _go_on_flushing(self, runner: Runner, flushed: threading.Event) -> None:
-        if self._flush is None:
-            self._flush = Flush(self._saving, self._now)
-            self._flushed_step = self.desk.steps
-            self._gossip(self.directory.live())  # the process may end before a later roll has left
-        if self._flush.is_done(runner, self._now):
-            self._flush = None
-            self._gossip(self.directory.live())
-            flushed.set()
+        live = self.directory.live()
+        if self._flush is None or self._flush.flushed is not flushed:
+            self._flush = Flush(self._saving, flushed, self._new_copies(), self._now)
+            self._gossip(live)  # the process may end before a later roll has left
+        if not self._flush.is_done(runner, live, self._now):
+            return
+        self._saving.report_failure(self.progress.total)
+        if self._flush.is_confirmed:
+            self.alerts.note_confirmation(self.progress.counted_step)
+        elif self._keeper is None or not runner.has_delivered:
+            self.alerts.warn_of_unshared(self.progress.counted_step)
+        self._flush = None
+        self._flushed_handovers = self._handovers
+        self._gossip(live)
+        flushed.set()
+
+    def _new_copies(self) -> Copies:
+        self._copies = Copies(lambda contacts: self._gossip(contacts, FOR_VERSIONS))
+        return self._copies
 
     def _may_begin(self, runner: Runner) -> bool:
         """A founder whose model is being fetched waits for that, like a newcomer for its hubs."""
@@ -228,12 +274,22 @@ class Member:
             handover = self.desk.handovers.get()
             if handover.team == self._entries:
                 runner.trained(handover, self._now)
-                self.progress.handed_over(handover)
+                self._count(handover)
             if handover.linger is not None:
                 runner.has_finished = True
                 self._ending = Ending(self._now, handover.linger, self._own.carried_digests())
                 self._gossip(self.directory.live())
                 self._greet(self.directory.live())
+
+    def _count(self, handover: Handover) -> None:
+        is_alone = len(self.members) == 1
+        branch = self._team ^ (self.directory.id + 1) if is_alone else self._team
+        if handover.steps and branch != self._branch:
+            self._renew_history()
+            self._branch = branch
+        self.progress.handed_over(handover)
+        if handover.steps and self.progress.has_learnt:
+            self._handovers += 1
 
     def _review(self) -> None:
         now = self._now
@@ -256,8 +312,11 @@ class Member:
         if self.progress.review(now):
             # Gossip with others would keep connections open that have no other use.
             neighbours = {*runner.view, *runner.callers}
-            self._gossip(self.directory.some_live(GOSSIPED, neighbours), wants_answer=True)
+            self._gossip(self.directory.some_live(GOSSIPED, neighbours), FOR_ROLL)
         self._saving.review(now)
+        self.alerts.review(now, self.progress.present)
+        if self._flush is None:
+            self.alerts.note_delivery(runner, self.progress.counted_step)
 
     def _call(self, runner: Runner, live: list[Contact]) -> None:
         """Renew the view, and greet it. Peers that only dial out learn their addresses that way."""
@@ -286,6 +345,8 @@ class Member:
         addresses = [contact.address for contact in live]
         self.members = tuple(sorted((self._post.address, *addresses)))
         self._attendance.note_arrivals(addresses)
+        if live:
+            self.alerts.note_company()
         if self._diary:
             self._diary.saw(self.members)
 
@@ -300,6 +361,7 @@ class Member:
             roll.HAS_NO_DATA: self._duty == DEDICATED,
             roll.HAS_FINISHED: self._has_finished,
             roll.HAS_LEFT: self._must_stop,
+            roll.HAS_FOLDER: self._keeper is not None,
         }
         self.progress.write(
             self._now,
@@ -307,27 +369,45 @@ class Member:
             flags=sum(flag for flag, holds in flags.items() if holds),
             bytes_sent=self._courier.bytes_sent,
             bytes_received=self._courier.bytes_received,
+            **self._saving.figures(self._now),
         )
 
     def _roll(self) -> str:
         self._write_row()
         return self.progress.as_json(self._now)
 
-    def _gossip(self, contacts: list[Contact], wants_answer: bool = False) -> None:
+    def _gossip(self, contacts: list[Contact], asks: int = FOR_NOTHING) -> None:
         description = {TEXT: self._roll()} if contacts else {}
         for contact in contacts:
-            self._say(contact, ROLL, description=description, part=int(wants_answer))
+            self._say(contact, ROLL, description=description, part=asks)
+
+    def _hear_roll(self, letter: Envelope, sender: Contact) -> None:
+        assert self.runner is not None
+        self.progress.hear(letter.description.get(TEXT, ""), self._now)
+        if self._copies and VERSIONS in letter.description:
+            self._copies.hear(sender, letter.description[VERSIONS])
+        if letter.part == FOR_ROLL:
+            self._gossip([sender])
+        elif letter.part == FOR_VERSIONS:
+            versions = text_of(self.runner.versions)
+            self._say(sender, ROLL, description={TEXT: self._roll(), VERSIONS: versions})
 
     # Checkpoints.
 
     def _version(self) -> tuple[int, ...] | None:
-        if self.runner is None or not self.progress.total:
+        if (runner := self.runner) is None or not self.progress.total:
             return None
-        return self._entries, self.progress.total, self.runner.round, self.runner.heard_at
+        return self._entries, self.progress.total, self._handovers, runner.round, runner.heard_at
+
+    def _renew_history(self) -> None:
+        if self.runner is not None:
+            admission = self._admission
+            admission.training = admission.training.advanced(self._branch, self.progress.total)
 
     def _state(self, is_last: bool = False) -> Snapshot:
         runner = self.runner
         assert runner is not None
+        self._renew_history()
         return Snapshot(
             terms=self._own.terms,
             progress=self.progress.total,
@@ -337,6 +417,7 @@ class Member:
             carried=self._own.carried(),
             digests=self._own.frozen_digests(),
             origin=self._admission.origin,
+            training=self._admission.training.told(self._team, SAVED),
         )
 
     # The end.
@@ -353,6 +434,7 @@ class Member:
         if (ending := self._ending) is None:
             return
         live = self.directory.live()
+        self.alerts.note_delivery(runner, self.progress.counted_step)
         shown = ending.shown
         lost = self._attendance.lost
         unseen = self.progress.unseen()
@@ -365,6 +447,8 @@ class Member:
             runner.part(self._now)
         if self._admission.is_fetching(self._now):
             missing = "a team with more steps has answered, but its model has not arrived yet"
+        if self.alerts.has_seen_hub and not (live or ending.is_agreed or self._keeper):
+            self.alerts.warn_of_unshared(self.progress.counted_step)
         runner.offer_last()
         self.desk.missing = missing
         self.desk.has_ended.set()
@@ -383,8 +467,12 @@ class Member:
         welcome = entry.welcome
         age = welcome.age if welcome else 0
         self._announce(entry, age)
-        self._admission.entered(entry, self.progress.total, self.progress.has_learnt)
+        self._give_up_state(entry)
+        self._admission.entered(entry)
+        if welcome is not None:
+            self.alerts.note_company()
         self._team = entry.team
+        self._branch = entry.team
         self._founded = self._now - age
         self._entered = self._now
         self._entries += 1
@@ -417,6 +505,16 @@ class Member:
         contacts = (self.directory.add(name, self._now) for name in named)
         self._greet([*filter(None, contacts), *acquainted])
 
+    def _give_up_state(self, entry: Entry) -> None:
+        """Warn if the new team lacks training that this member has, and keep that."""
+        self._renew_history()
+        warning = self._admission.loss(entry, self.progress.total, self.progress.has_learnt)
+        if warning and self._keeper:
+            place = self._keeper.give_up(self._admission.start or self._state(is_last=True))
+            LOG.warning("%s. It is kept in %s", warning, place)
+        elif warning:
+            LOG.warning("%s", warning)
+
     def _announce(self, entry: Entry, age: int) -> None:
         address = self._post.address
         state = entry.state
@@ -424,6 +522,10 @@ class Member:
         steps = f", with {state.progress} steps" if state.progress else ""
         if through is None:
             LOG.info("the peer at %s has founded a team%s", address, steps)
+            if self._keeper and state.folder not in (None, self._keeper.folder.path):
+                LOG.warning(
+                    "this peer goes on from the folder of another address, %s", state.folder
+                )
         else:
             LOG.info(
                 "the peer at %s has joined a team through %s, and taken its model of round %d%s",
@@ -474,7 +576,10 @@ class Member:
             return None
         if letter.says == HELLO:
             self._say(sender, ANSWER, stamp=letter.stamp)
+        elif letter.says == BYE and not letter.team:
+            self._admission.refuses(letter, sender, self._head(HELLO))
         elif letter.says == JOIN:
+            self._renew_history()
             self._admission.welcome(sender, letter.part, runner, self._roll(), self._now)
         if letter.team != self._team:
             sender.is_live = False
@@ -505,6 +610,7 @@ class Member:
         sender.work = letter.work
         if letter.says in (HELLO, ANSWER, BYE):  # models can be overtaken by these
             sender.has_finished = letter.has_finished
+            self._admission.training = self._admission.training.told(letter.training, letter.source)
         if letter.says == NODE:
             sender.lag = letter.stamp
         elif letter.says == HELLO:
@@ -512,9 +618,7 @@ class Member:
         elif letter.says == ANSWER and was_live:  # the first one has waited for the connection
             sender.round_trip = max(0, min(CONNECTING, now - letter.stamp))
         elif letter.says == ROLL:
-            self.progress.hear(letter.description.get(TEXT, ""), now)
-            if letter.part:  # it wants an answer
-                self._gossip([sender])
+            self._hear_roll(letter, sender)
         elif letter.says == BYE:
             self.directory.drop(sender)
             self._attendance.note_departure(now, sender, has_left=True)
@@ -562,6 +666,8 @@ class Member:
             has_finished=self._has_finished,
             progress=self.progress.total,
             speed=self.progress.speed,
+            training=self._admission.training.id,
+            source=self._admission.training.source,
         )
 
     def _say(self, to: Contact, says: int, **fields: Any) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import glob
 import logging
 import math
 import os
-import threading
-import time
+import secrets
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,9 +19,11 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.peer.checkpoints import Folder
 from healmpi.peer.diary import Diary, path_for
 from healmpi.peer.download import largest_envelope
-from healmpi.peer.farewell import FAREWELL, NEEDED_STEP_S, NEXT_STEP_S, SAVING_S
+from healmpi.peer.farewell import FAREWELL
 from healmpi.peer.guard import Guard
 from healmpi.peer.keeper import Keeper, interval_of
+from healmpi.peer.last_steps import Access, LastSteps
+from healmpi.peer.lock import LEASE_S
 from healmpi.peer.loop import Loop
 from healmpi.peer.member import Member
 from healmpi.peer.model.borrowed import BorrowedModel
@@ -33,14 +35,12 @@ from healmpi.peer.runner import Runner
 from healmpi.peer.samples import count_of, needs_samples
 from healmpi.peer.start import belongings_of, steps_in
 from healmpi.peer.status import TeamStatus, status_of
+from healmpi.peer.training import fingerprint_of
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.tcp.links import State
 
 LOG = logging.getLogger("healmpi.peer")
-
-LOOK_S = 0.05
 
 LONGEST_WAIT_S = 10**6
 
@@ -97,12 +97,12 @@ class Status(NamedTuple):
 class Membership:
     """Making it joins or founds a team. Its methods do what those of `Peer` say.
 
-    - is_sharded: the model can be read only in a step, together with other ranks
+    - access: that of a site
     - unit: of its privacy
     """
 
     def __init__(
-        self, model: BorrowedModel, plan: Plan, given: Arguments, is_sharded: bool = False
+        self, model: BorrowedModel, plan: Plan, given: Arguments, access: Access | None = None
     ):
         usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
         usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
@@ -113,15 +113,12 @@ class Membership:
         self.unit = plan.config.privacy.unit
         if given.spent is not None and self.unit == NONE:
             raise UsageError("spent", given.spent, "it needs privacy.unit = 'sample' or 'node'")
-        self._needs_step = is_sharded or self.unit != NONE
-        self._in_loop = threading.RLock()  # held by the thread that uses the Loop
-        self._has_loop_ended = False
-        self._farewell: threading.Event | None = None  # is set once it is done
-        self.farewells = 0
+        access = access or Access(model, model.read)
         self._last_model: np.ndarray | None = None  # the mean of all ranks
         self._process = os.getpid()
         with contextlib.ExitStack() as undo:
             self._set_up(plan, given, timeout, undo)
+            self._steps = LastSteps(self._loop, self._member, access, self.unit)
             undo.pop_all()
         self.is_open = True
         self._member.start()
@@ -129,7 +126,7 @@ class Membership:
         if self._ranks is not None:
             self._ranks.before_finalize(self.leave)
         try:
-            if not self._loop.join(max(timeout, FOUNDER_S) if self._post.may_found else timeout):
+            if not self._steps.join(max(timeout, FOUNDER_S) if self._post.may_found else timeout):
                 raise UsageError("join", given.join, self._why_alone(timeout))
         except BaseException:
             self.leave()
@@ -149,15 +146,19 @@ class Membership:
         self._post = post
         undo.callback(post.close)
         log, spent, checkpoint = _paths(given, post.address)
-        self._folder = None if checkpoint is None else Folder(checkpoint)
-        if self._folder is not None:
+        self._folder = None
+        keeper = None
+        if checkpoint is not None:
+            key = "" if given.are_ranks else fingerprint_of(given.key)
+            lease_s = LEASE_S if given.timeout is None else timeout
+            self._folder = Folder(checkpoint, key=key, lease_s=lease_s)
             undo.callback(self._folder.close)
-        start = start_of(self._model, own, steps or 0, self._folder)
+            keeper = Keeper(self._folder, interval)
+        start = start_of(self._model, own, steps or 0, keeper, _neighbours(given, checkpoint))
         own = own._replace(
             is_counted=steps is not None or start.progress > 0,
             waiting=round(WAITING_SHARE * timeout * TICKS_IN_S),
         )
-        keeper = None if self._folder is None else Keeper(self._folder, interval)
         self._guard = None
         if self.unit != NONE:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
@@ -167,20 +168,7 @@ class Membership:
         self._loop = Loop(self._model, own.layout, member.desk, member.wake, self._guard)
 
     def _why_alone(self, timeout: float) -> str:
-        if is_reachable(self._post.address):
-            obstacle = "cannot reach the address in `listen`"
-        else:
-            obstacle = "has an older healmpi; install the same version"
-        reasons = {
-            None: "no answer",
-            State.LOST: "the connection has ended",
-            State.UP: f"it has not sent the model, or {obstacle}",
-            State.REFUSED: State.REFUSED.value,
-        }
-        causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._member.directory.seeds]
-        if isinstance(self._post, TcpPost):
-            causes += [f"{name}: this host is not known" for name in self._post.unknown]
-        seeds = "; ".join(causes)
+        seeds = self._member.alerts.seed_states()
         return (
             f"expected a running peer, but none has sent its model within {timeout:g} s ({seeds}). "
             "Check addresses, key and firewalls, or raise `timeout`. The first peer has no `join`"
@@ -191,45 +179,19 @@ class Membership:
         return self._guard.make_private(optimizer, loader, loss_reduction)
 
     def step(self, samples: Any) -> None:
-        with self._in_loop:
-            self._loop.step(count_of(samples, self.needs_samples))
-            if (farewell := self._farewell) is not None:
-                self.farewells += 1
-                self._flush(farewell, hands_over=True)
+        self._steps.step(count_of(samples, self.needs_samples))
 
-    # The farewell.
+    @property
+    def farewells(self) -> int:
+        return self._steps.farewells
 
-    def see_off(self, ends: bool, next_step_s: float = NEXT_STEP_S) -> None:
-        """See farewell.py. The loop's next step does the work, if it comes soon."""
-        farewell = threading.Event()
-        self._farewell = farewell
-        deadline = time.monotonic() + (NEEDED_STEP_S if self._needs_step else next_step_s)
-        while not self._has_loop_ended and time.monotonic() < deadline:
-            if farewell.wait(LOOK_S):
-                break
-        if self._in_loop.acquire(timeout=NEXT_STEP_S):
-            try:
-                self._flush(farewell, hands_over=not (self._needs_step or self._has_loop_ended))
-            finally:
-                self._in_loop.release()
-        else:  # a step is at it, or waits for other ranks
-            self._flush(farewell, hands_over=False)
-        if ends:
-            self._stop()
-
-    def _flush(self, farewell: threading.Event, hands_over: bool) -> None:
-        desk = self._member.desk
-        if self._farewell is farewell:
-            self._farewell = None
-            if hands_over:
-                self._loop.flush()
-            desk.flushed = farewell
-            self._member.wake()
-        deadline = time.monotonic() + SAVING_S
-        while time.monotonic() < deadline and not farewell.wait(LOOK_S):
-            if desk.has_ended.is_set():  # it saves when it stops
-                break
-        farewell.set()
+    def see_off(self, ends: bool) -> None:
+        """See farewell.py."""
+        try:
+            self._steps.see_off()
+        finally:
+            if ends or not self.is_open:
+                self._stop()
 
     # What the user asks for.
 
@@ -268,44 +230,48 @@ class Membership:
         return self._model.copy_with(self.common)
 
     def close(self) -> None:
-        ranks = self._ranks if self.is_open else None
+        if not self.is_open:
+            return
+        ranks = self._ranks
         try:
-            if self.is_open:
-                with self._in_loop:
-                    self._has_loop_ended = True
-                    self._loop.hand_over_last(self._linger, min(self._linger, TURN_S))
-                if missing := self._loop.take_last():
-                    LOG.warning("this peer's model may not be the team's last one: %s", missing)
+            self._model.after_step()
+            is_trained = self._steps.finish(self._linger, min(self._linger, TURN_S))
+            if missing := self._loop.take_last() if is_trained else self._loop.await_end():
+                LOG.warning("this peer's model may not be the team's last one: %s", missing)
             if ranks is not None:
-                ranks.result = self._loop.release()
+                ranks.result = self._loop.release() if is_trained else self.common
         finally:
             self.leave()
         if ranks is not None and ranks.result is not None:
             self._last_model = ranks.result
-            self._model.load(ranks.result, exactly=True)
+            if is_trained:
+                self._model.load(ranks.result, exactly=True)
+        if not is_trained:
+            LOG.warning(
+                "this peer's model is not the team's last one: it keeps the weights that it was "
+                "given after the last peer.step(). Close the peer before you load others"
+            )
 
     def leave(self) -> None:
         if not self.is_open or os.getpid() != self._process:
             return
-        try:
-            if not (self._has_loop_ended or self._needs_step):
-                FAREWELL.hold()  # SIGTERM may have caused the exception that has ended the loop
-        finally:
-            self._release()
+        with FAREWELL.children.ignored():
+            try:
+                self._steps.break_off()
+            finally:
+                self._release()
 
     def _release(self) -> None:
         if not self.is_open:  # the user's handler has closed the peer
             return
         atexit.unregister(self.leave)
         self.is_open = False
-        self._has_loop_ended = True
-        self._stop()
-        FAREWELL.remove(self)
-        self._model.close()
-        if self._folder:
-            self._folder.close()
-        if self._guard:
-            self._guard.close()
+        with contextlib.ExitStack() as undo:
+            for part in filter(None, (self._guard, self._folder, self._model)):
+                undo.callback(part.close)
+            undo.callback(FAREWELL.remove, self)
+            undo.callback(self._stop)  # a handler may raise during the first wait for the disk
+            self._stop()
 
     def _stop(self) -> None:
         """Say goodbye, and finish the files. Any thread may call this, also again."""
@@ -336,6 +302,17 @@ def _paths(given: Arguments, address: str) -> list[Path | None]:
                 raise UsageError(argument, value, f"expected another file than `{other}`")
         paths[argument] = path
     return [*paths.values()]
+
+
+def _neighbours(given: Arguments, own: Path | None) -> list[Path]:
+    """The folders that `checkpoint` names for other addresses."""
+    if own is None:
+        return []
+    stand_in = secrets.token_hex(16)
+    template = path_for(given.checkpoint, stand_in, given.are_ranks, "checkpoint")
+    pattern = glob.escape(str(template)).replace(stand_in, "*")
+    folders = {Path(name).resolve() for name in glob.glob(pattern + os.sep)}
+    return sorted(folders - {own})
 
 
 def _ranks(given: Arguments, timeout_s: float) -> RankPost:

@@ -31,7 +31,7 @@ LOG = logging.getLogger("healmpi.peer")
 
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "4"
+PROTOCOL = "5"
 """The version of what peers say to each other. Those that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import secrets
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -43,6 +43,7 @@ class Progress:
     - present: the members at the last review. The user's thread may read it
     - speed: their steps in a second
     - has_learnt: whether the loop has changed the model in this team
+    - counted_step: the loop's last step that is in the total
     """
 
     def __init__(self, name: str, desk: Desk, team: int, total: int, rows: list[Heard], now: int):
@@ -51,7 +52,7 @@ class Progress:
         self._team = team
         self._roll = Roll(name, secrets.randbits(LIFE_BITS), total, now // TICKS_IN_MS)
         self._roll.adopt(rows, now // TICKS_IN_MS)
-        self._counted_step = desk.steps
+        self.counted_step = desk.steps
         self._readings = collections.deque([_Reading(now, desk.steps)], maxlen=MEASURED)
         self._told_at = 0
         self.present: list[Heard] = []
@@ -64,13 +65,13 @@ class Progress:
         return self._roll.total
 
     def _publish(self) -> None:
-        self._desk.progress = OtherSteps(self._team, self._roll.total - self._counted_step)
+        self._desk.progress = OtherSteps(self._team, self._roll.total - self.counted_step)
 
     def handed_over(self, handover: Handover) -> None:
         self.has_learnt = self.has_learnt or not np.array_equal(handover.values, handover.base)
-        if self.has_learnt and handover.step > self._counted_step:
-            self._roll.count(handover.step - self._counted_step)
-            self._counted_step = handover.step
+        if self.has_learnt and handover.step > self.counted_step:
+            self._roll.count(handover.step - self.counted_step)
+            self.counted_step = handover.step
             self._publish()
 
     def hear(self, text: str, now: int) -> None:
@@ -79,7 +80,7 @@ class Progress:
             self._roll.merge(total, rows, now // TICKS_IN_MS)
             self._publish()
 
-    def write(self, now: int, averaged_at: int | None, **figures: int) -> None:
+    def write(self, now: int, averaged_at: int | None, **figures: Any) -> None:
         """Renew the member's row. figures: further fields of Row."""
         averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
         self._roll.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)

@@ -1,11 +1,19 @@
-"""The state with which a peer begins: that of its checkpoint, or its model if that is further."""
+"""The state with which a peer begins: that of a checkpoint, or its model if that is further.
+
+With `{peer}` in the name of its folder, a peer that returns under another address has a new folder.
+So it also reads those beside it, and never changes them.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import logging
+from collections.abc import Sequence
+from pathlib import Path
 
 from healmpi.peer.admission import Belongings
-from healmpi.peer.checkpoints import Folder
+from healmpi.peer.checkpoints import read_latest, read_latest_head
+from healmpi.peer.keeper import Keeper
 from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.start import adapted, misfit, state_of
@@ -14,13 +22,97 @@ from healmpi.settings import UsageError
 LOG = logging.getLogger("healmpi.peer")
 
 
-def start_of(model: BorrowedModel, own: Belongings, steps: int, folder: Folder | None) -> Snapshot:
-    """steps: those of the model. Raises UsageError."""
-    if folder is not None and (saved := folder.load()) is not None:
-        if why := misfit(saved, own):
-            expected = "expected a new folder, or one of this model"
-            raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
-        if saved.progress >= steps:
-            LOG.info("the checkpoint in %s has %d steps", folder.path, saved.progress)
-            return adapted(saved, own)
-    return state_of(model, own, steps)
+def start_of(
+    model: BorrowedModel,
+    own: Belongings,
+    steps: int,
+    keeper: Keeper | None,
+    neighbours: Sequence[Path] = (),
+) -> Snapshot:
+    """steps: those of the model. neighbours: the folders of other addresses. Raises UsageError."""
+    if keeper is None:
+        return state_of(model, own, steps)
+    folder = keeper.folder
+    saved = folder.load()
+    if saved is not None and (why := misfit(saved, own)):
+        expected = "expected a new folder, or one of this model"
+        raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
+    further = _further_beside(saved, own, neighbours)
+    best = saved if further is None else further.under_key(folder.key)
+    if best is None:
+        return state_of(model, own, steps)
+
+    if best.progress >= steps:
+        LOG.info("the checkpoint in %s has %d steps", best.folder, best.progress)
+        start = adapted(best, own)
+        winner = f"the checkpoint in {best.folder}"
+    else:
+        training = best.training._replace(history=())
+        start = state_of(model, own, steps)._replace(training=training)
+        winner = "your model"
+    if saved is not None and not start.training.contains(saved.training):
+        LOG.warning(
+            "%s has %d steps, so it replaces the checkpoint of %d steps, which is kept in %s",
+            winner,
+            start.progress,
+            saved.progress,
+            keeper.give_up(saved),
+        )
+    return start
+
+
+def _further_beside(
+    saved: Snapshot | None, own: Belongings, neighbours: Sequence[Path]
+) -> Snapshot | None:
+    """The furthest checkpoint of the same training, if it is further than the peer's own."""
+    heads = _heads_in(neighbours, own)
+    if not heads:
+        return None
+    training = (saved or heads[max(heads, key=_changed_at)]).training.id
+    related = [path for path, head in heads.items() if head.training.id == training]
+    if saved is None and len(related) < len(heads):
+        LOG.warning(
+            "the folders beside this peer's have several trainings; it takes the one that was "
+            "saved last, as in %s",
+            related[0],
+        )
+    least = saved.progress if saved else 0
+    for path in sorted(related, key=lambda path: -heads[path].progress):
+        if heads[path].progress <= least:
+            break
+        try:
+            further = read_latest(path, "checkpoint")
+        except UsageError as error:
+            _warn_of_unreadable(path, error)
+            continue
+        if further.progress > least and not misfit(further, own):
+            return further
+    return None
+
+
+def _heads_in(neighbours: Sequence[Path], own: Belongings) -> dict[Path, Snapshot]:
+    """Those of the newest checkpoints of this model, by folder."""
+    heads = {}
+    for path in neighbours:
+        try:
+            head = read_latest_head(path, "checkpoint")
+        except UsageError as error:
+            _warn_of_unreadable(path, error)
+            continue
+        if head is None:
+            continue
+        if why := misfit(head, own):
+            LOG.warning("the checkpoint in %s is not used, since %s", path, why)
+        else:
+            heads[path] = head
+    return heads
+
+
+def _warn_of_unreadable(path: Path, error: UsageError) -> None:
+    LOG.warning("the checkpoint in %s is not used: %s", path, error)
+
+
+def _changed_at(folder: Path) -> float:
+    with contextlib.suppress(OSError):  # it has just been removed
+        return folder.stat().st_mtime
+    return 0.0

@@ -9,6 +9,7 @@ partition add up, and a step that arrives on two ways counts once.
 from __future__ import annotations
 
 import json
+import re
 from typing import Any, NamedTuple
 
 from healmpi.nesting import parse_json
@@ -24,6 +25,7 @@ PRESENT_ROUNDS = 6
 MOST_ROWS = 1024
 MOST_REMEMBERED = 4096
 LONGEST_NAME = 300
+LONGEST_ERROR = 120
 LONGEST_TEXT = 2**20
 
 PAUSE_MS = 500
@@ -33,7 +35,7 @@ PAUSE_FOR_ROW_MS = 40
 SPEED_PERIOD_S = 1000
 """A speed counts the steps in this time, so that a whole number does for a slow member too."""
 
-IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT = (1 << bit for bit in range(5))
+IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER = (1 << bit for bit in range(6))
 
 
 class Row(NamedTuple):
@@ -46,6 +48,8 @@ class Row(NamedTuple):
     - speed: its steps in SPEED_PERIOD_S
     - progress: the team's steps, as it knows them
     - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
+    - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
+    - error: why it cannot save at present, or ''
     """
 
     name: str
@@ -58,6 +62,9 @@ class Row(NamedTuple):
     averaged_ms: int = 0
     bytes_sent: int = 0
     bytes_received: int = 0
+    saved_progress: int = 0
+    since_save_ms: int = 0
+    error: str = ""
 
 
 class Heard(NamedTuple):
@@ -155,9 +162,18 @@ def parse(text: str) -> tuple[int, list[Heard]]:
 def _is_row(fields: Any) -> bool:
     if type(fields) is not list or len(fields) != len(Row._fields) + 1:
         return False
-    name, *counts = fields
-    is_name = type(name) is str and len(name) <= LONGEST_NAME and name.isascii()
-    return is_name and name.isprintable() and all(map(_is_count, counts))
+    name, *counts, error, age_ms = fields
+    has_texts = _is_text(name, LONGEST_NAME) and _is_text(error, LONGEST_ERROR)
+    return has_texts and all(map(_is_count, (*counts, age_ms)))
+
+
+def _is_text(text: Any, longest: int) -> bool:
+    return type(text) is str and len(text) <= longest and text.isascii() and text.isprintable()
+
+
+def fitted(error: str) -> str:
+    """Any text as the error of a row."""
+    return re.sub(r"[^ -~]", "?", error[:LONGEST_ERROR])
 
 
 def _is_count(value: Any) -> bool:

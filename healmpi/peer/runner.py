@@ -215,6 +215,11 @@ class Runner:
         """When the common model last changed, if that shows that the end draws near."""
         return 0
 
+    @property
+    def versions(self) -> list[int]:
+        """Those of the slices of `common`, if it has any."""
+        return []
+
     def conclude(self, now: int) -> str:
         """All known peers have finished. Returns a text that is equal in all once they may leave.
 

@@ -29,8 +29,12 @@ def serve(
     interval: int,
     most_values: int,
     must_stop: Callable[[], bool],
-) -> None:
-    """interval: the ticks between two checkpoints. Raises UsageError."""
+) -> bool:
+    """Returns false if the last save has failed. Raises UsageError.
+
+    - interval: the ticks between two checkpoints
+    """
+    keeper = None
     while not must_stop():
         post = open_post()
         keeper = None if folder is None else Keeper(folder, interval)
@@ -43,6 +47,7 @@ def serve(
                 post.close()
         if member is not None:
             _run(member, must_stop)
+    return keeper is None or not keeper.error
 
 
 def _restored(

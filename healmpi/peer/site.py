@@ -9,6 +9,10 @@ the group's timeout. An error of the first rank's peer, such as a refusal, is ra
 
 from __future__ import annotations
 
+import atexit
+import contextlib
+import os
+import secrets
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -16,8 +20,9 @@ from typing import Any, cast
 
 import numpy as np
 
-from healmpi.learning.privacy.options import SAMPLE
+from healmpi.learning.privacy.options import NONE, SAMPLE
 from healmpi.peer.farewell import FAREWELL, NAP_S, NEEDED_STEP_S, SAVING_S
+from healmpi.peer.last_steps import Access
 from healmpi.peer.membership import Arguments, Membership, Status
 from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import Plan
@@ -25,12 +30,13 @@ from healmpi.peer.samples import count_of, needs_samples
 from healmpi.peer.sites.orders import Orders, SiteModel
 from healmpi.peer.sites.ranks import Ranks
 from healmpi.peer.sites.replicas import Replicas
+from healmpi.peer.sites.rescue import ShardGiver, gather
 from healmpi.peer.sites.spread import spread_of
 from healmpi.peer.status import TeamStatus
 from healmpi.settings import UsageError
 
 LATE_SIGNAL_S = 5.0
-"""How long a rank waits for its own SIGTERM after the first rank's farewell."""
+"""How long a rank waits for its own signal after the first rank's farewell."""
 
 
 class Site:
@@ -43,10 +49,13 @@ class Site:
         self._ranks = Ranks(group)
         self._orders = Orders(self._ranks)
         self._membership: Membership | None = None
+        self._giver: ShardGiver | None = None
+        self._process = os.getpid()
         self._last_model: np.ndarray | None = None
         self.is_open = True
         self.farewells = 0
         self._steps = 0
+        self._finished_steps = 0
         self._in_step = threading.Lock()
         self._is_seen_off = threading.Event()
         terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
@@ -56,13 +65,21 @@ class Site:
         self._orders.spread = self._spread
         self._model = SiteModel(self._spread, self._orders)
         try:
-            self._together("Peer(...)", lambda: self._join(given), may_wait=True)
+            self._together("Peer(...)", lambda: self._join(given, terms["prefix"]), may_wait=True)
         except BaseException:
             self.leave()
             raise
         FAREWELL.add(self)
         if self._membership is not None:
             FAREWELL.remove(self._membership)
+        elif self.unit == NONE:
+            self._offer_shard(terms["prefix"])
+
+    def _offer_shard(self, prefix: str) -> None:
+        spread = self._spread
+        if not isinstance(spread, Replicas) and self._ranks.rank in spread.senders():
+            self._giver = ShardGiver(spread, self._ranks, prefix)
+            atexit.register(self.leave)
 
     def _terms(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
         """What the other ranks must know of the options."""
@@ -78,12 +95,21 @@ class Site:
             "local": config.model.local,
             "unit": config.privacy.unit,
             "needs_samples": needs_samples(config),
+            "prefix": f"healmpi/{secrets.token_hex(8)}",  # of its keys in the group's store
         }
 
-    def _join(self, given: Arguments) -> None:
-        model = cast(BorrowedModel, self._model)
-        is_sharded = not isinstance(self._spread, Replicas)
-        self._membership = Membership(model, self._plan, given, is_sharded)
+    def _join(self, given: Arguments, prefix: str) -> None:
+        spread = self._spread
+
+        def read() -> np.ndarray | None:
+            if isinstance(spread, Replicas):
+                return spread.own.read()
+            return gather(spread, self._ranks, prefix, self._finished_steps)
+
+        access = Access(
+            spread.own, read, is_site=True, has_lost_rank=lambda: self._orders.has_lost_rank
+        )
+        self._membership = Membership(cast(BorrowedModel, self._model), self._plan, given, access)
 
     @property
     def _first(self) -> Membership:
@@ -106,11 +132,12 @@ class Site:
             self._is_seen_off.set()
 
     def see_off(self, ends: bool) -> None:
-        """See farewell.py. If a step comes soon, SIGTERM goes on at its end, on all ranks."""
+        """See farewell.py. If a step comes soon, the signal goes on at its end, on all ranks."""
         if self._membership is None:
-            self._is_seen_off.wait(NEEDED_STEP_S)
+            if not self._is_seen_off.wait(NEEDED_STEP_S) and self._giver:
+                self._giver.give()
         else:
-            self._membership.see_off(ends, NEEDED_STEP_S)
+            self._membership.see_off(ends)
         # A handler may end the process or use the group, so it must not come between two orders.
         if self._in_step.acquire(timeout=SAVING_S):
             self._in_step.release()
@@ -124,8 +151,9 @@ class Site:
     def step(self, samples: Any) -> None:
         total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
         self._steps += 1
-        with self._in_step:
+        with self._in_step, self._giver.stepping() if self._giver else contextlib.nullcontext():
             self._together("step()", lambda: self._first.step(total))
+            self._finished_steps += 1
         if self._is_seen_off.is_set():
             self._await_signal()
 
@@ -184,6 +212,8 @@ class Site:
             if not isinstance(self._spread, Replicas):
                 self._spread.renew_digests()
             self._together("close()", self._finish, may_wait=True)
+            if self._giver:
+                self._giver.close()
             if isinstance(self._spread, Replicas):
                 common = self._common()  # so that each rank can save it without the others
                 self._last_model = None if self._ranks.is_first else common
@@ -200,8 +230,13 @@ class Site:
         model.load_carried(model.carried())
 
     def leave(self) -> None:
-        """It sends nothing to the other ranks, which may be anywhere after an exception."""
+        """It uses no collective, since the other ranks may be anywhere after an exception."""
         self.is_open = False
+        if self._giver and os.getpid() == self._process:
+            atexit.unregister(self.leave)
+            with FAREWELL.children.ignored():
+                self._giver.give()
+                self._giver.close()
         if self._membership is None:
             self._is_seen_off.set()
             self._spread.close()

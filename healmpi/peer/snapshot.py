@@ -17,10 +17,12 @@ from typing import IO, Any, NamedTuple
 import numpy as np
 
 from healmpi.nesting import parse_json
+from healmpi.peer.envelope import LARGEST
 from healmpi.peer.terms import Terms
+from healmpi.peer.training import SAVED, SAVED_WITH_OTHER_KEY, Training, history_in
 
 FORMAT = "healmpi-team"
-VERSION = 1
+VERSION = 2
 
 HEAD = "head.json"
 MODEL = "model.npy"
@@ -44,6 +46,8 @@ class Snapshot(NamedTuple):
     - carried: the records of peer/model/carried.py
     - digests: those of the frozen parameters
     - origin: the fingerprint of the team's first model, or ''
+    - key: the fingerprint of the key with which it was saved, or ''
+    - folder: from which it was read
     """
 
     terms: Terms
@@ -54,6 +58,15 @@ class Snapshot(NamedTuple):
     carried: bytes
     digests: Mapping[str, str]
     origin: str
+    training: Training = Training()
+    key: str = ""
+    folder: Path | None = None
+
+    def under_key(self, key: str) -> Snapshot:
+        """A saved state for a member whose key has this fingerprint. Ranks have no key."""
+        if not (key and self.key) or key == self.key:
+            return self
+        return self._replace(training=self.training._replace(source=SAVED_WITH_OTHER_KEY))
 
 
 class Damaged(Exception):
@@ -112,6 +125,9 @@ def _head_of(snapshot: Snapshot) -> bytes:
         "progress": int(snapshot.progress),
         "round": int(snapshot.round),
         "origin": snapshot.origin,
+        "training": snapshot.training.id,
+        "history": snapshot.training.history,
+        "key": snapshot.key,
         "digests": dict(snapshot.digests),
         "terms": json.loads(snapshot.terms.as_json()),
     }
@@ -155,6 +171,12 @@ def read_snapshot(path: Path, keeps_values: bool = True) -> Snapshot:
         return head._replace(
             fragments=vectors[MODEL], momentum=vectors[MOMENTUM], carried=archive.read(CARRIED)
         )
+
+
+def read_head(path: Path) -> Snapshot:
+    """Like `read_snapshot`, but it neither reads nor checks vectors and records."""
+    with _opened(path) as (_, archive):
+        return _parse_head(archive.read(HEAD))
 
 
 @contextlib.contextmanager
@@ -204,7 +226,8 @@ def _parse_head(text: bytes) -> Snapshot:
         raise LaterVersion(fields["version"])
     is_allowed = (
         all(_is_count(fields.get(name)) for name in ("version", "progress", "round"))
-        and fields["version"] == VERSION
+        and fields["version"] > 0
+        and type(fields.get("key", "")) is str
         and type(fields.get("origin")) is str
         and type(fields.get("digests")) is dict
         and all(type(digest) is str for digest in fields["digests"].values())
@@ -220,11 +243,22 @@ def _parse_head(text: bytes) -> Snapshot:
         carried=b"",
         digests=fields["digests"],
         origin=fields["origin"],
+        training=_training_in(fields),
+        key=fields.get("key", ""),
     )
 
 
+def _training_in(fields: dict[str, Any]) -> Training:
+    """Raises ValueError."""
+    if fields["version"] == 1:
+        return Training.of_origin(fields["origin"], fields["progress"])
+    if not _is_count(fields.get("training")):
+        raise ValueError(f"{HEAD} does not name its training")
+    return Training(fields["training"], SAVED, history_in(fields.get("history")))
+
+
 def _is_count(value: Any) -> bool:
-    return type(value) is int and 0 <= value < 2**63
+    return type(value) is int and 0 <= value <= LARGEST
 
 
 def _fragments(archive: zipfile.ZipFile, name: str, terms: Terms) -> Iterator[np.ndarray]:
@@ -240,6 +274,6 @@ def _fragments(archive: zipfile.ZipFile, name: str, terms: Terms) -> Iterator[np
 
 def remove_snapshot(path: Path) -> None:
     """Raises LaterVersion instead of removing what this version cannot judge."""
-    with contextlib.suppress(Damaged), _opened(path) as (_, archive):
-        _parse_head(archive.read(HEAD))
+    with contextlib.suppress(Damaged):
+        read_head(path)
     path.unlink()

@@ -8,7 +8,7 @@ from typing import Any
 from healmpi.peer import envelope, options, roll
 from healmpi.peer.envelope import ASK, BLANK, LONGEST_HEAD, ROLL, TEXT, Envelope
 from healmpi.peer.post import SMALL, TcpPost, address_in, is_reachable
-from healmpi.peer.roll import HAS_FINISHED, HAS_NO_DATA, IS_HUB, LEADS, Heard
+from healmpi.peer.roll import HAS_FINISHED, HAS_FOLDER, HAS_NO_DATA, IS_HUB, LEADS, Heard
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.links import State
 from healmpi.transport.wire import WireError
@@ -18,7 +18,7 @@ LOOK_S = 0.1
 AGAIN_S = 1.0
 """A question without an answer is repeated after this time."""
 
-TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in"
+TITLES = "member", "role", "steps", "steps/s", "averaged", "saved", "MB out", "MB in"
 TEXT_COLUMNS = 2
 
 
@@ -35,6 +35,10 @@ class TeamStatus(dict[str, Any]):
     - steps, steps_per_s: the steps that it has handed over since it joined, and its speed
     - progress: the team's steps as it knows them
     - since_average_s: the time since its last average; None before the first
+    - has_checkpoint: whether it keeps a folder
+    - saved_progress, since_save_s: the steps of its last good save, and the time since; None
+      before the first one since its start
+    - error: why it cannot save at present, or None
     - bytes_sent, bytes_received: since its start, before encryption
     - age_s: how old these figures are
 
@@ -53,7 +57,12 @@ class TeamStatus(dict[str, Any]):
         )
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        return "\n".join([head, *(_line(row, widths) for row in rows)])
+        errors = [
+            f"{member['address']} cannot save: {member['error']}"
+            for member in members
+            if member["error"]
+        ]
+        return "\n".join([head, *(_line(row, widths) for row in rows), *errors])
 
 
 def status_of(address: str, progress: int, rounds: int, present: list[Heard]) -> TeamStatus:
@@ -80,6 +89,10 @@ def _member_of(heard: Heard) -> dict[str, Any]:
         "steps_per_s": row.speed / roll.SPEED_PERIOD_S,
         "progress": row.progress,
         "since_average_s": since_average_ms / 1000 if row.averaged_ms else None,
+        "has_checkpoint": bool(row.flags & HAS_FOLDER),
+        "saved_progress": row.saved_progress or None,
+        "since_save_s": (row.since_save_ms + heard.age_ms) / 1000 if row.saved_progress else None,
+        "error": row.error or None,
         "bytes_sent": row.bytes_sent,
         "bytes_received": row.bytes_received,
         "age_s": heard.age_ms / 1000,
@@ -102,9 +115,16 @@ def _cells_of(member: dict[str, Any]) -> tuple[str, ...]:
         f"{member['steps']:,}" if member["has_data"] else "-",
         f"{member['steps_per_s']:.1f}" if member["has_data"] else "-",
         "never" if since is None else f"{since:.1f} s ago",
+        _last_save(member),
         f"{member['bytes_sent'] / 1e6:,.1f}",
         f"{member['bytes_received'] / 1e6:,.1f}",
     )
+
+
+def _last_save(member: dict[str, Any]) -> str:
+    if member["saved_progress"] is None:
+        return "not yet" if member["has_checkpoint"] else "-"
+    return f"step {member['saved_progress']:,}, {member['since_save_s']:.0f} s ago"
 
 
 def _line(cells: tuple[str, ...], widths: list[int]) -> str:

@@ -112,7 +112,13 @@ def test_numpy_alone_reads_a_checkpoint(folder):
 
 
 def test_a_stored_file_of_format_1_opens():
-    assert checked_progress(read_latest(SUPPORT / "team_checkpoints/format-1", "FOLDER")) == 5001
+    saved = read_latest(SUPPORT / "team_checkpoints/format-1", "FOLDER")
+    later = numbered(5001)
+    assert checked_progress(saved._replace(training=later.training, key=later.key)) == 5001
+
+
+def test_a_stored_file_of_format_2_opens():
+    assert checked_progress(read_latest(SUPPORT / "team_checkpoints/format-2", "FOLDER")) == 5001
 
 
 def test_the_module_imports_no_torch():
@@ -193,8 +199,9 @@ def test_a_hundred_kills_while_saving_lose_no_finished_save(tmp_path):
 def test_a_reader_looks_again_if_its_files_were_replaced(folder, monkeypatch, caplog):
     def overtaken(path):
         monkeypatch.undo()
-        folder.save(numbered(3))
-        folder.save(numbered(4))
+        if numbers(folder) == [1, 2]:
+            folder.save(numbered(3))
+            folder.save(numbered(4))
         return checkpoints.read_snapshot(path)
 
     monkeypatch.setattr(checkpoints, "read_snapshot", overtaken)
@@ -238,8 +245,8 @@ def test_a_folder_in_which_nothing_opens_is_refused_and_left_alone(folder):
 
 
 def test_a_later_version_is_refused_and_never_removed(folder):
-    rewrite_head(saved_files(folder.path)[-1], version=2, terms=None)
-    with pytest.raises(UsageError, match="has format 2, and this healmpi reads format 1"):
+    rewrite_head(saved_files(folder.path)[-1], version=3, terms=None)
+    with pytest.raises(UsageError, match="has format 3, and this healmpi reads format 2"):
         folder.load()
     assert numbers(folder) == [1, 2]
     folder.save(numbered(3))
@@ -310,6 +317,23 @@ def test_the_lock_of_a_dying_process_is_waited_for(tmp_path, monkeypatch):
         say_ready()
 
     with forked(hold) as process:
+        killer = threading.Timer(0.2, process.kill)
+        killer.start()
+        Folder(tmp_path).close()
+        killer.join()
+
+
+def test_the_lock_of_another_machine_is_waited_for_as_long_as_a_lease(tmp_path, monkeypatch):
+    monkeypatch.setattr(lock, "LOCK_WAIT_S", 0.01)
+
+    def hold(say_ready):
+        lock.socket.gethostname = lambda: "another-machine"
+        Folder(tmp_path)
+        say_ready()
+
+    with forked(hold) as process:
+        with pytest.raises(UsageError, match="another peer or hub is using this folder"):
+            Folder(tmp_path, lease_s=0.1)
         killer = threading.Timer(0.2, process.kill)
         killer.start()
         Folder(tmp_path).close()

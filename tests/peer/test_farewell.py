@@ -1,5 +1,6 @@
 """On SIGTERM a peer hands over its last steps and saves. Then the signal takes its course."""
 
+import faulthandler
 import multiprocessing
 import os
 import signal
@@ -14,6 +15,7 @@ from peers import DEADLINE_S, Tally, Team, free_address
 
 import healmpi
 from healmpi.peer.checkpoints import read_latest
+from healmpi.peer.farewell import FAREWELL
 
 pytestmark = pytest.mark.slow
 
@@ -123,6 +125,31 @@ def test_a_later_handler_that_calls_the_one_before_runs_once_and_the_loop_may_go
         assert calls == [True, "earlier"]
 
     assert run(team, tmp_path, loop, lambda *_: calls.append("earlier")) == 0
+
+
+def test_a_handler_that_python_does_not_know_stays(team, tmp_path):
+    with (tmp_path / "stacks").open("w") as file:
+        faulthandler.register(signal.SIGUSR2, file)
+        try:
+            with team.add(0):
+                assert signal.getsignal(signal.SIGUSR2) == signal.SIG_DFL
+        finally:
+            faulthandler.unregister(signal.SIGUSR2)
+
+
+def test_after_ctrl_c_a_loop_may_go_on_and_a_second_one_does_not_wait(team, tmp_path):
+    def loop(step):
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        step()
+        signal.raise_signal(signal.SIGINT)
+        with pytest.raises(KeyboardInterrupt):
+            signal.raise_signal(signal.SIGINT)
+        for _ in range(20):
+            step()
+        FAREWELL.hold()
+        train_on(step)
+
+    assert run(team, tmp_path, loop) == -signal.SIGTERM
 
 
 def test_workers_and_the_program_after_the_peer_have_the_signal_as_it_was(team):

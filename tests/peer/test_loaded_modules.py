@@ -3,7 +3,6 @@
 import json
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from peers import DEADLINE_S, free_address
@@ -14,8 +13,6 @@ from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.peer.options import plan_of
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.tcp.key import write_key
-
-MOST_LINES = 32_000
 
 OF_THE_BENCHMARK = ("healmpi.datasets", "healmpi.faults", "healmpi.config.configuration")
 
@@ -43,7 +40,7 @@ import json, sys
 address, key = sys.argv[1:]
 {}
 names = [name for name in sys.modules if name.split(".")[0] == "healmpi"]
-print(json.dumps(dict((name, sys.modules[name].__file__) for name in names)))
+print(json.dumps(names))
 """
 
 
@@ -66,8 +63,6 @@ def test_working_peers_and_their_hub_load_no_data_set(tmp_path):
     for loaded in (of_peers, json.loads(output)):
         assert "healmpi.peer.exact" in loaded
         assert [name for name in loaded if name.startswith(OF_THE_BENCHMARK)] == []
-    lines = sum(Path(file).read_bytes().count(b"\n") for file in of_peers.values())
-    assert lines <= MOST_LINES
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)

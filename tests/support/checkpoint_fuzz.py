@@ -21,6 +21,7 @@ from healmpi.peer import checkpoints
 from healmpi.peer.checkpoints import Folder, read_latest
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import Terms
+from healmpi.peer.training import SAVED, Training
 from healmpi.settings import UsageError
 
 ODD_VALUES = (0, 2, -1, 2**48, 10**400, 0.5, None, True, "", "\ud800", [], {}, {"w": [2**40]})
@@ -48,6 +49,8 @@ def numbered(progress: int, size: int = 10) -> Snapshot:
         carried=bytes(4) + progress.to_bytes(8, "little"),
         digests={"the digest of the frozen größe": f"{progress:012x}"},
         origin=f"origin {progress}",
+        training=Training(7, SAVED, ((7, 1), (8, progress))),
+        key="fingerprint",
     )
 
 
@@ -60,6 +63,7 @@ def checked_progress(snapshot: Snapshot) -> int:
 def _comparable(snapshot: Snapshot) -> Snapshot:
     return snapshot._replace(
         terms=snapshot.terms.as_json(),
+        folder=None,
         fragments=[fragment.tobytes() for fragment in snapshot.fragments],
         momentum=[fragment.tobytes() for fragment in snapshot.momentum],
     )
@@ -129,6 +133,7 @@ def _wrong_contents(path: Path, rng: random.Random, count: int) -> None:
     (file,) = saved_files(path)
     content = file.read_bytes()
     names = ("format", "version", "progress", "round", "origin", "digests", "terms", *Terms._fields)
+    names += ("training", "history", "key")
     for _ in range(count):
         if rng.random() < 0.5:
             file.write_bytes(sealed(_damaged(content[:-10], rng) + bytes(2)))

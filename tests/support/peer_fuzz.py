@@ -17,7 +17,7 @@ from peers import DEADLINE_S, free_address
 
 from healmpi.messages import LOST, Message
 from healmpi.peer import envelope, roll
-from healmpi.peer.envelope import NODE, SAYINGS, TERMS, TEXT, WELCOME, Envelope
+from healmpi.peer.envelope import HISTORY, NODE, SAYINGS, TERMS, TEXT, VERSIONS, WELCOME, Envelope
 from healmpi.peer.lobby import plan_for
 from healmpi.peer.origin import are_alike
 from healmpi.peer.status import status_of
@@ -167,10 +167,10 @@ def _odd(letter: Envelope, rng: random.Random) -> Envelope:
     message = letter.message
     if TEXT in letter.description and letter.says != TERMS and rng.random() < 0.5:
         text = json.dumps(_altered(json.loads(letter.description[TEXT]), rng))
-        return letter._replace(description={TEXT: text})
+        return letter._replace(description={TEXT: text, HISTORY: text, VERSIONS: text})
     if message is None or rng.random() < 0.1:
         counts = "team", "age", "round", "cycle", "work", "stamp", "part", "progress", "speed"
-        field = rng.choice((*counts, "sender", "addresses"))
+        field = rng.choice((*counts, "training", "source", "sender", "addresses"))
         texts = rng.choices(("", "x", "0", "1", "3~", "99"), k=2)
         value = {"sender": texts[0], "addresses": texts}.get(field, rng.choice(NUMBERS))
         return letter._replace(**{field: value})

@@ -26,7 +26,7 @@ from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.options import plan_of
 from healmpi.peer.post import SILENT_S
 from healmpi.peer.snapshot import Snapshot
-from healmpi.peer.start import belongings_of, start_of
+from healmpi.peer.start import belongings_of, state_of
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
@@ -198,7 +198,7 @@ class Network:
         model = BorrowedModel(module)
         model.close()  # there is no optimizer to watch
         own = belongings_of(model, self._plan)._replace(layout=self._layout)
-        member = Member(self._plan, own, saved or start_of(model, own, progress, None), post)
+        member = Member(self._plan, own, saved or state_of(model, own, progress), post)
         self.loops[number] = Loop(model, self._layout, member.desk, member.wake, None)
         self.models[number] = module.counts.detach().numpy()
         self.step_s[number] = step_s

@@ -6,4 +6,5 @@ spread.py     finds out how the model is spread over them:
 replicas.py     each rank has all of it, as with DistributedDataParallel
 shards.py       each rank has a part, as after `fully_shard`; it uses
                 mirror.py, a module with this rank's parts, and stripes.py, where these belong
+rescue.py     gathers these parts when no further step comes
 """

@@ -66,12 +66,14 @@ class Orders:
 
     - spread: the model, as soon as the ranks have agreed on it
     - has_stepped: see Order
+    - has_lost_rank: an order has not reached all ranks, so the first has not begun its part
     """
 
     def __init__(self, ranks: Ranks):
         self.ranks = ranks
         self.spread: Replicas | Shards | None = None
         self.has_stepped = False
+        self.has_lost_rank = False
         self._call = 0
         self._result = b"null"
         self._lock = threading.Lock()  # a WAIT must not come between an order and its data
@@ -114,7 +116,11 @@ class Orders:
             if order.kind != Kind.WAIT:
                 order = order._replace(has_stepped=self.has_stepped)
                 self.has_stepped = False
-            self.ranks.broadcast(np.array(order._replace(call=self._call), np.int64))
+            try:
+                self.ranks.broadcast(np.array(order._replace(call=self._call), np.int64))
+            except RuntimeError:
+                self.has_lost_rank = True
+                raise
             yield
             self._is_amid = False
 

@@ -54,6 +54,11 @@ class Ranks:
     def is_first(self) -> bool:
         return self.rank == 0
 
+    @property
+    def store(self) -> Any:
+        """The keys and values through which the ranks have found each other."""
+        return self._group.get_group_store()
+
     def broadcast(self, array: np.ndarray, sender: int = 0) -> None:
         """Fill the array of each rank with the sender's."""
         for piece in _pieces(array):

@@ -23,29 +23,33 @@ from healmpi.settings import UsageError
 
 
 class Shards:
-    """See spread.py. Making it sends nothing; all ranks then call `meet`. Raises UsageError."""
+    """See spread.py. Making it sends nothing; all ranks then call `meet`. Raises UsageError.
+
+    - own: this rank's parts
+    - holdings: what each rank has
+    """
 
     def __init__(self, module: nn.Module, local: Sequence[str], ranks: Ranks):
         self.module = module
         self._ranks = ranks
         self._mirror = Mirror(module)
-        self._own = BorrowedModel(self._mirror.module, local)
-        self.close = self._own.close
+        self.own = BorrowedModel(self._mirror.module, local)
+        self.close = self.own.close
         self._tensors = PlainNames(module).tensors
-        self._stripes = {name: self._stripe_of(name) for name in self._own.places}
+        self._stripes = {name: self._stripe_of(name) for name in self.own.places}
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
         self.size = 0
-        for name in self._own.places:
+        for name in self.own.places:
             tensor = self._tensors[name]
             self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
             self.size += tensor.numel()
-        self.buffers = self._own.buffers
+        self.buffers = self.own.buffers
         self._is_float32 = all(self._tensors[name].dtype == torch.float32 for name in self.places)
-        self._holdings: list[Holding] = []
+        self.holdings: list[Holding] = []
         self._sort_carried(local)
 
     def _sort_carried(self, local: Sequence[str]) -> None:
-        names = self._own.names()
+        names = self.own.names()
         at_home = names.matching_ids(names.check_patterns(local))
         parameters = distinct(names.parameters, but=at_home)
         frozen = {name: self._tensors[name] for name in parameters if name not in self.places}
@@ -69,7 +73,7 @@ class Shards:
             for axis, placement in enumerate(tensor.placements)
             if not isinstance(placement, Replicate) and mesh.size(axis) > 1
         ]
-        if name not in self._own.names().parameters:
+        if name not in self.own.names().parameters:
             raise self._refusal(f"the buffer {name} is sharded; expected whole buffers")
         if not set(mesh.mesh.flatten().tolist()) <= set(self._ranks.numbers):
             why = f"{name} lies on the ranks {mesh.mesh.tolist()}"
@@ -98,7 +102,7 @@ class Shards:
     def meet(self) -> None:
         """Learn what the other ranks hold."""
         for stripes in self._ranks.exchange([*self._stripes.values()]):
-            self._holdings.append(Holding([Stripe(*numbers) for numbers in stripes]))
+            self.holdings.append(Holding([Stripe(*numbers) for numbers in stripes]))
         for tensors in self._whole_frozen():
             self._first_digests |= Carried({}, tensors).frozen_digests(tensors)
 
@@ -119,8 +123,8 @@ class Shards:
         """On the first rank, a read-only copy of the values of a span."""
         self._mirror.refresh()
         rank = self._ranks.rank
-        own_part = self._own.read(self._holdings[rank].own_span(span))
-        senders = self._senders()
+        own_part = self.own.read(self.holdings[rank].own_span(span))
+        senders = self.senders()
         if not self._ranks.is_first:
             if rank in senders:
                 self._ranks.send(own_part, receiver=0)
@@ -128,16 +132,16 @@ class Shards:
         start, stop = span
         vector = np.empty(stop - start, np.float32)
         for sender in senders:
-            part_start, part_stop = self._holdings[sender].own_span(span)
+            part_start, part_stop = self.holdings[sender].own_span(span)
             part = self._ranks.receive(part_stop - part_start, sender)
-            self._holdings[sender].put(part, vector, start)
-        self._holdings[0].put(own_part, vector, start)  # last, since its buffers count
+            self.holdings[sender].put(part, vector, start)
+        self.holdings[0].put(own_part, vector, start)  # last, since its buffers count
         vector.flags.writeable = False
         return vector
 
-    def _senders(self) -> list[int]:
+    def senders(self) -> list[int]:
         """The further ranks, without those that only repeat the shards of another."""
-        stripes = [holding.stripes for holding in self._holdings]
+        stripes = [holding.stripes for holding in self.holdings]
         return [rank for rank in range(1, len(stripes)) if stripes.index(stripes[rank]) == rank]
 
     def load(self, vector: np.ndarray | None, span: Span, exactly: bool) -> np.ndarray | None:
@@ -146,26 +150,26 @@ class Shards:
         It gets the vector back if `read` would give the same now, and otherwise None.
         """
         start, _ = span
-        part_start, part_stop = self._holdings[self._ranks.rank].own_span(span)
+        part_start, part_stop = self.holdings[self._ranks.rank].own_span(span)
         if vector is None:
             part = self._ranks.receive(part_stop - part_start, sender=0)
         else:
             for receiver in range(1, self._ranks.count):
-                self._ranks.send(self._holdings[receiver].take(vector, start), receiver)
-            part = self._holdings[0].take(vector, start)
+                self._ranks.send(self.holdings[receiver].take(vector, start), receiver)
+            part = self.holdings[0].take(vector, start)
         self._mirror.refresh()
-        stored = self._own.load(part, exactly, part_start)
+        stored = self.own.load(part, exactly, part_start)
         return vector if stored is part and self._is_float32 else None
 
     # These send nothing.
 
     def ease_in(self) -> None:
         self._mirror.refresh()
-        self._own.ease_in()
+        self.own.ease_in()
 
     def after_step(self) -> None:
         self._mirror.refresh()
-        self._own.after_step()
+        self.own.after_step()
 
     def _whole_tensors(self) -> dict[str, torch.Tensor]:
         tensors = PlainNames(self._mirror.module).tensors
@@ -186,7 +190,7 @@ class Shards:
         self._mirror.refresh()
         records = self._carried.records(data)
         self._carried.unpack(data, self._whole_tensors())
-        parts = self._own.names().tensors
+        parts = self.own.names().tensors
         for name, stripe in self._frozen_stripes.items():
             if name in records:
                 rows = records[name].view(stripe.rows, stripe.columns)
