@@ -36,7 +36,8 @@ class Hearing(NamedTuple):
 
 
 @contextlib.contextmanager
-def _borrowed(file: int) -> Iterator[socket.socket]:
+def borrow(file: int) -> Iterator[socket.socket]:
+    """The socket with this descriptor, which stays open. Raises OSError if there is none."""
     # With SOCK_NONBLOCK, Python leaves the flags alone.
     borrowed = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=file)
     try:
@@ -47,7 +48,7 @@ def _borrowed(file: int) -> Iterator[socket.socket]:
 
 def hearing(file: int) -> Hearing | None:
     """None if the socket with this descriptor is closed."""
-    with contextlib.suppress(OSError), _borrowed(file) as connection:
+    with contextlib.suppress(OSError), borrow(file) as connection:
         facts = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO.size)
         silence_ms, mean_us, deviation_us = TCP_INFO.unpack(facts)
         return Hearing(silence_ms / 1e3, (mean_us + 4 * deviation_us) / 1e6)
@@ -67,5 +68,5 @@ def has_fallen_silent(file: int, patience_s: float) -> bool:
 
 def resend_within(file: int, seconds: float) -> None:
     """Limit TCP's wait before it sends a packet again, if the socket is open and Linux can."""
-    with contextlib.suppress(OSError), _borrowed(file) as connection:
+    with contextlib.suppress(OSError), borrow(file) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, round(1000 * seconds))

@@ -45,6 +45,7 @@ from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.borrowed import RESEND_S, has_fallen_silent, resend_within
 from healmpi.transport.tcp.callers import Callers, route_of
 from healmpi.transport.tcp.forks import NOT_INHERITED
+from healmpi.transport.tcp.gate import Gate
 
 PIECE_BYTES = 2**18
 
@@ -133,7 +134,8 @@ class Links:
     - silent_s: a connection to a process that sends no heartbeats ends after this time, and a few
       round trips. `changes` sees to that
     - largest: messages with more bytes are dropped when they arrive
-    - listener: a socket that listens on that address already, and stays open after `close`
+    - listener: a socket that listens on that address already, and stays open after `close`.
+      Without it, connections that lack the key are limited and logged (gate.py)
 
     Raises OSError if it cannot listen. It raises the process's soft limit of open files.
     """
@@ -164,6 +166,7 @@ class Links:
         threading.Thread(target=self._admit, args=(requests,), name="keys", daemon=True).start()
         self._inbox = self._socket(zmq.ROUTER)
         self._callers = Callers(self._inbox)
+        self._gate: Gate | None = None
         self._poller = zmq.Poller()
         self._poller.register(self._woken, zmq.POLLIN)
         self._name = listen if isinstance(listen, str) else None
@@ -182,8 +185,11 @@ class Links:
             )  # the connections that it accepts inherit this
             self._inbox.set(zmq.USE_FD, os.dup(listener.fileno()))
         try:
-            self._inbox.bind(f"tcp://{listen}")
-        except zmq.ZMQError as error:
+            if listener is None:
+                self._gate = Gate(self._inbox, f"tcp://{listen}")
+            else:
+                self._inbox.bind(f"tcp://{listen}")
+        except (zmq.ZMQError, OSError) as error:
             self.close()
             raise OSError(error.errno, os.strerror(error.errno or 0)) from None
         if listener is None:
@@ -242,6 +248,15 @@ class Links:
             lanes[lane].sender.send_multipart(frames, zmq.NOBLOCK, copy=False)
 
     def _connect(self, target: Address, lane: int) -> _Lane:
+        try:
+            return self._open_lane(target, lane)
+        except UsageError:
+            if self._gate is None:
+                raise
+        with self._gate.without_strangers():
+            return self._open_lane(target, lane)
+
+    def _open_lane(self, target: Address, lane: int) -> _Lane:
         connections = 1 + sum(map(len, self._outgoing.values()))
         # ZeroMQ's thread says nothing if it cannot connect or accept, so it must find files left.
         taken = count_open_files()
@@ -359,6 +374,8 @@ class Links:
         """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
         for target in [*self._outgoing]:
             self.forget(target, linger_s)
+        if self._gate is not None:
+            self._gate.close()
         self._inbox.close(round(1000 * linger_s))
         self._context.term()
         NOT_INHERITED.difference_update(self._bound)
