@@ -6,6 +6,7 @@ A peer that only dials out has a name in place of an address: that of its host, 
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import re
 import secrets
@@ -22,6 +23,8 @@ from healmpi.transport.tcp.key import read_key
 from healmpi.transport.tcp.links import Links, State, Target
 from healmpi.transport.tcp.names import Names
 
+LOG = logging.getLogger("healmpi.peer")
+
 SMALL = 0
 LARGE = 1
 """The lanes of the post. Small messages must not wait behind models."""
@@ -37,6 +40,23 @@ PORT_POLL_S = 0.2
 FAREWELL_S = 1.0
 
 NAME = re.compile(r"[\w.-]{1,64}~[0-9a-f]{8}", re.ASCII)
+
+LOCALHOST = re.compile(r"\b(localhost|loopback)[46]?\b|^127[\d.]*$", re.IGNORECASE)
+"""Whoever writes such a name wants loopback."""
+
+LISTENS_ON_LOOPBACK = (
+    "the name %(name)s in `listen` means the loopback address %(ip)s here, which other hosts cannot "
+    "reach; use this host's network address, or correct /etc/hosts"
+)
+ADVERTISES_LOOPBACK = (
+    "the name %(name)s in `advertise` means the loopback address %(ip)s here; unless other hosts "
+    "know it by this host's network address, advertise that address instead"
+)
+CALLS_LOOPBACK = (
+    "the name %(name)s means the loopback address %(ip)s here, so that member is called on this "
+    "host; if it runs on another, correct /etc/hosts, or use its network address in `join` and "
+    "`advertise`"
+)
 
 
 def is_reachable(address: str) -> bool:
@@ -106,6 +126,19 @@ class TcpPost:
         self.has_join = not all(map(self._is_own, self._joined))
         secret = read_key(path_of(os.fspath(key)))
         self._links = _links(listen, bound or self.address, secret, largest)
+        self._warned: set[str] = set()  # names that mean loopback
+        if bound is not None:
+            self._warn_of_loopback(address_in("listen", listen), bound, LISTENS_ON_LOOPBACK)
+        if shown is not None:
+            self._warn_of_loopback(shown, self._names.place_of(shown), ADVERTISES_LOOPBACK)
+
+    def _warn_of_loopback(self, written: Address, place: Address | None, text: str) -> None:
+        """Debian and Ubuntu map a host's own name to 127.0.1.1."""
+        if place is None or written.name in self._warned:
+            return
+        if place.ip.is_loopback and not (written.is_in_numbers or LOCALHOST.search(written.name)):
+            self._warned.add(written.name)
+            LOG.warning(text, {"name": written.name, "ip": place.name})
 
     # Seeds.
 
@@ -161,6 +194,7 @@ class TcpPost:
         written = address_in("address", address)
         self._names.doubt(written)
         place = self._names.place_of(written)
+        self._warn_of_loopback(written, place, CALLS_LOOPBACK)
         return None if place in self._routes.values() else place
 
     def receive(self) -> Any | None:
@@ -174,7 +208,9 @@ class TcpPost:
                 self._up.discard(target)
             yield self._addresses[target], state
         for written in self._joined:
-            if not (self._is_own(written) or self._names.place_of(written) in self._up):
+            place = self._names.place_of(written)
+            self._warn_of_loopback(written, place, CALLS_LOOPBACK)
+            if not (self._is_own(written) or place in self._up):
                 self._names.doubt(written)
         self._names.renew()
         self._renew_seeds()
