@@ -12,6 +12,7 @@ whatever the codec, and so is the first answer after the hubs have changed.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Sequence
 
@@ -19,6 +20,8 @@ import numpy as np
 
 from healmpi.messages import Message
 from healmpi.peer.envelope import LONGEST_HEAD
+
+LOG = logging.getLogger("healmpi.peer")
 
 PIECE = 2**16
 """Values in a piece."""
@@ -69,20 +72,31 @@ class Download:
 
     - lengths: of the fragments of the model, and then of the momentum
     - wants_values: if false, only what is carried arrives
+    - room_bytes: if more is carried, it is not fetched. The model then comes without it, and a
+      download without values never completes
     - arrived, arrived_bytes: the number of pieces that it has kept, and their size
     - sender: the id of the peer that is asked
     """
 
     def __init__(
-        self, team: int, lengths: Sequence[int], most_carried: int, wants_values: bool = True
+        self,
+        team: int,
+        lengths: Sequence[int],
+        most_carried: int,
+        wants_values: bool = True,
+        room_bytes: float = math.inf,
     ):
         self.team = team
-        self._fragments = [np.empty(length, np.float32) for length in lengths]
+        # The first piece always comes, since it tells how much is carried.
+        kept = lengths if wants_values else [min(lengths[0], PIECE)]
+        self._fragments = [np.empty(length, np.float32) for length in kept]
+        self._wants_values = wants_values
+        self._room_bytes = room_bytes
         self.sender: int | None = None
         self.arrived = 0
         self.arrived_bytes = 0
         self._most_carried = most_carried
-        self._count = _count(self._fragments)
+        self._count = sum(math.ceil(length / PIECE) for length in lengths)
         self._unasked = [*range(self._count if wants_values else 1)]
         self._asked: list[int] = []  # in the order in which they must arrive
         self._carried = np.empty(0, np.float32)
@@ -107,7 +121,7 @@ class Download:
         if message.number != self._carried_bytes:  # the sender has lost what it had begun to send
             self.sender = None
             return []
-        target = _view([*self._fragments, self._carried], number)
+        target = self._place_of(number)
         if len(target) != len(message.payload):
             return []
         target[:] = message.payload
@@ -121,17 +135,37 @@ class Download:
         self._asked += wanted
         return wanted
 
+    def _place_of(self, number: int) -> np.ndarray:
+        if number < self._count:
+            return _view(self._fragments, number)
+        return _view([self._carried], number - self._count)
+
     def _expect_carried(self, length: int) -> None:
         self._carried_bytes = length
+        if self._lacks_room:
+            LOG.warning(
+                "the model's integer buffers and changed frozen values take %.0f MB, and this hub "
+                "has room for %.0f MB. It goes on averaging, but its checkpoints and newcomers "
+                "lack their present values; give it more memory",
+                length / 1e6,
+                self._room_bytes / 1e6,
+            )
+            length = 0
         self._carried = np.empty(math.ceil(length / WORD_BYTES), np.float32)
         self._unasked += range(self._count, self._count + _count([self._carried]))
 
     @property
+    def _lacks_room(self) -> bool:
+        return (self._carried_bytes or 0) > self._room_bytes
+
+    @property
     def is_complete(self) -> bool:
+        if self._lacks_room and not self._wants_values:
+            return False
         return not (self._asked or self._unasked)
 
     def result(self) -> tuple[list[np.ndarray], bytes]:
         """The fragments, and what is carried beside them."""
         for fragment in self._fragments:
             fragment.flags.writeable = False
-        return self._fragments, self._carried.tobytes()[: self._carried_bytes]
+        return self._fragments, self._carried.view(np.uint8)[: self._carried_bytes].tobytes()

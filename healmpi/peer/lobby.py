@@ -11,9 +11,9 @@ from typing import Any
 
 from healmpi.config.protocol.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES
 from healmpi.peer import algorithms, options
+from healmpi.peer.capacity import check_memory
 from healmpi.peer.courier import Courier
 from healmpi.peer.directory import Contact, Directory
-from healmpi.peer.download import WORD_BYTES
 from healmpi.peer.envelope import ASK, BLANK, HELLO, HERE, REFUSAL, TERMS, TEXT, WHO, Envelope
 from healmpi.peer.layout import LARGEST_FRAGMENT
 from healmpi.peer.member import REVIEW
@@ -41,10 +41,9 @@ BUILT_IN: dict[str, Any] = {
 
 def plan_for(terms: Terms, most_values: int) -> Plan:
     """What a hub does under these terms. It imports nothing that they name. Raises UsageError."""
-    values = terms.size + terms.most_carried // WORD_BYTES
-    if values > most_values:
+    if terms.size > most_values:
         raise UsageError(
-            f"the model has {values:,} values, frozen ones included, and the hub's --max-values is "
+            f"the model has {terms.size:,} values that are not frozen, and the hub's --max-values is "
             f"{most_values:,}"
         )
     if terms.layout().longest > LARGEST_FRAGMENT:
@@ -113,7 +112,9 @@ class Lobby:
     def _judge(self, letter: Envelope, sender: Contact) -> tuple[Terms, Plan] | None:
         try:
             terms = Terms.from_json(letter.description.get(TEXT, ""))
-            return terms, plan_for(terms, self._most_values)
+            plan = plan_for(terms, self._most_values)
+            check_memory(terms, plan)
+            return terms, plan
         except ValueError as error:
             why = options.printable(str(error))
             self._warn(sender, why)

@@ -3,6 +3,8 @@
 import contextlib
 import json
 import os
+import re
+import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -129,6 +131,26 @@ def test_a_hub_says_why_it_refuses_and_then_takes_another_team(team, monkeypatch
     assert "libtorch" not in Path(f"/proc/{hub.pid}/maps").read_text()
     with pytest.raises(healmpi.UsageError, match="another model or options: privacy"):
         team.add(4, [HUB], listen=None)
+
+
+def start_small_hub(team, free_bytes, *arguments):
+    hub = start(team, "hub", "--listen", team.addresses[HUB], *arguments, stderr=subprocess.PIPE)
+    assert "waits for its first peer" in hub.stderr.readline()
+    status = Path(f"/proc/{hub.pid}/status").read_text()
+    limit = 1024 * int(re.search(r"VmSize:\s+(\d+)", status)[1]) + free_bytes
+    resource.prlimit(hub.pid, resource.RLIMIT_AS, (limit, limit))
+    return hub
+
+
+def test_a_hub_refuses_a_model_beyond_its_memory_and_serves_one_that_just_fits(team, tmp_path):
+    folder = tmp_path / "state"
+    hub = start_small_hub(team, 300 * 10**6, "--checkpoint", folder, "--checkpoint-every", "0.5")
+    with pytest.raises(healmpi.UsageError, match=r"hub that refuses: .* need 312 MB of memory"):
+        team.add(0, [HUB], Tally(10**7), listen=None)
+    team.add(1, [HUB], Tally(9 * 10**6), listen=None)
+    team.until(lambda: len([*folder.glob("*.npz")]) > 1)
+    hub.terminate()
+    assert hub.wait(DEADLINE_S) == 0
 
 
 @pytest.mark.parametrize(
