@@ -161,8 +161,28 @@ again() {
     elif [ -z "$this_job" ] || [ "${SLURM_RESTART_COUNT:-0}" -ge "${MAX_RESTARTS:-20}" ]; then
         echo "stopped before the time limit; submit again with the same OUT to resume"
     else
-        echo "stopped before the time limit; the job is requeued"
-        scontrol requeue "$this_job"
+        requeue
     fi
     exit 75
+}
+
+# Requeue this job unless Slurm is ending it: Slurm itself requeues a job that it preempts, and a
+# cancelled one must not return. A busy controller is asked again. If squeue keeps failing, the job
+# counts as running unless it has had SIGTERM. A script that traps this signal sets `terminated`.
+terminated=""
+requeue() {
+    local attempt state
+    for attempt in 1 2 3 4 5 6; do
+        state=$(plain_slurm timeout 15 squeue --noheader --states=all --jobs "$this_job" --format %T) || state=""
+        if [ -z "$state" ] && [ -z "$terminated" ] && [ "$attempt" -ge 3 ]; then state=RUNNING; fi
+        if [ "$state" = RUNNING ]; then
+            echo "stopped before the time limit; the job is requeued"  # scontrol may end this script
+            if timeout 15 scontrol requeue "$this_job"; then return 0; fi
+        elif [ -n "$state" ]; then
+            echo "stopped by Slurm"
+            return 0
+        fi
+        sleep "$attempt" || true  # Slurm's signals reach it too
+    done
+    echo "stopped, but Slurm has not confirmed a requeue; unless the job returns, submit it again" >&2
 }
