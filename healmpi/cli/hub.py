@@ -35,7 +35,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     hub.add_argument("--checkpoint", type=path_of, metavar="FOLDER", help=text)
     text = "time between two checkpoints (default: 60)"
     hub.add_argument("--checkpoint-every", type=float, metavar="SECONDS", help=text)
-    text = f"refuse a model with more values (default: {MOST_VALUES})"
+    text = f"refuse a model with more values that are not frozen (default: {MOST_VALUES})"
     hub.add_argument("--max-values", type=int, default=MOST_VALUES, metavar="N", help=text)
 
 

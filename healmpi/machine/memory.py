@@ -69,9 +69,15 @@ def _kilobytes(path: str) -> dict[str, int]:
 
 def _limits_of_groups() -> list[int]:
     """The limits of this process's control group and those above it, as Slurm sets them."""
-    found = re.search(r"^0::/(.*)$", _text(Path("/proc/self/cgroup")), re.MULTILINE)
+    of_version_2 = _limits_in(_GROUPS, "", "memory.max")
+    of_version_1 = _limits_in(_GROUPS / "memory", "memory", "memory.limit_in_bytes")
+    return of_version_2 + of_version_1
+
+
+def _limits_in(root: Path, controller: str, name: str) -> list[int]:
+    found = re.search(rf"^\d+:{controller}:/(.*)$", _text(Path("/proc/self/cgroup")), re.MULTILINE)
     group = Path(found[1] if found else "")
-    texts = (_text(_GROUPS / one / "memory.max").strip() for one in (group, *group.parents))
+    texts = (_text(root / one / name).strip() for one in (group, *group.parents))
     return [int(text) for text in texts if text.isdecimal()]
 
 

@@ -31,6 +31,7 @@ a third, for a log   diary.py        writes what has happened
 one for checkpoints  keeper.py       saves in a folder (checkpoints.py, lock.py)
                      snapshot.py     the format of one file; terms.py describes the model
 `healmpi hub`        serving.py      first lobby.py, then hub.py: a member without a loop
+                     capacity.py     whether a model fits into its memory
 `healmpi status`     status.py       asks for the roll, and shows it
 
 Three packages work in the user's thread, and need torch:

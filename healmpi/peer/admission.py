@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -72,6 +73,7 @@ class Belongings(NamedTuple):
     - has_momentum: whether an outer momentum goes with the model
     - is_counted: whether the user or a checkpoint has said how many steps the model has
     - waiting: the ticks after which a model with steps founds a team, although `join` does not allow it
+    - room_bytes: see Download
     """
 
     layout: Layout
@@ -79,6 +81,7 @@ class Belongings(NamedTuple):
     has_momentum: bool
     is_counted: bool = True
     waiting: int = FOUNDING
+    room_bytes: float = math.inf
     frozen_digests: Callable[[], Mapping[str, str]] = dict
     carried: Callable[[], bytes] = bytes
     carried_digests: Callable[[], Mapping[str, str]] = dict
@@ -87,7 +90,7 @@ class Belongings(NamedTuple):
         lengths = [stop - start for start, stop in self.layout.fragments]
         if self.has_momentum:
             lengths = [*lengths, *lengths]
-        return Download(team, lengths, self.terms.most_carried, wants_values)
+        return Download(team, lengths, self.terms.most_carried, wants_values, self.room_bytes)
 
 
 class Entry(NamedTuple):

@@ -189,6 +189,8 @@ def _newest(folder: Path, argument: str, read: Callable[[Path], Snapshot]) -> Sn
                     raise
     except OSError as error:
         raise UsageError(argument, str(folder), f"it cannot be read ({error})") from None
+    except MemoryError:
+        raise UsageError(argument, str(folder), "its checkpoint does not fit into memory") from None
     return None
 
 

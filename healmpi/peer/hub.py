@@ -14,6 +14,7 @@ from typing import ClassVar
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED
 from healmpi.peer.admission import FOUNDING, Belongings, Entry, digests_in, new_team
+from healmpi.peer.capacity import room_for_carried
 from healmpi.peer.directory import Contact
 from healmpi.peer.download import Download
 from healmpi.peer.ending import MODEL, vouched
@@ -69,6 +70,7 @@ class HubMember(Member):
             layout,
             terms,
             plan.has_momentum,
+            room_bytes=room_for_carried(terms, plan, start),
             frozen_digests=lambda: self._digests,
             carried=lambda: self.desk.carried,
         )

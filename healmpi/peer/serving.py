@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 
 from healmpi.peer import options
+from healmpi.peer.capacity import check_memory
 from healmpi.peer.checkpoints import Folder
 from healmpi.peer.hub import HubMember
 from healmpi.peer.keeper import Keeper
@@ -57,6 +58,7 @@ def _restored(
         return None
     try:
         plan = plan_for(saved.terms, most_values)
+        check_memory(saved.terms, plan, saved)
     except UsageError as error:
         raise UsageError("--checkpoint", str(folder.path), str(error)) from None
     LOG.info("the hub at %s has a checkpoint of %d steps", post.address, saved.progress)

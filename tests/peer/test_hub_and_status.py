@@ -153,6 +153,18 @@ def test_a_hub_refuses_a_model_beyond_its_memory_and_serves_one_that_just_fits(t
     assert hub.wait(DEADLINE_S) == 0
 
 
+def test_a_hub_goes_on_if_frozen_values_change_that_do_not_fit(team):
+    hub = start_small_hub(team, 150 * 10**6, "--max-values", "300")
+    model = Tally()
+    model.average = torch.nn.Parameter(torch.zeros(25 * 10**6), requires_grad=False)
+    team.add(0, [HUB], model, listen=None)
+    model.average.data += 1
+    os.set_blocking(hub.stderr.fileno(), False)
+    team.until(lambda: b"give it more memory" in (hub.stderr.buffer.read() or b""))
+    team.rounds(3)
+    assert hub.poll() is None
+
+
 @pytest.mark.parametrize(
     "option", ["rule.factory", "rule.average", "topology.name", "run.algorithm", "task.factory"]
 )
