@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from lightning.pytorch import Callback, LightningModule, Trainer
+from lightning.pytorch.callbacks import StochasticWeightAveraging
 from lightning.pytorch.utilities.data import extract_batch_size
 
 from healmpi.api.peer import Peer
@@ -16,7 +17,8 @@ class PeerCallback(Callback):
 
     Lightning's checkpoints keep `peer.progress`, which is the default of `progress` after resuming.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
-    then stops as usual.
+    then stops as usual. Once the training has begun, it runs before all other callbacks, since
+    these may put other weights than the trained ones into the model.
 
     - peer: None until the training begins
     """
@@ -26,6 +28,7 @@ class PeerCallback(Callback):
         self.peer: Peer | None = None
         self._steps = 0
         self._samples = 0
+        self._is_training = False
         self._loaded_progress: int | None = None  # until a peer has begun with it
 
     @property
@@ -50,11 +53,19 @@ class PeerCallback(Callback):
         self._loaded_progress = None
         self._steps = trainer.global_step
         self._samples = 0
+        self._is_training = True
+        _move_to_front(self, trainer)
+
+    def on_train_epoch_start(self, trainer: Trainer, module: LightningModule) -> None:
+        if _only_renews_statistics(trainer):
+            self.on_train_end(trainer, module)
 
     def on_train_batch_end(
         self, trainer: Trainer, module: LightningModule, outputs: Any, batch: Any, index: int
     ) -> None:
         assert self.peer is not None
+        if not self._is_training:
+            return
         if self.peer.needs_samples:
             self._samples += extract_batch_size(batch)
         if trainer.global_step > self._steps:  # not while gradients accumulate
@@ -63,9 +74,24 @@ class PeerCallback(Callback):
             self._samples = 0
 
     def on_train_end(self, trainer: Trainer, module: LightningModule) -> None:
-        if self.peer is not None:
+        if self.peer is not None and self._is_training:
+            self._is_training = False
             self.peer.close()
 
     def on_exception(self, trainer: Trainer, module: LightningModule, error: BaseException) -> None:
         if self.peer is not None:
             self.peer.__exit__(type(error))
+
+
+def _move_to_front(callback: Callback, trainer: Any) -> None:
+    """It makes a new list, since the trainer is walking through the present one."""
+    trainer.callbacks = sorted(trainer.callbacks, key=lambda other: other is not callback)
+
+
+def _only_renews_statistics(trainer: Any) -> bool:
+    """Whether this is the epoch that SWA adds to run BatchNorm with its own weights."""
+    return any(
+        isinstance(callback, StochasticWeightAveraging)
+        and 0 <= callback.swa_end < trainer.current_epoch
+        for callback in trainer.callbacks
+    )

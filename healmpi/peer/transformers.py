@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 from typing import Any
 
 from transformers import TrainerCallback, TrainerControl, TrainerState, TrainingArguments
+from transformers.trainer_callback import CallbackHandler, DefaultFlowCallback
 
 from healmpi.api.peer import Peer
 from healmpi.peer.sites.ranks import default_group
@@ -17,7 +19,9 @@ class PeerCallback(TrainerCallback):
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
     After resuming, the Trainer's `global_step` is the default of `progress`.
     It reports samples if `rule.weighting` needs them. After an exception, the peer leaves when the
-    process ends or trains again.
+    process ends or trains again. Once the training has begun, it runs before your other callbacks,
+    since these may put other weights than the trained ones into the model. If one of them stops the
+    training, the peer closes after that step's evaluation, or else at the end of the epoch.
 
     - peer: None until the training begins
     """
@@ -37,6 +41,15 @@ class PeerCallback(TrainerCallback):
         if state.global_step:
             defaults["progress"] = state.global_step
         self.peer = Peer(model, **defaults | self.arguments)
+        if (handler := _calling_handler()) is not None:
+            self._surround_others(handler)
+
+    def _surround_others(self, handler: CallbackHandler) -> None:
+        """It makes a new list, since the handler is walking through the present one."""
+        callbacks = [other for other in handler.callbacks if not isinstance(other, _EarlyStop)]
+        callbacks.sort(key=lambda other: other is not self)
+        callbacks.sort(key=lambda other: not isinstance(other, DefaultFlowCallback))
+        handler.callbacks = [*callbacks, _EarlyStop(self)]
 
     def on_step_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
@@ -57,3 +70,27 @@ class PeerCallback(TrainerCallback):
     def on_train_end(self, *_: Any, **__: Any) -> None:
         if self.peer is not None:
             self.peer.close()
+
+
+class _EarlyStop(TrainerCallback):
+    """The last callback. It closes the peer before the Trainer can load its best model."""
+
+    def __init__(self, first: PeerCallback):
+        self._first = first
+
+    def on_evaluate(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
+    ) -> None:
+        if control.should_training_stop:
+            self._first.on_train_end()
+
+
+def _calling_handler() -> CallbackHandler | None:
+    """The Trainer passes neither itself nor its list of callbacks to them."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        caller = frame.f_locals.get("self")
+        if isinstance(caller, CallbackHandler):
+            return caller
+        frame = frame.f_back
+    return None

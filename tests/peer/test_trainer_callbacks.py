@@ -339,6 +339,107 @@ def test_a_trainer_can_train_again_at_the_same_address_after_an_exception(tmp_pa
     assert trainer.train().global_step == 2
 
 
+def fit_twenty_steps(callbacks, has_norm):
+    """Each step adds 1 to all counts. Returns the module."""
+    lightning = pytest.importorskip("lightning")
+    from lightning.pytorch.plugins.environments import LightningEnvironment
+
+    class Module(Tally, lightning.LightningModule):
+        def training_step(self, *_):
+            self.norm(self.counts.detach().view(-1, 1))
+            return -self.counts.sum()
+
+        def validation_step(self, *_):
+            pass
+
+        def configure_optimizers(self):
+            return torch.optim.SGD(self.parameters(), lr=1.0)
+
+    module = Module()
+    module.norm = torch.nn.BatchNorm1d(1) if has_norm else torch.nn.Identity()
+    quiet = ("logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary")
+    trainer = lightning.Trainer(
+        accelerator="cpu",
+        max_epochs=4,
+        callbacks=callbacks,
+        plugins=[LightningEnvironment()],
+        **dict.fromkeys(quiet, False),
+    )
+    loader = torch.utils.data.DataLoader(range(5))
+    trainer.fit(module, loader, loader)
+    return module
+
+
+both_orders = pytest.mark.parametrize("order", [1, -1], ids=["peer first", "peer last"])
+
+
+@pytest.mark.slow
+@foreign_warnings
+@both_orders
+@pytest.mark.parametrize(
+    ("name", "arguments", "has_norm"),
+    [
+        ("WeightAveraging", (), False),
+        ("StochasticWeightAveraging", (1.0, 1), False),
+        ("StochasticWeightAveraging", (1.0, 1), True),
+    ],
+)
+def test_the_team_gets_the_trained_weights_and_the_user_lightnings_average(
+    tmp_path, order, name, arguments, has_norm
+):
+    averaging = getattr(pytest.importorskip("lightning.pytorch.callbacks"), name, None)
+    if averaging is None:
+        pytest.skip(f"this Lightning has no {name}")
+    callback = lightning_callback("imported")(**alone(tmp_path), checkpoint=tmp_path / "saved")
+    module = fit_twenty_steps([callback, averaging(*arguments)][::order], has_norm)
+    expected = fit_twenty_steps([averaging(*arguments)], has_norm)
+    torch.testing.assert_close(module.state_dict(), expected.state_dict())
+    saved = read_latest(tmp_path / "saved", "checkpoint")
+    assert saved.fragments[0][0] == saved.progress == 20 > module.counts[0]
+
+
+@pytest.mark.slow
+@foreign_warnings
+@both_orders
+@pytest.mark.parametrize("stops_early", [False, True])
+@pytest.mark.parametrize("strategy", ["steps", "epoch"])
+def test_weights_that_a_callback_of_the_trainer_swaps_in_do_not_reach_the_team(
+    tmp_path, order, stops_early, strategy
+):
+    class Swapping(pytest.importorskip("transformers").TrainerCallback):
+        def on_step_end(self, args, state, control, model, **_):
+            if control.should_evaluate:
+                self.trained = model.lm_head.weight.detach().clone()
+                model.lm_head.weight.data.zero_()
+
+        on_epoch_end = on_step_end
+
+        def on_evaluate(self, args, state, control, model, **_):
+            model.lm_head.weight.data.copy_(self.trained)
+            control.should_training_stop |= stops_early and state.global_step == 4
+
+        def on_train_end(self, *_, model, **__):
+            model.lm_head.weight.data.zero_()
+
+    callback = trainer_callback("imported")(**alone(tmp_path))
+    swapping = Swapping()
+    trainer = small_trainer(
+        tmp_path,
+        [callback, swapping][::order],
+        max_steps=6,
+        learning_rate=0.01,
+        eval_strategy=strategy,
+        save_strategy=strategy,
+        eval_steps=2,
+        save_steps=2,
+        load_best_model_at_end=True,
+    )
+    trainer.train()
+    assert callback.peer.progress == (4 if stops_early else 6)
+    torch.testing.assert_close(callback.peer.global_model().lm_head.weight, swapping.trained)
+    assert not trainer.model.lm_head.weight.any()
+
+
 def run_two_sites(folder, example, arguments_of, forks_ranks):
     """Run an example under torchrun with two ranks, and beside it with one process.
 
