@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
 from pathlib import Path
 
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
 from healmpi.runs.process import VALID
 from healmpi.settings import UsageError
-
-MOST_NAMED = 8
-"""Largest number of absent tensors that are printed. The file's metadata has them all."""
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
@@ -55,6 +51,7 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
     from healmpi.learning.models import files
     from healmpi.peer.checkpoints import read_latest
+    from healmpi.peer.model.plain_names import listed
     from healmpi.peer.model.saved_tensors import SavedTensors
 
     if node is not None:
@@ -77,18 +74,16 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     except ValueError as error:
         raise UsageError("FOLDER", str(folder), str(error)) from None
     del snapshot  # its vectors take twice the model's memory, and the writer makes copies
-    files.write(out, model, {"progress": progress, "absent": model.absent})
+    unfit = model.keep_real_tensors() if out.suffix == files.SAFETENSORS else []
+    files.write(out, model, {"progress": progress, "absent": [*model.absent, *unfit]})
 
     lines = [f"wrote {out}: the team's model after {progress} steps"]
     if model.absent:
-        lines.append(f"absent, since they are frozen: {_listed(model.absent)}")
+        lines.append(f"absent, since they are frozen: {listed(model.absent)}")
+    if unfit:
+        lines.append(f"absent, since only a .pt file takes them: {listed(unfit)}")
     if local := terms.options.get("model", {}).get("local"):
         lines.append(f"absent, since each peer has its own: model.local = {local}")
-    if model.absent or local:
+    if model.absent or unfit or local:
         lines.append("load the file with strict=False into a model that has these tensors")
     return "\n".join(lines)
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
-    return ", ".join(names[:MOST_NAMED]) + more

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from healmpi.peer.directory import Contact
+from healmpi.peer.proposals import VALUE_OF, greatest
 from healmpi.peer.runner import Runner
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -38,6 +39,7 @@ MOST_NAMED = 5
 class Ending:
     """Times are ticks. carried: the digests of the tensors that are not averaged, by name.
 
+    - proposals: its own at first, and then the best that it has seen (proposals.py)
     - shown: what the peer shows the others
     - proof: what a peer has shown when it left
     - is_agreed: whether all have the same model
@@ -47,6 +49,7 @@ class Ending:
         self._begun = now
         self._linger = linger
         self._carried = carried
+        self.proposals: dict[str, str] = {}
         self.shown: dict[str, str] = {}
         self.proof: Mapping[str, str] = {}
         self.is_agreed = False
@@ -71,7 +74,9 @@ class Ending:
             training += unseen
         have_finished = may_be_all and not training
         digest = vouched(runner.conclude(now), live) if have_finished and live else ""
-        self.shown = {**self._carried, MODEL: digest} if digest else {}
+        shown = [contact.shown for contact in live]
+        self.proposals = greatest([self.proposals, self.proof, *shown])
+        self.shown = {**self._carried, **self.proposals, MODEL: digest} if digest else {}
         self.is_agreed = bool(digest) and self._all_show(digest, runner, live)
         if self.proof and not self.is_agreed:
             self.is_agreed = self.proof.get(MODEL) == runner.conclude(now)
@@ -111,12 +116,14 @@ class Ending:
         differing = [
             name
             for name, digest in self._carried.items()
-            if any(shown.get(name, digest) != digest for shown in others)
+            if VALUE_OF + name not in self.proposals
+            and any(shown.get(name, digest) != digest for shown in others)
         ]
         if differing:
             remarks.append(
                 f"the peers differ in {_listed(differing)}, since only trained parameters and "
-                "floating-point buffers are averaged; if that is meant, use model.local"
+                "floating-point buffers that start finite are averaged; if that is meant, use "
+                "model.local"
             )
         return remarks
 

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import logging
 import operator
 from typing import Any
 
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE
+from healmpi.peer import records
 from healmpi.peer.admission import Belongings, frozen_differences
 from healmpi.peer.layout import LARGEST_FRAGMENT, Layout
 from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.model.plain_names import listed
 from healmpi.peer.options import Plan, described, differences
 from healmpi.peer.origin import origin_of
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.terms import LARGEST, Terms
 from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
 
 
 def steps_in(progress: Any) -> int | None:
@@ -55,10 +60,26 @@ def belongings_of(model: BorrowedModel, plan: Plan) -> Belongings:
             carried=model.carried,
             carried_digests=model.carried_digests,
         )
-    # What the loop changes later has no noise.
+    # What the loop changes later has no noise, and named records may hold ranges of the data.
     digests = model.frozen_digests()
-    carried = model.carried()
-    return own._replace(frozen_digests=lambda: digests, carried=lambda: carried)
+    _, numbered = records.split(model.carried())
+    return own._replace(
+        frozen_digests=lambda: digests,
+        carried=lambda: numbered,
+        carried_digests=lambda: _withhold_digests(model),
+    )
+
+
+def _withhold_digests(model: BorrowedModel) -> dict[str, str]:
+    """A private peer shows none at its end. It tells its user what the team lacks."""
+    named, _ = records.split(model.carried())
+    if changed := [name for name, record in named.items() if record.kind == records.CHANGED]:
+        LOG.warning(
+            "not shared with the team or its checkpoints: %s, since the changes have no noise. "
+            "If that is meant, use model.local",
+            listed(changed),
+        )
+    return {}
 
 
 def _tied_names(model: BorrowedModel) -> dict[str, str]:

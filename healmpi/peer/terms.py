@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from healmpi.nesting import parse_json
+from healmpi.peer import records
 from healmpi.peer.layout import Layout
+from healmpi.settings import UsageError
 
 SHAPE = "the shape of "
 
@@ -15,6 +18,18 @@ MOST_FRAGMENTS = 2**14
 MOST_AXES = 64
 LARGEST = 2**48
 """Limit of all counts of values and bytes."""
+
+
+class OtherTerms(UsageError):
+    """A team or a checkpoint has another description. A peer may follow it (model/buffer_roles.py)."""
+
+    ours: Mapping[str, str] = {}
+    theirs: Mapping[str, str] = {}
+
+    def between(self, ours: Mapping[str, str], theirs: Mapping[str, str]) -> OtherTerms:
+        self.ours = ours
+        self.theirs = theirs
+        return self
 
 
 class Terms(NamedTuple):
@@ -40,6 +55,11 @@ class Terms(NamedTuple):
     def size(self) -> int:
         """The number of values in the vector."""
         return sum(map(math.prod, self.shapes.values()))
+
+    @property
+    def longest_carried(self) -> int:
+        """The most bytes of a carried state, with its named records."""
+        return self.most_carried + records.MOST_BYTES
 
     @property
     def of_model(self) -> dict[str, str]:

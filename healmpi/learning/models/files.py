@@ -81,9 +81,14 @@ def write(path: Path, module: nn.Module, facts: Mapping[str, Any]) -> None:
             torch.save({STATE: state, FACTS: dict(facts)}, file)
 
 
-def _copies(module: nn.Module) -> dict[str, torch.Tensor]:
+def _copies(module: nn.Module) -> dict[str, Any]:
     """The state_dict with each tensor copied, since a FlatModel's tensors share one vector."""
-    return {name: one.detach().cpu().clone() for name, one in module.state_dict().items()}
+    import torch
+
+    return {
+        name: one.detach().cpu().clone() if torch.is_tensor(one) else one
+        for name, one in module.state_dict().items()
+    }
 
 
 def _write_folder(path: Path, module: Any, facts: Mapping[str, Any]) -> None:

@@ -1,6 +1,6 @@
 """A network that the user's own loop trains, seen as one vector.
 
-The vector has the trainable parameters, then the floating-point buffers of `state_dict`, as float32.
+The vector has the trainable parameters, then the averaged buffers (buffer_roles.py), as float32.
 Unlike models/flat.py, this leaves the tensors where they are, on any device and with any precision.
 A span of it is read or loaded block by block, at a cost that follows the span and not the model.
 All names are plain ones (plain_names.py).
@@ -12,7 +12,7 @@ import bisect
 import copy
 import logging
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -20,13 +20,15 @@ import torch
 from torch import distributed, nn
 from torch.overrides import TorchFunctionMode
 
-from healmpi.learning.models.constants import LARGEST
+from healmpi.peer import records
 from healmpi.peer.model.blocks import Block, blocks
-from healmpi.peer.model.carried import Carried, can_be_carried
+from healmpi.peer.model.buffer_roles import roles_of
+from healmpi.peer.model.carried import Carried
 from healmpi.peer.model.own_weights import OwnWeights
-from healmpi.peer.model.plain_names import PlainNames, distinct
+from healmpi.peer.model.plain_names import PlainNames, distinct, listed
 from healmpi.peer.model.ramp import Ramp
 from healmpi.peer.model.staging import Staging
+from healmpi.peer.model.unlisted import Unlisted
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -39,9 +41,6 @@ SHARD_MARKS = ("device_mesh", "_fsdp_flattened", "ds_id")
 
 LOOK_PERIOD_S = 0.5
 """Time between two looks for tensors that the loop has added."""
-
-MOST_NAMED = 8
-"""Largest number of names in a warning."""
 
 
 class _Part(NamedTuple):
@@ -66,13 +65,16 @@ class BorrowedModel:
     thread while the loop runs.
 
     - local: patterns for the names of tensors that are left out of the vector
+    - team: a description that decides on the roles of the buffers; by default their values do
     - size: length of the vector
     - buffers: number of its last values that are buffers
     - places: for each name of a tensor in the vector: start, stop and shape
-    - most_carried: no result of `carried` has more bytes
+    - most_carried: the numbered records in a result of `carried` never have more bytes
     """
 
-    def __init__(self, module: Any, local: Sequence[str] = ()):
+    def __init__(
+        self, module: Any, local: Sequence[str] = (), team: Mapping[str, str] | None = None
+    ):
         if not isinstance(module, nn.Module):
             raise UsageError("model", type(module).__name__, "expected a torch.nn.Module")
         self.module = module
@@ -88,8 +90,10 @@ class BorrowedModel:
             raise UsageError("model.local", [*local], why)
         frozen = {name: tensor for name, tensor in parameters.items() if name not in trained}
         saved = distinct(names.saved_buffers(), but=at_home)
-        averaged = {name: buffer for name, buffer in saved.items() if _can_be_averaged(buffer)}
-        counters = {name: buffer for name, buffer in saved.items() if can_be_carried(buffer)}
+        self.roles = roles_of(saved, team)
+        averaged = self.roles.averaged
+        extra_states = [name for name in names.extra_states if not names.matches(name, self._local)]
+        self.unlisted = Unlisted(names, [*saved, *extra_states], self.roles)
 
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
         self.size = 0
@@ -104,7 +108,7 @@ class BorrowedModel:
         self._own_weights = OwnWeights(trained)
         self._ramp: Ramp | None = None
         self._frozen = [*frozen]
-        self._carried = Carried(counters, frozen)
+        self._carried = Carried(self.roles.counters, frozen)
         self.most_carried = self._carried.most_bytes
         self._known = {*distinct(names.tensors, but=set()), *self.places}
         self._next_look = 0.0
@@ -135,7 +139,9 @@ class BorrowedModel:
         """A tensor of the vector."""
         tensor = names.tensors.get(name)
         _, _, shape = self.places[name]
-        if tensor is None or tensor.shape != shape:
+        if tensor is not None and tensor.shape != shape:
+            tensor = self.roles.stand_ins.get(name)
+        if tensor is None:
             raise self._refusal(f"{name} has been removed or resized since the Peer was made")
         return tensor
 
@@ -165,25 +171,34 @@ class BorrowedModel:
         return self._carried.frozen_digests(PlainNames(self.module).tensors)
 
     def carried(self) -> bytes:
-        """The state that a newcomer gets beside the vector (carried.py)."""
-        return self._carried.pack(PlainNames(self.module).tensors)
+        """The state that a newcomer gets beside the vector (unlisted.py, carried.py)."""
+        return self.unlisted.pack() + self._carried.pack(PlainNames(self.module).tensors)
 
     def load_carried(self, data: bytes) -> None:
         """Take what `carried` has returned. Raises ValueError, and has changed nothing then."""
-        self._carried.unpack(data, self.names().tensors)
+        names = self.names()
+        named, numbered = records.split(data)
+        decoded = self.unlisted.decode(named, names)
+        self._carried.unpack(numbered, names.tensors)
+        self.unlisted.load(named, decoded, names)
 
     def carried_digests(self) -> dict[str, str]:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
-        return self._carried.digests(PlainNames(self.module).tensors)
+        return self._carried.digests(PlainNames(self.module).tensors) | self.unlisted.digests()
 
     def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
-        """A read-only float32 copy of the values, or of those from span's start to its stop."""
+        """A read-only float32 copy of the values, or of those from span's start to its stop.
+
+        With the last values it also notes the unlisted state, for `carried`.
+        """
         start, stop = span or (0, self.size)
         names = self.names()
         for name in self._frozen:
             if name in names.parameters and names.parameters[name].requires_grad:
                 why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
                 raise self._refusal(f"{name} {why}")
+        if stop == self.size:
+            self.unlisted.capture(names)
         return self._values(self._parts(names, start, stop), stop - start)
 
     def _values(self, parts: list[_Part], size: int) -> np.ndarray:
@@ -263,7 +278,7 @@ class BorrowedModel:
                 "not averaged, since they were added to the model after the Peer was made: %s. "
                 "Make the Peer after the model is complete, and list in model.local what shall "
                 "stay with this peer",
-                _listed(added),
+                listed(added),
             )
 
     def copy_with(self, vector: np.ndarray) -> nn.Module:
@@ -288,11 +303,6 @@ class BorrowedModel:
         return twin
 
 
-def _can_be_averaged(buffer: torch.Tensor) -> bool:
-    """The other buffers are counters and masks."""
-    return buffer.is_floating_point() and bool((buffer.float().abs() <= LARGEST).all())
-
-
 def _is_bound_to_its_group(layer: nn.Module) -> bool:
     """torch copies a DistributedDataParallel only while it has the default process group."""
     if not isinstance(layer, nn.parallel.DistributedDataParallel):
@@ -304,11 +314,6 @@ def _is_rounding(present: np.ndarray, new: np.ndarray) -> bool:
     return bool(
         np.isfinite(present).all() and (abs(new - present) <= ROUNDING * abs(present)).all()
     )
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
-    return ", ".join(names[:MOST_NAMED]) + more
 
 
 class Watch:

@@ -2,6 +2,7 @@
 
 These are the integer and boolean buffers, and the frozen parameters that the loop has changed, such
 as a moving average. A record has the tensor's number among the sorted names, then its bytes.
+The named records of unlisted.py come before these.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
+from healmpi.peer.records import split
+
 NUMBER = struct.Struct("<I")
 
 SAMPLED = 4096
@@ -27,7 +30,7 @@ Tensors = Mapping[str, torch.Tensor]
 
 
 @dataclass(frozen=True, slots=True)
-class _Form:
+class Form:
     shape: torch.Size
     dtype: torch.dtype
 
@@ -45,9 +48,9 @@ class Carried:
     def __init__(self, buffers: Tensors, frozen: Tensors):
         tensors = {**buffers, **frozen}
         self._names = sorted(tensors)
-        self._forms = {name: _Form(tensor.shape, tensor.dtype) for name, tensor in tensors.items()}
+        self._forms = {name: Form(tensor.shape, tensor.dtype) for name, tensor in tensors.items()}
         self._first_digests = {name: _digest(tensor) for name, tensor in frozen.items()}
-        self._first_samples = {name: _sample(tensor) for name, tensor in frozen.items()}
+        self._first_samples = {name: sample_of(tensor) for name, tensor in frozen.items()}
         self._changed = set(buffers)
         self.most_bytes = sum(NUMBER.size + form.size_bytes for form in self._forms.values())
 
@@ -69,7 +72,7 @@ class Carried:
     def _has_changed(self, name: str, tensor: torch.Tensor) -> bool:
         if name not in self._changed:
             first = self._first_samples[name].to(tensor.dtype)  # a cast of the model is no change
-            if not np.array_equal(_bytes_of(first), _bytes_of(_sample(tensor))):
+            if not np.array_equal(bytes_of(first), bytes_of(sample_of(tensor))):
                 self._changed.add(name)
         return name in self._changed
 
@@ -96,7 +99,7 @@ class Carried:
         for number, name in enumerate(self._names):
             if name in usable and self._has_changed(name, usable[name]):
                 parts.append(NUMBER.pack(number))
-                parts.append(_bytes_of(usable[name].to(self._forms[name].dtype)).tobytes())
+                parts.append(bytes_of(usable[name].to(self._forms[name].dtype)).tobytes())
         return b"".join(parts)
 
     def unpack(self, data: bytes, tensors: Tensors) -> None:
@@ -110,7 +113,8 @@ class Carried:
     def records(self, data: bytes) -> dict[str, torch.Tensor]:
         """The tensors in a result of `pack`, by name. Raises ValueError."""
         records: dict[str, torch.Tensor] = {}
-        rest = memoryview(data)
+        _, numbered = split(data)
+        rest = memoryview(numbered)
         last_number = -1
         while rest:
             if len(rest) < NUMBER.size:
@@ -120,7 +124,7 @@ class Carried:
                 raise ValueError(f"the carried state has the unexpected tensor number {number}")
             name = self._names[number]
             stop = NUMBER.size + self._forms[name].size_bytes
-            records[name] = _tensor_of(rest[NUMBER.size : stop], self._forms[name], name)
+            records[name] = tensor_of(rest[NUMBER.size : stop], self._forms[name], name)
             rest = rest[stop:]
             last_number = number
         return records
@@ -128,11 +132,14 @@ class Carried:
 
 def can_be_carried(buffer: torch.Tensor) -> bool:
     """Whether it is an ordinary tensor of integers or booleans."""
-    is_ordinary = buffer.layout == torch.strided and not (buffer.is_quantized or buffer.is_meta)
-    return is_ordinary and not (buffer.is_floating_point() or buffer.is_complex())
+    return is_dense(buffer) and not (buffer.is_floating_point() or buffer.is_complex())
 
 
-def _tensor_of(data: memoryview, form: _Form, name: str) -> torch.Tensor:
+def is_dense(tensor: torch.Tensor) -> bool:
+    return tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_meta)
+
+
+def tensor_of(data: memoryview, form: Form, name: str) -> torch.Tensor:
     if len(data) != form.size_bytes:
         raise ValueError(f"the carried state ends within {name}")
     octets = np.frombuffer(data, np.uint8)
@@ -143,16 +150,18 @@ def _tensor_of(data: memoryview, form: _Form, name: str) -> torch.Tensor:
     return tensor
 
 
-def _bytes_of(tensor: torch.Tensor) -> np.ndarray:
-    values = tensor.detach().cpu().contiguous()
+def bytes_of(tensor: torch.Tensor) -> np.ndarray:
+    values = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
+    if values.numel() <= SAMPLED:  # torch never resizes memory that numpy has seen
+        values = values.clone()
     return values.as_strided([values.numel()], [1]).view(torch.uint8).numpy()
 
 
 def _digest(tensor: torch.Tensor) -> str:
-    return hashlib.sha256(_bytes_of(tensor).data).hexdigest()[:12]
+    return hashlib.sha256(bytes_of(tensor).data).hexdigest()[:12]
 
 
-def _sample(tensor: torch.Tensor) -> torch.Tensor:
+def sample_of(tensor: torch.Tensor) -> torch.Tensor:
     stride = max(1, tensor.numel() // SAMPLED)
     while stride > 1 and math.gcd(stride, tensor.numel()) > 1:  # or it would miss whole columns
         stride += 1

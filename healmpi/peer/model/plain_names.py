@@ -22,12 +22,19 @@ WRAPPED = ("_orig_mod", "_checkpoint_wrapped_module")
 PARALLEL = (nn.DataParallel, nn.parallel.DistributedDataParallel)
 """The wrappers that keep it in `module`. Any other module may have a layer of that name."""
 
+EXTRA_STATE = "_extra_state"
+"""The last word of the name under which `state_dict` has the result of `get_extra_state`."""
+
+MOST_NAMED = 8
+"""Largest number of names in a warning."""
+
 
 class PlainNames:
     """The layers and tensors that a module has now. A tied tensor is there under each name.
 
     - layers, parameters, buffers: by plain name, in torch's order
     - tensors: the buffers and the parameters
+    - extra_states: the layers with a `get_extra_state`, by the name of that state
     """
 
     def __init__(self, module: nn.Module):
@@ -36,6 +43,7 @@ class PlainNames:
         self.parameters: dict[str, torch.Tensor] = {}
         self.buffers: dict[str, torch.Tensor] = {}
         self.tensors: dict[str, torch.Tensor] = {}
+        self.extra_states: dict[str, nn.Module] = {}
         self._full_names: dict[str, str] = {}
         walked = [*_walk(module, plain="", full="", parents=())]
         self._all_layers = [layer for layer, _, _ in walked]
@@ -44,6 +52,9 @@ class PlainNames:
             self.layers[plain.removesuffix(".")] = layer
             self._add(self.parameters, layer._parameters, plain, full)
             self._add(self.buffers, layer._buffers, plain, full)
+            if type(layer).get_extra_state is not nn.Module.get_extra_state:
+                self.extra_states[plain + EXTRA_STATE] = layer
+                self._full_names[plain + EXTRA_STATE] = full + EXTRA_STATE
         self.tensors = self.buffers | self.parameters
 
     def _add(self, tensors: dict[str, torch.Tensor], own: Any, plain: str, full: str) -> None:
@@ -82,7 +93,7 @@ class PlainNames:
 
         All peers have the same patterns, so they may name a wrapper that only other peers have.
         """
-        names = [*dict.fromkeys([*self.tensors, *self._full_names.values()])]
+        names = [*dict.fromkeys([*self.tensors, *self.extra_states, *self._full_names.values()])]
         applied = []
         for pattern in patterns:
             spellings = (pattern, _without_wrappers(pattern))
@@ -95,12 +106,16 @@ class PlainNames:
 
     def matching_ids(self, patterns: Sequence[str]) -> set[int]:
         """The ids of the tensors of which any name, plain or full, matches a pattern."""
-        return {
-            id(tensor)
-            for name, tensor in self.tensors.items()
-            for pattern in patterns
-            if fnmatchcase(name, pattern) or fnmatchcase(self._full_names[name], pattern)
-        }
+        return {id(tensor) for name, tensor in self.tensors.items() if self.matches(name, patterns)}
+
+    def matches(self, name: str, patterns: Sequence[str]) -> bool:
+        spellings = name, self._full_names[name]
+        return any(fnmatchcase(text, pattern) for text in spellings for pattern in patterns)
+
+
+def listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    return ", ".join(names[:MOST_NAMED]) + more
 
 
 def distinct(tensors: dict[str, torch.Tensor], but: set[int]) -> dict[str, torch.Tensor]:

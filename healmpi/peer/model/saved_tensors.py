@@ -11,6 +11,8 @@ import torch
 from torch import nn
 
 from healmpi.nesting import parse_json
+from healmpi.peer import records
+from healmpi.peer.model import values
 from healmpi.peer.model.carried import Carried
 
 SHAPE_OF = "the shape of "
@@ -24,7 +26,7 @@ class SavedTensors(nn.Module):
     - fragments: the float32 vector, in pieces
     - places, description, carried: see BorrowedModel
     - tied: further names of tensors -> their first names
-    - absent: the names that have no record, such as frozen parameters that never changed
+    - absent: the names that have no values, such as frozen parameters that never changed
     """
 
     def __init__(
@@ -43,13 +45,28 @@ class SavedTensors(nn.Module):
         }
         blanks = _carried_blanks(description)
         self._tensors |= Carried(buffers=blanks, frozen={}).records(carried)
+        named, _ = records.split(carried)
+        for name, record in named.items():
+            if record.kind != records.DIGEST:
+                self._tensors[name] = values.decode(record.data, name)
         for name, first_name in tied.items():
             if first_name in self._tensors:
                 self._tensors[name] = self._tensors[first_name]
-        self.absent = [name for name in (*blanks, *tied) if name not in self._tensors]
+        self.absent = [name for name in {**blanks, **tied, **named} if name not in self._tensors]
 
     def state_dict(self, *args: Any, **kwargs: Any) -> Any:
         return dict(self._tensors)
+
+    def keep_real_tensors(self) -> list[str]:
+        """Leave out complex tensors, and extra states that are no tensors. Returns their names."""
+        others = [
+            name
+            for name, value in self._tensors.items()
+            if not torch.is_tensor(value) or value.is_complex()
+        ]
+        for name in others:
+            del self._tensors[name]
+        return others
 
 
 def _carried_blanks(description: Mapping[str, str]) -> dict[str, torch.Tensor]:

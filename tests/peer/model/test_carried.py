@@ -124,12 +124,13 @@ def test_digests_differ_where_the_carried_values_do_but_for_the_counter_of_batch
     assert [name for name in first if first[name] != second[name]] == ["is_set", "order", "average"]
 
 
-def test_a_buffer_that_the_loop_has_resized_is_left_out():
+def test_a_buffer_that_the_loop_has_resized_is_carried_with_its_new_shape():
     founder = changed_model()
     founder.module.order = torch.arange(9)
+    founder.read()
     newcomer = BorrowedModel(Stateful())
     newcomer.load_carried(founder.carried())
-    assert newcomer.module.is_set and newcomer.module.order.tolist() == [0, 1, 2, 3]
+    assert newcomer.module.is_set and newcomer.module.order.tolist() == [*range(9)]
 
 
 def malformed(data):
