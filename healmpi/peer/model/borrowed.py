@@ -228,9 +228,10 @@ class BorrowedModel:
                 if _is_rounding(present, given):
                     is_as_given = is_as_given and np.array_equal(present, given)
                     continue
-            for block, values in part.blocks_in(vector):
-                with self._own_weights.loading(part.name, part.tensor, block):
-                    self._staging.store(values, block.of(part.tensor))
+            with self._own_weights.undoing.loading(part.name, part.tensor):
+                for block, values in part.blocks_in(vector):
+                    with self._own_weights.loading(part.name, part.tensor, block):
+                        self._staging.store(values, block.of(part.tensor))
         return vector if is_as_given else self._values(parts, len(vector))
 
     def _all_placed(self) -> dict[str, torch.Tensor]:
@@ -241,6 +242,10 @@ class BorrowedModel:
         """The model is already trained: let a fresh Adam begin with smaller steps (ramp.py)."""
         if self._ramp is None:
             self._ramp = Ramp(self._all_placed().values())
+
+    def wants_pause(self) -> bool:
+        """Whether loads should wait for a step, which then shows if the loop undoes them."""
+        return self._own_weights.undoing.wants_pause
 
     def after_step(self) -> None:
         """Call this after each step of the loop, before `read` and `load`."""

@@ -7,8 +7,9 @@
     any others                                  they undo the first load      is added after each step
 
 That a step goes back to the values before a load proves nothing by itself: when two peers pull in
-opposite directions, each plain step does so. A parameter that an optimizer trains is never suspected.
+opposite directions, each plain step does so. A parameter that an optimizer trains is never repaired.
 Until a step has shown which case holds, the change by loads is kept (missed.py): at most one model.
+A loop that undoes its loads all the same gets a warning (undoing.py).
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from healmpi.peer.model.missed import Missed
 from healmpi.peer.model.shard_parts import part_of
 from healmpi.peer.model.state_weights import StateWeights, distance
 from healmpi.peer.model.step_hook import STEP_HOOK, stepping_optimizers
+from healmpi.peer.model.undoing import Undoing
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -76,6 +78,12 @@ OVERWRITTEN_LATE = (
     "your loop has overwritten %s from a copy that the Peer cannot find, after many steps that left "
     "it alone. That has undone the team's model. Call peer.step() only after steps that train, or "
     "train the copy with a torch optimizer"
+)
+
+KEEPS_UNDOING = (
+    "your loop keeps overwriting the team's averages in %s, so this peer learns nothing from the "
+    "others. It seems to compute the weights from a state of its own, as dual averaging and FTRL do. "
+    "Use an optimizer that adds its step to the model's present values"
 )
 
 Tensors = Mapping[str, torch.Tensor]
@@ -157,6 +165,7 @@ class OwnWeights:
             _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
         ]
         self._by_name = {weight.name: weight for weight in self._weights}
+        self.undoing = Undoing(self._by_name)
         self._seen = weakref.WeakSet[Optimizer]()
         # The optimizers that have made their first step, in any thread, with the thread's id.
         self._arrivals = deque[tuple[weakref.ref[Optimizer], StateWeights, int]]()
@@ -171,6 +180,7 @@ class OwnWeights:
 
     def close(self) -> None:
         STEP_HOOK.remove(self)
+        self.undoing.remove_hooks()
         self._has_started = True
         for weight in self._weights:
             if weight.is_overwritten and weight.missed is not None:
@@ -229,6 +239,7 @@ class OwnWeights:
 
     def before_step(self, optimizer: Optimizer) -> None:
         """Note an optimizer's first step. Any thread may call this, for any model's optimizer."""
+        self.undoing.before_step(optimizer)
         if optimizer in self._seen:
             return
         for stepping in (optimizer, *stepping_optimizers()):
@@ -280,6 +291,12 @@ class OwnWeights:
 
     def after_step(self, tensors: Callable[[], Tensors]) -> None:
         """Repair what the step has undone. tensors: returns the model's present ones."""
+        self._repair_step(tensors)
+        self.undoing.after_step()
+        if self.undoing.is_proven:
+            self._warn(KEEPS_UNDOING, self._by_name[self.undoing.name])
+
+    def _repair_step(self, tensors: Callable[[], Tensors]) -> None:
         self._steps += 1
         self._is_in_first_load = False
         is_new = bool(self._arrivals)
