@@ -13,10 +13,12 @@ from healmpi.peer.diary import figures_of
 from healmpi.peer.farewell import FAREWELL
 from healmpi.peer.membership import Arguments, Membership
 from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.model.buffer_roles import can_follow
 from healmpi.peer.options import Plan, plan_of
 from healmpi.peer.site import Site
 from healmpi.peer.sites.ranks import check_alone
 from healmpi.peer.status import TeamStatus
+from healmpi.peer.terms import OtherTerms
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -91,14 +93,13 @@ class Peer:
             checkpoint_every=checkpoint_every,
             progress=progress,
         )
-        self._part: Membership | Site
-        if process_group is None:
-            plan = _plan_of(options)
-            check_alone(model)
-            borrowed = BorrowedModel(model, plan.config.model.local)
-            self._part = Membership(borrowed, plan, given)
-        else:
-            self._part = Site(model, process_group, lambda: _plan_of(options), given)
+        try:
+            self._part = _part_of(model, options, process_group, given, team=None)
+        except OtherTerms as other:
+            # The ranks of a launcher can only begin together.
+            if given.are_ranks or not can_follow(model, other.ours, other.theirs):
+                raise
+            self._part = _part_of(model, options, process_group, given, other.theirs)
 
     def make_private(
         self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
@@ -229,6 +230,17 @@ class Peer:
         else:
             self._part.leave()
             FAREWELL.hold()  # a signal may have caused the exception
+
+
+def _part_of(
+    model: nn.Module, options: Any, group: Any, given: Arguments, team: Mapping[str, str] | None
+) -> Membership | Site:
+    """team: see BorrowedModel."""
+    if group is not None:
+        return Site(model, group, lambda: _plan_of(options), given, team)
+    plan = _plan_of(options)
+    check_alone(model)
+    return Membership(BorrowedModel(model, plan.config.model.local, team), plan, given)
 
 
 def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:

@@ -22,6 +22,7 @@ a second thread      member.py       stays in touch with a team, and passes mess
                      download.py     how a newcomer gets the model
                      saving.py       when it saves; copies.py asks whether others have its last steps
                      ending.py       when a peer that has finished may leave
+                     proposals.py    which of the values that are not averaged (records.py) all end with
                      directory.py    the other peers: addresses, connections, who lives
                      attendance.py   logs who comes and goes; alerts.py warns of what goes wrong
                      envelope.py     the format of what peers send; courier.py applies it

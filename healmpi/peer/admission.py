@@ -38,7 +38,7 @@ from healmpi.peer.layout import Layout
 from healmpi.peer.origin import are_alike
 from healmpi.peer.runner import Runner
 from healmpi.peer.snapshot import Snapshot
-from healmpi.peer.terms import Terms
+from healmpi.peer.terms import OtherTerms, Terms
 from healmpi.peer.training import SAVED, UNKNOWN, Training, are_unrelated
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
@@ -90,7 +90,7 @@ class Belongings(NamedTuple):
         lengths = [stop - start for start, stop in self.layout.fragments]
         if self.has_momentum:
             lengths = [*lengths, *lengths]
-        return Download(team, lengths, self.terms.most_carried, wants_values, self.room_bytes)
+        return Download(team, lengths, self.terms.longest_carried, wants_values, self.room_bytes)
 
 
 class Entry(NamedTuple):
@@ -392,13 +392,19 @@ class Admission:
             self._give_way(sender, f"is a hub that refuses: {why}", is_newcomer=not ours.team)
         elif letter.says == REFUSAL:
             differences = options.differences(terms.description, dict(letter.description))
-            self._give_way(sender, _other_terms(differences), _is_older(letter, ours))
+            self._give_way(
+                sender, _other_terms(differences), _is_older(letter, ours), letter.description
+            )
 
-    def _give_way(self, sender: Contact, why: str, is_newcomer: bool) -> None:
-        """Of two members that differ, the newcomer gives way."""
+    def _give_way(
+        self, sender: Contact, why: str, is_newcomer: bool, theirs: Mapping[str, str] | None = None
+    ) -> None:
+        """Of two members that differ, the newcomer gives way. theirs: the other's description."""
         text = f"the peer at {sender.address} {why}"
         if is_newcomer and not (self.stays or self._directory.live()):
-            raise UsageError(text)
+            if theirs is None:
+                raise UsageError(text)
+            raise OtherTerms(text).between(self._own.terms.description, theirs)
         if sender.id not in self._warned:
             self._warned.add(sender.id)
             LOG.warning("%s; it is left out", text)

@@ -86,6 +86,7 @@ class Desk:
     - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
+    - settled: the records that all peers end with (proposals.py)
     - progress: how far the team is
     - failure: why the thread has ended
     - missing: None until a peer that has finished may leave; then what its model lacks, or ''
@@ -104,6 +105,7 @@ class Desk:
         self.turn: Turn | None = None
         self.awaits_step = False
         self.carried = b""
+        self.settled = b""
         self.progress = OtherSteps(team=0, steps=0)
         self.failure: Exception | None = None
         self.missing: str | None = None

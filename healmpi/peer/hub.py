@@ -13,12 +13,13 @@ from typing import ClassVar
 
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED
+from healmpi.peer import proposals
 from healmpi.peer.admission import FOUNDING, Belongings, Entry, digests_in, new_team
 from healmpi.peer.capacity import room_for_carried
 from healmpi.peer.directory import Contact
 from healmpi.peer.download import Download
 from healmpi.peer.ending import MODEL, vouched
-from healmpi.peer.envelope import HELLO, INVITATION, JOIN, WELCOME, Envelope
+from healmpi.peer.envelope import BYE, HELLO, INVITATION, JOIN, WELCOME, Envelope
 from healmpi.peer.keeper import Keeper
 from healmpi.peer.layout import Layout
 from healmpi.peer.member import REVIEW, Member
@@ -47,6 +48,9 @@ TICKS_FOR_BYTE = 10
 
 STALLED = 60 * TICKS_IN_S
 """After this time without a piece, it asks anew for what is carried."""
+
+HOLDING = 2 * TICKS_IN_S
+"""The longest that a peer which leaves is held up for that."""
 
 CATCHING_UP = 3 * TICKS_IN_S
 """Longest wait of a hub that is stopped for the versions that its peers have."""
@@ -77,6 +81,7 @@ class HubMember(Member):
         super().__init__(plan, own, start, post, keeper=keeper)
         self._digests: Mapping[str, str] = start.digests if start else {}
         self._last_digest = ""
+        self._last_texts: dict[str, str] = {}  # the greatest that peers have shown at their end
         self._peers: set[int] = set()  # the contacts that have had a loop in this team
         self._attended_at: int | None = None  # when one of them has last been live
         self._applicants: dict[int, Contact] = {}  # peers without a team, since the last review
@@ -84,6 +89,7 @@ class HubMember(Member):
         self._next_invitation = FOUNDING if post.has_join else REVIEW
         self._renewal: Download | None = None
         self._next_renewal = 0
+        self._holds_until = -HOLDING
         self._stops_at = 0
 
     @property
@@ -98,7 +104,7 @@ class HubMember(Member):
 
     @property
     def _shown(self) -> Mapping[str, str]:
-        return {MODEL: self._last_digest} if self._last_digest else {}
+        return {**self._last_texts, MODEL: self._last_digest} if self._last_digest else {}
 
     def _may_stop(self) -> bool:
         if self.runner is None:
@@ -123,6 +129,7 @@ class HubMember(Member):
         self._digests = entry.state.digests
         self._admission.stays = True
         self._peers = set()
+        self._last_texts = {}
         self._attended_at = None
         self._renewal = None
         super()._enter(entry)
@@ -138,6 +145,9 @@ class HubMember(Member):
         if sender.is_live and not letter.has_finished:
             self._peers.add(sender.id)
             self._attended_at = self._now
+        is_of_loop = letter.team == self._team and sender.id in self._peers
+        if is_of_loop and letter.says == BYE:
+            self._take_last(letter.description)
         if sender.is_live and letter.says == WELCOME:
             self._take_carried(letter, sender)
         return message
@@ -167,6 +177,12 @@ class HubMember(Member):
         """Help peers to end with the same model (ending.py), and stay."""
         live = self.directory.live()
         have_finished = all(contact.has_finished for contact in live)
+        if have_finished:
+            for contact in live:
+                if contact.id in self._peers or not contact.is_reachable:
+                    self._take_last(contact.shown)
+        else:
+            self._last_texts = {}
         is_wanted = any(contact.id in self._peers or not contact.is_reachable for contact in live)
         digest = vouched(runner.conclude(self._now), live) if have_finished and is_wanted else ""
         if digest != self._last_digest:
@@ -175,13 +191,31 @@ class HubMember(Member):
 
     # Counters and moving averages are not in the rounds, but newcomers and checkpoints need them.
 
+    def _take_last(self, shown: Mapping[str, str]) -> None:
+        """Peers that only dial out learn each other's proposals and digests from the hub."""
+        texts = proposals.greatest([self._last_texts, shown], prefix="")
+        if texts != self._last_texts:
+            self._last_texts = texts
+            self.desk.carried = proposals.for_hub(texts, self.desk.carried)
+
     def _renew_carried(self, peers: list[Contact]) -> None:
         is_orphan = self._renewal is not None and self._renewal.sender not in self._peers
-        if self._own.terms.most_carried and (is_orphan or self._now >= self._next_renewal):
-            self._next_renewal = self._now + STALLED
-            self._renewal = self._own.download(self._team, wants_values=False)
-            source = peers[0]
-            self._say(source, JOIN, part=self._renewal.ask(source.id))
+        if is_orphan or self._now >= self._next_renewal:
+            self._fetch_carried(peers[0])
+
+    def _fetch_carried(self, source: Contact) -> None:
+        self._next_renewal = self._now + STALLED
+        self._renewal = self._own.download(self._team, wants_values=False)
+        self._say(source, JOIN, part=self._renewal.ask(source.id))
+
+    def _lets_go(self, leaver: Contact) -> bool:
+        """It first fetches what is carried, since the peer may be its last."""
+        if leaver.id not in self._peers:
+            return True
+        if self._now >= self._holds_until + HOLDING:
+            self._holds_until = self._now + HOLDING
+            self._fetch_carried(leaver)
+        return self._renewal is None or self._now >= self._holds_until
 
     def _take_carried(self, letter: Envelope, sender: Contact) -> None:
         renewal = self._renewal
@@ -193,6 +227,8 @@ class HubMember(Member):
         for number in renewal.take(letter.part, letter.message):
             self._say(sender, JOIN, part=number)
         if renewal.is_complete:
-            _, self.desk.carried = renewal.result()
+            _, carried = renewal.result()
+            self.desk.carried = proposals.for_hub(self._last_texts, carried)
             self._renewal = None
-            self._next_renewal = self._now + RENEWING + TICKS_FOR_BYTE * renewal.arrived_bytes
+            period = RENEWING if carried or self._own.terms.most_carried else STALLED
+            self._next_renewal = self._now + period + TICKS_FOR_BYTE * renewal.arrived_bytes

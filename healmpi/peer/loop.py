@@ -103,7 +103,7 @@ class Loop:
         turn = desk.turn
         if turn and (not self._is_current(turn) or desk.steps < turn.step):
             turn = None
-        if not (offers or turn):
+        if not (offers or turn) or self._model.wants_pause():
             return
         begun_ns = time.thread_time_ns()
         self.is_interrupted = True
@@ -182,6 +182,9 @@ class Loop:
             if offer.serial == self._serials[index]:
                 self._bases[index] = offer.model
                 self._load(index, offer.model, exactly=True)
+        if self._desk.settled:
+            with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
+                self._model.load_carried(self._desk.settled)
         return missing
 
     def release(self) -> np.ndarray:
@@ -220,7 +223,16 @@ class Loop:
         order = [*range(first, len(offers)), *range(min(first, len(offers)))]
         return {index: offers[index] for index in order if offers[index] is not self._seen[index]}
 
+    def _has_trained_unseen(self) -> bool:
+        """Whether it has changed the model in a team, and has handed over nothing there."""
+        if not self._team or self._serial or not self.unsent_steps:
+            return False
+        return not np.array_equal(self._model.read(self._layout.fragments[0]), self._bases[0])
+
     def _enter(self, offers: list[Offer]) -> None:
+        if self._has_trained_unseen():
+            text = "the last %d steps are lost: another team has won before they were handed over"
+            LOG.warning(text, self.unsent_steps)
         self._seen = [*offers]
         self._desk.taken = [*offers]
         self._team = offers[0].team

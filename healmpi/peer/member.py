@@ -11,9 +11,10 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.heal_fast.notes import NOTE
+from healmpi.learning.privacy.options import NONE
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
-from healmpi.peer import download, options, roll
+from healmpi.peer import download, options, proposals, roll
 from healmpi.peer.admission import Admission, Belongings, Entry
 from healmpi.peer.alerts import Alerts
 from healmpi.peer.attendance import Attendance
@@ -104,6 +105,8 @@ class Member:
     ):
         self._plan = plan
         self._new_runner = _runner_class(plan)
+        self._loops_carried = own.carried
+        own = own._replace(carried=self._carried)
         self._own = own
         self._post = post
         self._diary = diary
@@ -278,6 +281,11 @@ class Member:
             if handover.linger is not None:
                 runner.has_finished = True
                 self._ending = Ending(self._now, handover.linger, self._own.carried_digests())
+                if self._plan.config.privacy.unit == NONE:
+                    carried = self._loops_carried()
+                    self._ending.proposals = proposals.proposals_of(
+                        carried, self.desk.steps, self.directory.id
+                    )
                 self._gossip(self.directory.live())
                 self._greet(self.directory.live())
 
@@ -388,11 +396,21 @@ class Member:
             self._copies.hear(sender, letter.description[VERSIONS])
         if letter.part == FOR_ROLL:
             self._gossip([sender])
-        elif letter.part == FOR_VERSIONS:
+        elif letter.part == FOR_VERSIONS and self._lets_go(sender):
             versions = text_of(self.runner.versions)
             self._say(sender, ROLL, description={TEXT: self._roll(), VERSIONS: versions})
 
+    def _lets_go(self, leaver: Contact) -> bool:
+        """Whether it needs nothing more from a member that is about to leave."""
+        return True
+
     # Checkpoints.
+
+    def _carried(self) -> bytes:
+        """Until the loop has loaded the state of this team, its model has another one."""
+        taken = self.desk.taken
+        is_loaded = bool(taken) and taken[0].team == self._entries
+        return self._loops_carried() if is_loaded or not self.desk.carried else self.desk.carried
 
     def _version(self) -> tuple[int, ...] | None:
         if (runner := self.runner) is None or not self.progress.total:
@@ -450,6 +468,7 @@ class Member:
         if self.alerts.has_seen_hub and not (live or ending.is_agreed or self._keeper):
             self.alerts.warn_of_unshared(self.progress.counted_step)
         runner.offer_last()
+        self.desk.settled = proposals.for_peer(ending.proposals)
         self.desk.missing = missing
         self.desk.has_ended.set()
 

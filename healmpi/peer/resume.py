@@ -15,8 +15,10 @@ from healmpi.peer.admission import Belongings
 from healmpi.peer.checkpoints import read_latest, read_latest_head
 from healmpi.peer.keeper import Keeper
 from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.model.buffer_roles import can_follow
 from healmpi.peer.snapshot import Snapshot
 from healmpi.peer.start import adapted, misfit, state_of
+from healmpi.peer.terms import OtherTerms
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -34,10 +36,9 @@ def start_of(
         return state_of(model, own, steps)
     folder = keeper.folder
     saved = folder.load()
-    if saved is not None and (why := misfit(saved, own)):
-        expected = "expected a new folder, or one of this model"
-        raise UsageError("checkpoint", str(folder.path), f"{expected}, but {why}")
-    further = _further_beside(saved, own, neighbours)
+    _check_fit(saved, own)
+    further = _further_beside(saved, _heads_in(neighbours, model, own))
+    _check_fit(further, own)
     best = saved if further is None else further.under_key(folder.key)
     if best is None:
         return state_of(model, own, steps)
@@ -61,11 +62,15 @@ def start_of(
     return start
 
 
-def _further_beside(
-    saved: Snapshot | None, own: Belongings, neighbours: Sequence[Path]
-) -> Snapshot | None:
+def _check_fit(saved: Snapshot | None, own: Belongings) -> None:
+    if saved is not None and (why := misfit(saved, own)):
+        expected = "expected a new folder, or one of this model"
+        error = OtherTerms("checkpoint", str(saved.folder), f"{expected}, but {why}")
+        raise error.between(own.terms.of_model, saved.terms.of_model)
+
+
+def _further_beside(saved: Snapshot | None, heads: dict[Path, Snapshot]) -> Snapshot | None:
     """The furthest checkpoint of the same training, if it is further than the peer's own."""
-    heads = _heads_in(neighbours, own)
     if not heads:
         return None
     training = (saved or heads[max(heads, key=_changed_at)]).training.id
@@ -85,12 +90,14 @@ def _further_beside(
         except UsageError as error:
             _warn_of_unreadable(path, error)
             continue
-        if further.progress > least and not misfit(further, own):
+        if further.progress > least:
             return further
     return None
 
 
-def _heads_in(neighbours: Sequence[Path], own: Belongings) -> dict[Path, Snapshot]:
+def _heads_in(
+    neighbours: Sequence[Path], model: BorrowedModel, own: Belongings
+) -> dict[Path, Snapshot]:
     """Those of the newest checkpoints of this model, by folder."""
     heads = {}
     for path in neighbours:
@@ -101,7 +108,8 @@ def _heads_in(neighbours: Sequence[Path], own: Belongings) -> dict[Path, Snapsho
             continue
         if head is None:
             continue
-        if why := misfit(head, own):
+        why = misfit(head, own)
+        if why and not can_follow(model.module, own.terms.of_model, head.terms.of_model):
             LOG.warning("the checkpoint in %s is not used, since %s", path, why)
         else:
             heads[path] = head

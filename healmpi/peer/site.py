@@ -45,7 +45,14 @@ class Site:
     All ranks call `step`, `close`, and `global_model` before that, together. Raises UsageError.
     """
 
-    def __init__(self, module: Any, group: Any, read_plan: Callable[[], Plan], given: Arguments):
+    def __init__(
+        self,
+        module: Any,
+        group: Any,
+        read_plan: Callable[[], Plan],
+        given: Arguments,
+        team: Mapping[str, str] | None = None,
+    ):
         self._ranks = Ranks(group)
         self._orders = Orders(self._ranks)
         self._membership: Membership | None = None
@@ -61,7 +68,7 @@ class Site:
         terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
         self.unit: str = terms["unit"]
         self.needs_samples: bool = terms["needs_samples"]
-        self._spread = spread_of(module, terms["local"], self._ranks)
+        self._spread = spread_of(module, terms["local"], self._ranks, team)
         self._orders.spread = self._spread
         self._model = SiteModel(self._spread, self._orders)
         try:

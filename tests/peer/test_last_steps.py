@@ -9,6 +9,7 @@ import sys
 import pytest
 import torch
 from launch import wait_until
+from observed_models import Odd, assert_has_seen
 from peer_network import Network
 from peers import DEADLINE_S, Tally, Team, free_address
 from torch import nn
@@ -162,6 +163,18 @@ def test_a_peer_without_a_folder_counts_the_steps_that_its_dead_hub_lacks(
     count(team, 12)
     peer.__exit__(ending)
     assert "up to 12 steps of this peer may not have reached the others" in caplog.text
+
+
+@pytest.mark.slow
+def test_after_an_exception_a_hub_has_the_state_that_is_not_averaged(team, hub):
+    model = Odd()
+    with contextlib.suppress(LookupError), team.add(0, [9], model, listen=None) as peer:
+        wait_until(lambda: len(peer.status()["members"]) == 2, DEADLINE_S, "it knows the hub")
+        model.advance(3.0)
+        peer.step()
+        raise LookupError
+    team.add(1, [9], Odd(), listen=None)
+    assert_has_seen(team.models[1].state_dict(), 3.0)
 
 
 @pytest.mark.slow

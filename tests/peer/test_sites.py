@@ -6,6 +6,7 @@ import launch
 import pytest
 import sites as programs
 import torch
+from observed_models import Odd
 from peers import DEADLINE_S, Tally, free_address
 from sites import RATE, Network, Sites, digests_of
 
@@ -229,6 +230,18 @@ def test_a_sharded_newcomer_gets_a_frozen_parameter_that_has_changed(sites, tmp_
         model.teacher.copy_(teacher)
         sites.start(programs.take_teacher, 3)
         assert sites.results(1) == [teacher.tolist()] * 3
+
+
+@pytest.mark.parametrize(("is_sharded", "is_fresh"), [(True, True), (True, False), (False, False)])
+def test_all_ranks_get_the_state_that_cannot_be_averaged(sites, tmp_path, is_sharded, is_fresh):
+    arguments = {"key": tmp_path / "team.key", "checkpoint": tmp_path / "state", "linger": 0}
+    model = Odd()
+    with healmpi.Peer(model, listen=free_address(), **arguments) as peer:
+        model.advance(3.0)
+        peer.step()
+    with healmpi.Peer(Odd(), listen=sites.reserve(), **arguments):
+        sites.start(programs.take_ranges, 2, is_sharded=is_sharded, is_fresh=is_fresh)
+        assert sites.results(1) == [[5, 5, 5]] * 2
 
 
 def test_a_sharded_newcomer_with_other_frozen_values_is_refused(sites, tmp_path):

@@ -157,6 +157,15 @@ def trained_alone(seconds):
     return network.saved(0)._replace(folder=Path("old"))
 
 
+def test_steps_that_another_team_overtakes_before_any_round_are_counted(caplog):
+    network = Network({"learner": {"local_steps": 10**6}})
+    network.add(0)
+    network.run(2)
+    network.add(1, [0], progress=500)
+    network.run(4)
+    assert re.search(r"the last [2-5]\d steps are lost", caplog.text)
+
+
 def test_a_hub_protects_a_young_training_whose_peers_have_left():
     network = Network()
     network.add_hub(20)

@@ -19,6 +19,7 @@ from unittest import mock
 
 import launch
 import torch
+from observed_models import Odd, advanced, assert_has_seen
 from peers import DEADLINE_S, Tally, free_address
 from torch import distributed, nn
 
@@ -465,6 +466,15 @@ def take_teacher(place):
     model = spread(with_teacher(), "fsdp")
     with place.peer(model, linger=0):
         return whole(model.teacher).tolist()
+
+
+def take_ranges(place, is_sharded, is_fresh):
+    model = Odd() if is_fresh else advanced(8.0)
+    with place.peer(spread(model, "fsdp") if is_sharded else model, linger=0) as peer:
+        assert_has_seen(model.state_dict(), 3.0)
+        model.advance(5.0 + place.rank)
+        peer.step()
+    return model.channels.tolist()
 
 
 def change_teacher(place):

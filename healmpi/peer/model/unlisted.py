@@ -47,9 +47,8 @@ class Unlisted:
         }
         self._records: dict[str, Record] = {}  # it is replaced, and never changed
         self._stamps: dict[str, object] = {}  # of the buffers of which only a digest is kept
-        self._expected = sorted(
-            roles.adopted - {*roles.averaged, *roles.counters}
-        )  # in the first load
+        # The names that the first load should have.
+        self._expected = sorted(roles.adopted - {*roles.averaged, *roles.counters})
         self._told: set[str] = set()
         self.capture(names)
 

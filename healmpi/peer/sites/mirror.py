@@ -5,6 +5,8 @@ They share their memory with the shards, so a BorrowedModel of the mirror reads 
 
 from __future__ import annotations
 
+from typing import Any
+
 from torch import nn
 from torch.distributed.fsdp import FSDPModule
 
@@ -31,7 +33,9 @@ class Mirror:
                 # After an evaluation FSDP keeps gathered copies, and would go on with those.
                 layer.reshard()
             if layer not in self._layers:
-                self._layers[layer] = type(type(layer).__name__, (nn.Module,), {})()
+                self._layers[layer] = type(
+                    type(layer).__name__, (nn.Module,), _extra_state_of(layer)
+                )()
         for layer in layers:
             twin = self._layers[layer]
             twin._modules = {
@@ -42,3 +46,12 @@ class Mirror:
             twin._parameters = {key: part_of(value) for key, value in layer._parameters.items()}
             twin._buffers = layer._buffers
             twin._non_persistent_buffers_set = layer._non_persistent_buffers_set
+
+
+def _extra_state_of(layer: nn.Module) -> dict[str, Any]:
+    """The layer's own methods for an extra state, bound to it."""
+    return {
+        name: staticmethod(getattr(layer, name))
+        for name in ("get_extra_state", "set_extra_state")
+        if getattr(type(layer), name) is not getattr(nn.Module, name)
+    }

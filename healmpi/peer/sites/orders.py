@@ -22,6 +22,7 @@ from torch import nn
 from healmpi.peer.model.plain_names import PlainNames
 from healmpi.peer.sites.ranks import Ranks
 from healmpi.peer.sites.replicas import Replicas
+from healmpi.peer.terms import OtherTerms
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -198,6 +199,7 @@ class SiteModel:
         self.frozen_digests = spread.frozen_digests
         self.carried = spread.carried
         self.carried_digests = spread.carried_digests
+        self.wants_pause = spread.wants_pause
         self.close = spread.close
 
     def names(self) -> PlainNames:
@@ -239,11 +241,15 @@ def _load_carried(spread: Replicas | Shards, data: bytes) -> None:
 
 def _report_of(error: Exception) -> bytes:
     report = {"is_usage": isinstance(error, UsageError), "kind": type(error).__name__}
+    if isinstance(error, OtherTerms):
+        report["descriptions"] = [error.ours, error.theirs]
     return json.dumps(report | {"text": str(error)}).encode()
 
 
 def _error_of(data: bytes) -> Exception:
     report = json.loads(data)
+    if "descriptions" in report:
+        return OtherTerms(report["text"]).between(*report["descriptions"])
     if report["is_usage"]:
         return UsageError(report["text"])
     return RuntimeError(f"rank 0 of process_group has failed: {report['kind']}: {report['text']}")

@@ -29,6 +29,7 @@ class Replicas:
         self.load_carried = own.load_carried
         self.ease_in = own.ease_in
         self.after_step = own.after_step
+        self.wants_pause = own.wants_pause
         self.close = own.close
 
     def load(self, vector: np.ndarray | None, span: tuple[int, int], exactly: bool) -> np.ndarray:

@@ -6,7 +6,7 @@ Buffers are whole on each rank, and those of the first one count.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 import torch
@@ -14,8 +14,9 @@ from torch import nn
 from torch.distributed.tensor import DTensor, Replicate, Shard
 
 from healmpi.peer.model.borrowed import BorrowedModel
-from healmpi.peer.model.carried import Carried, can_be_carried
+from healmpi.peer.model.carried import Carried
 from healmpi.peer.model.plain_names import PlainNames, distinct
+from healmpi.peer.records import split
 from healmpi.peer.sites.mirror import Mirror
 from healmpi.peer.sites.ranks import Ranks
 from healmpi.peer.sites.stripes import Holding, Span, Stripe
@@ -29,13 +30,20 @@ class Shards:
     - holdings: what each rank has
     """
 
-    def __init__(self, module: nn.Module, local: Sequence[str], ranks: Ranks):
+    def __init__(
+        self,
+        module: nn.Module,
+        local: Sequence[str],
+        ranks: Ranks,
+        team: Mapping[str, str] | None = None,
+    ):
         self.module = module
         self._ranks = ranks
         self._mirror = Mirror(module)
-        self.own = BorrowedModel(self._mirror.module, local)
+        self.own = BorrowedModel(self._mirror.module, local, team)
         self.close = self.own.close
-        self._tensors = PlainNames(module).tensors
+        self.wants_pause = self.own.wants_pause
+        self._tensors = PlainNames(module).tensors | self.own.roles.averaged
         self._stripes = {name: self._stripe_of(name) for name in self.own.places}
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
         self.size = 0
@@ -53,8 +61,7 @@ class Shards:
         at_home = names.matching_ids(names.check_patterns(local))
         parameters = distinct(names.parameters, but=at_home)
         frozen = {name: self._tensors[name] for name in parameters if name not in self.places}
-        saved = distinct(names.saved_buffers(), but=at_home)
-        counters = {name: buffer for name, buffer in saved.items() if can_be_carried(buffer)}
+        counters = self.own.roles.counters
         sharded = {name: tensor for name, tensor in frozen.items() if isinstance(tensor, DTensor)}
         whole = {name: tensor for name, tensor in frozen.items() if name not in sharded}
         self._frozen_stripes = {name: self._stripe_of(name) for name in sharded}
@@ -180,16 +187,20 @@ class Shards:
 
     def carried(self) -> bytes:
         """It lacks the sharded frozen parameters, even if they have changed."""
-        return self._carried.pack(self._whole_tensors())
+        return self.own.unlisted.pack() + self._carried.pack(self._whole_tensors())
 
     def carried_digests(self) -> dict[str, str]:
-        return self._last_digests | self._carried.digests(self._whole_tensors())
+        whole = self._carried.digests(self._whole_tensors())
+        return self._last_digests | whole | self.own.unlisted.digests()
 
     def load_carried(self, data: bytes) -> None:
         """Raises ValueError, and has changed nothing then."""
         self._mirror.refresh()
         records = self._carried.records(data)
+        named, _ = split(data)
+        decoded = self.own.unlisted.decode(named, self.own.names())
         self._carried.unpack(data, self._whole_tensors())
+        self.own.unlisted.load(named, decoded, self.own.names())
         parts = self.own.names().tensors
         for name, stripe in self._frozen_stripes.items():
             if name in records:

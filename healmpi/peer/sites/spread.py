@@ -7,7 +7,7 @@ another thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from torch import nn
@@ -21,10 +21,12 @@ if TYPE_CHECKING:
     from healmpi.peer.sites.shards import Shards
 
 
-def spread_of(module: Any, local: Sequence[str], ranks: Ranks) -> Replicas | Shards:
+def spread_of(
+    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None = None
+) -> Replicas | Shards:
     """All ranks call this together. If one refuses its model, all raise UsageError."""
     try:
-        spread = _of_this_rank(module, local, ranks)
+        spread = _of_this_rank(module, local, ranks, team)
     except UsageError as error:
         ranks.exchange({"refusal": str(error)})
         raise
@@ -38,12 +40,14 @@ def spread_of(module: Any, local: Sequence[str], ranks: Ranks) -> Replicas | Sha
     return spread
 
 
-def _of_this_rank(module: Any, local: Sequence[str], ranks: Ranks) -> Replicas | Shards:
+def _of_this_rank(
+    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None
+) -> Replicas | Shards:
     if isinstance(module, nn.Module) and is_sharded(module):
         from healmpi.peer.sites.shards import Shards  # its imports take a second
 
-        return Shards(module, local, ranks)
-    own = BorrowedModel(module, local)
+        return Shards(module, local, ranks, team)
+    own = BorrowedModel(module, local, team)
     of_ddp = ranks_of_replicas(module)
     if of_ddp and of_ddp != set(ranks.numbers):
         why = f"expected the ranks of the model's DistributedDataParallel, {sorted(of_ddp)}"
