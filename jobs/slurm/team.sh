@@ -11,7 +11,7 @@
 #SBATCH --job-name=healmpi-team
 #SBATCH --nodes=1
 #SBATCH --ntasks=1
-#SBATCH --cpus-per-task=4
+#SBATCH --cpus-per-task=1
 #SBATCH --hint=nomultithread
 #SBATCH --time=04:00:00
 #SBATCH --signal=B:USR1@180

@@ -27,8 +27,6 @@ SCRIPTS = sorted(ROOT.glob("jobs/slurm/*.sh"))
 JOBS = [path for path in SCRIPTS if "\n#SBATCH " in path.read_text()]
 SHELL = [*SCRIPTS, *(ROOT / "jobs" / f"{name}.sh" for name in ("site", "launch", "main"))]
 
-ONE_CORE = ("--cpus-per-task=1",)
-
 TINY = ["data.dataset=synthetic", "data.samples=200", "model.name=logistic"]
 QUICK = [*TINY, "faults.crash_cycle=4", "run.cycles=6"]
 
@@ -686,9 +684,7 @@ def train_first_shift(slurm, folder: Path, hub: str) -> str:
     x = np.random.default_rng(0).normal(size=(256, 4))
     np.savez(folder / "data.npz", x=x, y=x.argmax(1))
     example = [ROOT / "docs/examples/spot_peer.py", "data.npz", "model.pt", "--steps", "60"]
-    number = slurm.submit(
-        folder, "team.sh", "in_shifts.py", *example, "--join", hub, options=ONE_CORE
-    )
+    number = slurm.submit(folder, "team.sh", "in_shifts.py", *example, "--join", hub)
     slurm.until("20 steps", lambda: (folder / "waiting").exists() or "Error" in log(folder), 280)
     assert "Error" not in log(folder)
     return number
@@ -731,10 +727,8 @@ def test_two_sites_whose_jobs_never_overlap_train_one_model_and_lose_no_step(slu
 def test_the_job_of_a_peer_is_not_requeued_after_an_error_or_scancel(slurm, tmp_path):
     folder = checkout(tmp_path, "openmpi", f"python={python()}")
     endless = "import signal; print('training'); signal.pause()"
-    cancelled = slurm.submit(folder, "team.sh", "-c", endless, options=ONE_CORE)
-    (job,) = slurm.ended(
-        slurm.submit(folder, "team.sh", "-c", "raise SystemExit(7)", options=ONE_CORE)
-    )
+    cancelled = slurm.submit(folder, "team.sh", "-c", endless)
+    (job,) = slurm.ended(slurm.submit(folder, "team.sh", "-c", "raise SystemExit(7)"))
     assert (job.state, job.code, job.restarts) == ("FAILED", 7, 0), log(folder)
     slurm.until("the training", lambda: "training" in log(folder), 280)
     slurm.tool("scancel", cancelled)
