@@ -75,13 +75,14 @@ class LastSteps:
 
     def step(self, samples: int) -> None:
         with self._in_loop:
-            self._trained.note_step()
-            self._loop.step(samples)
+            loads = self._loop.loads
+            self._loop.step(samples, self._trained.note_step)
             if (farewell := self._farewell) is not None:
                 self._farewell = None
                 self.farewells += 1
                 self._loop.flush()
-            self._trained.accept()
+            if self._loop.loads != loads or self._unit != NONE:  # a guard loads by itself
+                self._trained.accept()
             if farewell is not None:
                 self._deliver_and_save()
                 farewell.set()

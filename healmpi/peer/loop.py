@@ -33,6 +33,7 @@ class Loop:
 
     - wake: makes the thread look at the desk
     - guard: of a private peer, which has only one fragment
+    - loads: how often it has changed the model
     - is_interrupted: an exception has come while it changed the model or handed it over
     - is_hurried: the last fragments wait for no turn. Any thread may set it
     """
@@ -50,6 +51,7 @@ class Loop:
         self._desk = desk
         self._wake = wake
         self._guard = guard
+        self.loads = 0
         self.is_interrupted = False
         self.is_hurried = False
         self._team = 0
@@ -89,10 +91,12 @@ class Loop:
         self._offers()
         return bool(self._team)
 
-    def step(self, samples: int) -> None:
+    def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
+        """note_step: called when the model has the result of the step, and no new average yet."""
         desk = self._desk
         self._raise_failure()
         self._model.after_step()
+        note_step()
         if self._guard:
             self._guard.step(self._bases[0])
         desk.samples += samples
@@ -202,6 +206,7 @@ class Loop:
 
     def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
         start, _ = self._layout.fragments[index]
+        self.loads += 1
         with self._changing():
             return self._model.load(values, exactly, start)
 

@@ -267,8 +267,9 @@ class Membership:
         atexit.unregister(self.leave)
         self.is_open = False
         with contextlib.ExitStack() as undo:
-            for part in filter(None, (self._guard, self._folder, self._model)):
-                undo.callback(part.close)
+            for part in self._guard, self._folder, self._model:
+                if part is not None:
+                    undo.callback(part.close)
             undo.callback(FAREWELL.remove, self)
             undo.callback(self._stop)  # a handler may raise during the first wait for the disk
             self._stop()

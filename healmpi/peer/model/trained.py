@@ -1,7 +1,7 @@
 """Tells whether a model still has the weights that its loop trains.
 
 Between two steps a loop may put others into it, such as a moving average for a validation. A copy
-at each step would cost too much, so a sample of each trained tensor is compared.
+at each step would cost too much, so a sample of the trained tensors is compared.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ import math
 from collections import deque
 from typing import NamedTuple
 
+import numpy as np
 import torch
 
 from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.model.masters import is_ordinary
 
-SAMPLED = 2048
-FEWEST_SAMPLED = 16
-"""About so many values are taken from a model, and at least so many from each tensor."""
+SAMPLED_VALUES = 2048
+SAMPLED_TENSORS = 32
+"""The tensors are spread evenly from the first to the last. Each costs a step some microseconds."""
 
 RECENT_STEPS = 16
 LEEWAY = 2
@@ -42,10 +43,12 @@ class TrainedWeights:
     def __init__(self, model: BorrowedModel):
         self._model = model
         parameters = model.names().parameters
-        self._names = [name for name in model.places if is_ordinary(parameters.get(name))]
-        self._count = max(FEWEST_SAMPLED, SAMPLED // max(1, len(self._names)))
+        names = [name for name in model.places if is_ordinary(parameters.get(name))]
+        places = np.linspace(0, len(names) - 1, min(len(names), SAMPLED_TENSORS))
+        self._names = [names[round(place)] for place in places]
+        self._count = SAMPLED_VALUES // max(1, len(self._names))
         self._steps = deque[_Step](maxlen=RECENT_STEPS)
-        self.accept()
+        self._last = self._sample()
 
     def note_step(self) -> None:
         """The loop has made a step."""
@@ -55,7 +58,7 @@ class TrainedWeights:
 
     def accept(self) -> None:
         """The peer may have loaded an average."""
-        self._last: Sample = self._sample()
+        self._last = self._sample()
 
     def are_present(self) -> bool:
         lengths = [_distance(*step) for step in [*self._steps]]
