@@ -29,6 +29,9 @@ SIGNALS = "SIGTERM", "SIGINT", "SIGHUP", "SIGUSR1"
 WAYS = (*SIGNALS, "SIGKILL", "exception", "exit", "workers")
 MOMENTS = "step", "validation", "save", "joining"
 
+STARTING_S = 2 * DEADLINE_S
+"""The first process of a test worker also waits for the fork server."""
+
 EARLIER = 7
 """The steps in the folder at the start."""
 
@@ -67,7 +70,7 @@ class Scene(Team):
 
     def ask_hub(self):
         with contextlib.closing(Inquiry(self.hub_address, self.key)) as inquiry:
-            return inquiry.ask(DEADLINE_S)
+            return inquiry.ask(STARTING_S)
 
     def end_peer(self):
         """Returns the steps that it has finished, and what it has said."""
@@ -82,7 +85,7 @@ class Scene(Team):
         if case.moment == "joining":
             arguments["join"] = free_address()
         processes = [self.start(rank, arguments) for rank in range(case.ranks)]
-        ends = [launch.finish(process, DEADLINE_S) for process in processes]
+        ends = [launch.finish(process, STARTING_S) for process in processes]
         said = "\n".join(done.err for done in ends)
         assert all(done.code for done in ends), said
         if hub is not None:

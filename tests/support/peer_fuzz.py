@@ -12,6 +12,7 @@ import time
 
 import numpy as np
 from checkpoint_fuzz import folders
+from observed_models import Odd, advanced
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
@@ -19,6 +20,7 @@ from healmpi.messages import LOST, Message
 from healmpi.peer import envelope, roll
 from healmpi.peer.envelope import HISTORY, NODE, SAYINGS, TERMS, TEXT, VERSIONS, WELCOME, Envelope
 from healmpi.peer.lobby import plan_for
+from healmpi.peer.model.borrowed import BorrowedModel
 from healmpi.peer.origin import are_alike
 from healmpi.peer.status import status_of
 from healmpi.peer.terms import Terms
@@ -32,7 +34,7 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 
 def everything(seed: int) -> None:
-    for fuzz in (envelopes, pieces, contents, rolls, terms, folders):
+    for fuzz in (envelopes, pieces, contents, rolls, terms, folders, carried):
         try:
             fuzz(random.Random(seed))
         except Exception as error:
@@ -121,6 +123,17 @@ def contents(rng: random.Random) -> None:
     network.add_hub(5, [0])
     network.run(6)
     assert all(model.shape == (SIZE,) for model in network.models.values())
+
+
+def carried(rng: random.Random, count: int = 200) -> None:
+    """A damaged carried state is loaded, or rejected with ValueError."""
+    whole = BorrowedModel(advanced(3.0), team=BorrowedModel(Odd()).description()).carried()
+    for _ in range(count):
+        place = rng.randrange(len(whole))
+        rest = whole[place + rng.randrange(3) :]
+        damaged = whole[:place] + rng.randbytes(rng.randrange(3)) + rest
+        with contextlib.suppress(ValueError):
+            BorrowedModel(Odd()).load_carried(damaged)
 
 
 def rolls(rng: random.Random, count: int = 1000) -> None:
