@@ -12,7 +12,7 @@ import time
 
 import numpy as np
 from checkpoint_fuzz import folders
-from observed_models import Odd, advanced
+from observed_models import Odd
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
@@ -127,7 +127,10 @@ def contents(rng: random.Random) -> None:
 
 def carried(rng: random.Random, count: int = 200) -> None:
     """A damaged carried state is loaded, or rejected with ValueError."""
-    whole = BorrowedModel(advanced(3.0), team=BorrowedModel(Odd()).description()).carried()
+    model = BorrowedModel(Odd())
+    model.module.advance(3.0)
+    model.read()
+    whole = model.carried()
     for _ in range(count):
         place = rng.randrange(len(whole))
         rest = whole[place + rng.randrange(3) :]
