@@ -26,6 +26,8 @@ import numpy as np
 import peer_fuzz
 from peer_processes import PLACES, Kind, Processes
 
+from healmpi.peer.directory import RECENT
+
 SURVIVORS = {0: Kind.LISTENER, 1: Kind.HUB, 2: Kind.CALLER}
 """Their places. They die only when all do."""
 
@@ -82,6 +84,7 @@ class Soak:
         for place in range(AT_FIRST):
             team.start(place, ANCHORS[:place], kind=SURVIVORS.get(place, self._rng.choice(KINDS)))
         self._mix()
+        self._fill_directories()
 
         samples = {place: [] for place in SURVIVORS}
         while self._elapsed_s < SURVIVING_SHARE * seconds or len(samples[0]) < FEWEST_SAMPLES:
@@ -101,6 +104,16 @@ class Soak:
         waits = f"median {statistics.median(self._waits_s):.1f} s, most {max(self._waits_s):.1f} s"
         print(f"mixed {len(self._waits_s)} times: {waits}")
         print("passed")
+
+    def _fill_directories(self) -> None:
+        """Members keep calling RECENT former addresses. Their descriptors rise until they know so many."""
+        team = self._team
+        places = range(AT_FIRST, PLACES)
+        for _ in range(0, RECENT, len(places)):
+            for place in places:
+                team.start(place, ANCHORS, moves=True, kind=Kind.LISTENER)
+            self._mix()
+            team.kill(*places)
 
     def _mix(self) -> None:
         team = self._team
