@@ -18,7 +18,7 @@ LOOK_S = 0.1
 AGAIN_S = 1.0
 """A question without an answer is repeated after this time."""
 
-TITLES = "member", "role", "steps", "steps/s", "averaged", "saved", "MB out", "MB in"
+TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in"
 TEXT_COLUMNS = 2
 
 
@@ -57,12 +57,8 @@ class TeamStatus(dict[str, Any]):
         )
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        errors = [
-            f"{member['address']} cannot save: {member['error']}"
-            for member in members
-            if member["error"]
-        ]
-        return "\n".join([head, *(_line(row, widths) for row in rows), *errors])
+        saves = [_saves_of(member) for member in members if member["has_checkpoint"]]
+        return "\n".join([head, *(_line(row, widths) for row in rows), *saves])
 
 
 def status_of(address: str, progress: int, rounds: int, present: list[Heard]) -> TeamStatus:
@@ -115,16 +111,17 @@ def _cells_of(member: dict[str, Any]) -> tuple[str, ...]:
         f"{member['steps']:,}" if member["has_data"] else "-",
         f"{member['steps_per_s']:.1f}" if member["has_data"] else "-",
         "never" if since is None else f"{since:.1f} s ago",
-        _last_save(member),
         f"{member['bytes_sent'] / 1e6:,.1f}",
         f"{member['bytes_received'] / 1e6:,.1f}",
     )
 
 
-def _last_save(member: dict[str, Any]) -> str:
-    if member["saved_progress"] is None:
-        return "not yet" if member["has_checkpoint"] else "-"
-    return f"step {member['saved_progress']:,}, {member['since_save_s']:.0f} s ago"
+def _saves_of(member: dict[str, Any]) -> str:
+    last = "has not saved yet"
+    if member["saved_progress"] is not None:
+        last = f"saved {member['saved_progress']:,} steps {member['since_save_s']:.0f} s ago"
+    error = f", and cannot save: {member['error']}" if member["error"] else ""
+    return f"{member['address']} {last}{error}"
 
 
 def _line(cells: tuple[str, ...], widths: list[int]) -> str:

@@ -46,6 +46,27 @@ def test_an_exception_saves_each_step(team, tmp_path, caplog, size):
     assert not caplog.text
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"run.algorithm": "gossip"},
+        {"run.algorithm": "epidemic"},
+        {"run.algorithm": "heal", "rule.fanout": 1},
+    ],
+)
+def test_without_an_exact_round_a_checkpoint_has_the_steps_that_wait(team, tmp_path, options):
+    team.options = NO_ROUNDS | options
+    peer = team.add(0, checkpoint=tmp_path / "state")
+    team.add(1, [0])
+    wait_until(lambda: len(peer.status()["members"]) == 2, DEADLINE_S, "they have met")
+    count(team, 12)
+    team.remove(0)
+    saved = read_latest(tmp_path / "state", "")
+    assert saved.progress == 12
+    assert saved.fragments[0][0] in (6, 12)  # with or without the other's zeros
+
+
 @pytest.mark.parametrize("ending", [None, LookupError])
 def test_other_weights_stay_in_the_model_and_out_of_the_checkpoint(team, tmp_path, caplog, ending):
     model = Tally(start=50.0)
@@ -143,8 +164,8 @@ def test_the_full_disk_of_a_hub_shows_in_status_warning_and_exit_code(team, hub,
     resource.prlimit(hub.pid, resource.RLIMIT_FSIZE, (100, 100))
     team.until(lambda: "cannot save its checkpoint (File too large)" in caplog.text)
     saved = read_latest(tmp_path / "hub", "").progress
-    assert f"step {saved:,}, " in str(peer.status())
-    assert str(peer.status()).endswith(f"{team.addresses[9]} cannot save: File too large")
+    assert f"{team.addresses[9]} saved {saved:,} steps" in str(peer.status())
+    assert str(peer.status()).endswith("and cannot save: File too large")
     hub.terminate()
     _, said = hub.communicate(timeout=DEADLINE_S)
     assert hub.returncode == 1
