@@ -239,6 +239,11 @@ class RuleRunner(Runner):
     def has_delivered(self) -> bool:
         return self._waiting_since is None
 
+    def last_values(self) -> list[np.ndarray]:
+        if self.has_delivered:
+            return [*self.common]
+        return [self._held if self._unsent is None else self._moved(self._held, self._unsent)]
+
     def conclude(self, now: int) -> str:
         if self._concluded_at is None:
             self._concluded_at = self._trainings

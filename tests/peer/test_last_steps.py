@@ -117,6 +117,20 @@ def test_a_copy_that_is_handed_over_keeps_the_steps_of_a_peer_that_has_gone():
     assert network.saved(0).fragments[0][:2] == pytest.approx([5, 1], abs=0.01)
 
 
+@pytest.mark.slow
+def test_the_last_state_of_the_published_round_has_steps_that_no_hub_has_answered():
+    network = Network({"run": {"algorithm": "heal"}, "rule": {"fanout": 1}})
+    for number in range(3):
+        network.add(number, [0][:number])
+    network.until_mixed()
+    network.frozen = {0, 1}
+    network.step_s[2] = None
+    network.models[2][-1] = 5
+    network.loops[2].flush()
+    network.run(0.01)
+    assert network.members[2]._state(is_last=True).fragments[0][-1] == 5
+
+
 # Failures.
 
 
