@@ -5,7 +5,7 @@ window ahead of a position, or in a later lap, hubs wait no longer for slices th
 behind are answered at once, and catch up with those that are waited for.
 
 If slices are cut anew while messages are lost or a hub dies, one slice may be merged as after a
-partition, so that its last steps count less. None of 20 simulated teams with such faults shows it.
+partition, so that its last steps count less.
 """
 
 from __future__ import annotations

@@ -284,6 +284,9 @@ class Exchange(Stateful):
 
     def settle(self, tick: int) -> None:
         """Answer as a hub, and end the round as a client, if it is time."""
+        if self._is_strict:
+            for client, ids in self._hub.fetches_again(tick, self.waits).items():
+                self._post(tick, NOTE, client, ids, FETCH)
         while self._hub.wake <= tick:
             # Newcomers that still fetch the model are not waited for, but have their share.
             roster = Roster.of(self.roster)

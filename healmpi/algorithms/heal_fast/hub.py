@@ -34,6 +34,9 @@ A change that is under way when its slice moves can then count twice, or not at 
 SETTLING_HOPS = 2
 """A new hub waits for its roster to reach the clients, and for their versions to come back."""
 
+REPEATED_FETCHES = 2
+"""Without the newer version, models are merged as after a partition, and their steps count less."""
+
 
 class Waits(NamedTuple):
     """In ticks.
@@ -71,6 +74,9 @@ class Hub(Stateful):
     # Without a codec, a checkpoint has nothing about codecs.
     _codec: SliceCodec | None = None
     _moves: Moves | None = None
+
+    # Only peers repeat a FETCH, so a checkpoint has nothing about that either.
+    _repeats = 0
 
     def __init__(self, node: int, settings: Any, average: Average, codec: SliceCodec | None = None):
         self._node = node
@@ -151,6 +157,20 @@ class Hub(Stateful):
         self._requests[self._node] = State(notes.LACKING).rank
         self._settles_at = tick + waits.patience
         return *self.span, *self._state
+
+    def fetches_again(self, tick: int, waits: Waits) -> dict[int, tuple[int, ...]]:
+        """By client, the ids of each FETCH that is overdue. The hub then settles later."""
+        if tick < self._settles_at:
+            return {}
+        assert self.span is not None
+        rank = self._state.rank
+        ahead = [client for client, state in self._wanted.items() if State(*state).rank > rank]
+        if not ahead or self._repeats == REPEATED_FETCHES:
+            self._repeats = 0
+            return {}
+        self._repeats += 1
+        self._settles_at = tick + waits.patience
+        return dict.fromkeys(ahead, (*self.span, *self._state))
 
     def fetched(
         self, tick: int, client: int, receipt: Receipt, vector: np.ndarray, waits: Waits
