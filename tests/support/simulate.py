@@ -249,7 +249,7 @@ def until(
 ) -> Path:
     """Begin or resume a run, on all ranks together, and stop it after this cycle; None: at its end.
 
-    In real time it stops a few cycles later.
+    In real time, several ranks stop a few cycles later.
     """
     ranks, stop = ranks or Ranks(), stop_conditions.stop_path(out)
     prepared = prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
@@ -259,8 +259,8 @@ def until(
             prepared, ranks, out, lambda now: now.cycle == last and stop.touch(), options
         )
     except stop_conditions.Stopped as stopped:
-        is_real = prepared.config.clock.kind == "realtime"
-        assert is_real or str(stopped).startswith(f"after cycle {last}:")
+        is_later = prepared.config.clock.kind == "realtime" and ranks.size > 1
+        assert is_later or str(stopped).startswith(f"after cycle {last}:")
         if ranks.rank == 0:
             stop.unlink()
     else:

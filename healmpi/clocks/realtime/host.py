@@ -102,8 +102,7 @@ class RealTimeHost(Host):
         """Pause if one is due after this cycle."""
         ranks = self._inner.ranks
         if ranks.pause is None and self._wants_pause(cycle):
-            late, pace = max(0, self._clock.watch.now() - self._tick), self._inner.adapt()
-            pause = cycle + timeouts.cycles_until_pause(pace, self._clock.period, late)
+            pause = cycle + self._cycles_until_pause()
             if pause < self._budget.last_cycle:
                 ranks.announce_pause(pause)
         if ranks.pause is None or cycle < ranks.pause:
@@ -116,6 +115,13 @@ class RealTimeHost(Host):
             self._guard(lambda: _fail(text))
             return 0.0
         return self._pause(cycle)
+
+    def _cycles_until_pause(self) -> int:
+        """Other ranks must hear of a pause before they get there."""
+        if self._inner.size == 1:
+            return 0
+        late = max(0, self._clock.watch.now() - self._tick)
+        return timeouts.cycles_until_pause(self._inner.adapt(), self._clock.period, late)
 
     def _wants_pause(self, cycle: int) -> bool:
         saver = self._saver

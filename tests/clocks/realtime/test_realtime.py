@@ -20,7 +20,7 @@ from launch import (
     start,
     start_forked,
 )
-from simulate import execute
+from simulate import execute, until
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.clocks.realtime import incidents, journal
@@ -29,10 +29,13 @@ from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.realtime.journal import Code, Journal, entries
 from healmpi.clocks.realtime.round_trips import RoundTrips, Trip
 from healmpi.config.configuration import Config
+from healmpi.engine.checkpoints import checkpoint
+from healmpi.engine.stop_conditions import Stopper
 from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.pace import Pace
+from healmpi.results.folder import PartsFolder
 from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.replay_run import replay
@@ -175,6 +178,18 @@ from healmpi.cli.dispatch import main
 sys.exit(main())
 """
 """Imports modules in another order than `healmpi` does, so that message kinds have other numbers."""
+
+
+def test_a_single_rank_stops_at_once_even_if_it_is_far_behind(tmp_path, monkeypatch):
+    decide = Stopper.decide
+
+    def decide_late(stopper, cycle):
+        time.sleep(0.2)
+        return decide(stopper, cycle)
+
+    monkeypatch.setattr(Stopper, "decide", decide_late)
+    out = until([*SHORT, "clock.period_s=0.05", "run.cycles=3"], tmp_path / "x.h5", 1)
+    assert checkpoint.find(PartsFolder(out)).cycle == 1
 
 
 @pytest.mark.slow
