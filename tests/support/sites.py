@@ -344,16 +344,17 @@ def report_samples(place):
     """The numbers that reach the first rank's loop, and the errors of bad ones."""
     from healmpi.peer.loop import Loop
 
-    reported = []
-    step = Loop.step
-    Loop.step = lambda loop, samples: (reported.append(samples), step(loop, samples))
-    with place.peer(Tally(), options={"rule.weighting": "samples"}) as peer:
+    with (
+        mock.patch.object(Loop, "step", autospec=True, side_effect=Loop.step) as spy,
+        place.peer(Tally(), options={"rule.weighting": "samples"}) as peer,
+    ):
         peer.step(samples=10**place.rank)
         errors = [
             error_of(lambda: peer.step(samples=-1 if place.rank == 1 else 5)),
             error_of(lambda: peer.step(samples=2**21)),
         ]
         peer.step(samples=torch.tensor(2))
+    reported = [call.args[1] for call in spy.call_args_list]
     return {"reported": reported, "errors": errors}
 
 
