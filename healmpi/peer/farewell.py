@@ -21,7 +21,7 @@ NEXT_STEP_S = 1.0
 """How long a farewell waits for the loop's next step, in which the model is known to be at rest."""
 
 NEEDED_STEP_S = 10.0
-"""The same for sites, private peers, and a model that has other weights at present."""
+"""The same for sites, and for a model that has other weights at present."""
 
 SAVING_S = 20.0
 """Longest wait for the team and the disk."""

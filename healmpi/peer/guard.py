@@ -1,6 +1,6 @@
 """Decides which values may leave the loop of a private peer (docs/privacy.md).
 
-The member's thread sees only the first model and what `release` returns. So slices, the model for a
+The member's thread sees only the first model and what is released here. So slices, the model for a
 newcomer and the one to which a peer returns are all computed from values that have their noise.
 """
 
@@ -117,6 +117,19 @@ class Guard:
         trained = self._model.read()
         if not self._is_node:
             return trained
+        released = self._with_noise(base, trained, steps)
+        with self.changing():
+            self._model.load(released)  # or the next update would try to undo the noise
+        return released
+
+    def release_copy(self, base: np.ndarray, trained: np.ndarray, steps: int) -> np.ndarray:
+        """The same for a copy of the values, while the loop may be using the model."""
+        self._watch.raise_failure()
+        if self._is_node:
+            return self._with_noise(base, trained, steps)
+        return self._watch.accepted(base)  # the copy may have changes without noise
+
+    def _with_noise(self, base: np.ndarray, trained: np.ndarray, steps: int) -> np.ndarray:
         released = base.copy()
         if steps and self.budget.left:
             self.budget.spend()
@@ -126,8 +139,6 @@ class Guard:
                 base[part], trained[part], self._settings.clip_norm, self._noise, self._random
             )
         released.flags.writeable = False
-        with self.changing():
-            self._model.load(released)  # or the next update would try to undo the noise
         return released
 
     def _warn_of(self, trained: np.ndarray) -> None:

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.averaging import is_finite
 from healmpi.learning.privacy.options import NONE, SAMPLE
 from healmpi.peer.farewell import NEEDED_STEP_S, NEXT_STEP_S, SAVING_S
 from healmpi.peer.loop import Loop
@@ -36,7 +35,7 @@ class Access(NamedTuple):
 
     - own: the tensors that this process has
     - read: returns the whole vector; None if ranks do not answer
-    - is_site: the model can be changed only in a step
+    - is_site: further ranks take part in each step
     - has_lost_rank: whether that has interrupted a step, which leaves the model in order
     """
 
@@ -105,7 +104,7 @@ class LastSteps:
         with self._in_loop:
             if self._is_training:
                 self._is_training = False
-                self._report_loss(self._hand_over(may_change=not self._access.is_site))
+                self._report_loss(self._hand_over())
                 self._deliver_and_save()
 
     # The thread of a farewell.
@@ -123,7 +122,7 @@ class LastSteps:
             self._farewell = None
             if not farewell.is_set():
                 if self._is_training:
-                    self._report_loss(self._hand_over(may_change=False))
+                    self._report_loss(self._hand_over())
                 self._deliver_and_save()
         finally:
             self._in_loop.release()
@@ -142,12 +141,11 @@ class LastSteps:
             return False
         if self._access.is_site:  # its ranks shall get the signal in the same step
             return True
-        is_readable = self._unit == NONE and self._trained.are_present()
-        return self._loop.unsent_steps > 0 and not is_readable
+        return self._loop.unsent_steps > 0 and not self._trained.are_present()
 
     # Both.
 
-    def _hand_over(self, may_change: bool) -> str:
+    def _hand_over(self) -> str:
         """Hand over between two steps. Returns why that has failed, or ''."""
         if not self._loop.unsent_steps:
             return ""
@@ -156,27 +154,20 @@ class LastSteps:
         if self._loop.is_interrupted and not self._access.has_lost_rank():
             return INTERRUPTED
         try:
-            if not self._trained.are_present():
-                return OTHER_WEIGHTS
-            if self._unit == NONE:
-                return self._hand_over_copy()
-            if not may_change:
-                return "a private model can be handed over only in peer.step()"
-            self._loop.flush()
+            return self._hand_over_copy()
         except (UsageError, RuntimeError, MemoryError) as error:  # such as that of a GPU
             return f"the model cannot be read ({error})"
-        return ""
 
     def _hand_over_copy(self) -> str:
+        if not self._trained.are_present():
+            return OTHER_WEIGHTS
         vector = self._access.read()
         if vector is None:
             return "another rank has not given its trained shard"
         if not self._trained.are_present():  # the loop has gone on meanwhile
             return OTHER_WEIGHTS
-        with np.errstate(over="ignore", invalid="ignore"):
-            if not is_finite(vector):
-                return "the model is not finite"
-        self._loop.hand_over_copy(vector)
+        if not self._loop.hand_over_copy(vector):
+            return "the model is not finite"
         return ""
 
     def _report_loss(self, why: str) -> None:

@@ -128,10 +128,16 @@ class Loop:
             self._hand_over(index, self._new_offers().get(index))
         self.is_interrupted = False
 
-    def hand_over_copy(self, vector: np.ndarray) -> None:
-        """The same with the model's values, and without touching it. Not for a private peer."""
+    def hand_over_copy(self, vector: np.ndarray) -> bool:
+        """The same with the model's values, and without touching it. False: they are not finite."""
+        if self._guard:
+            vector = self._guard.release_copy(self._bases[0], vector, self.unsent_steps)
+        with np.errstate(over="ignore", invalid="ignore"):
+            if not is_finite(vector):
+                return False
         for index, (start, stop) in enumerate(self._layout.fragments):
             self._put_unloaded(index, vector[start:stop], self._desk.steps, linger=None)
+        return True
 
     def end_without_model(self, linger_s: float) -> None:
         """End the loop with what it has handed over so far. See `hand_over_last`."""
@@ -192,7 +198,7 @@ class Loop:
         return missing
 
     def release(self) -> np.ndarray:
-        """The model's values as others may see them. No other ones leave the loop."""
+        """The model's values as others may see them."""
         if self._guard:
             return self._guard.release(self._bases[0], self._desk.steps - self._handed_steps[0])
         return self._model.read()

@@ -79,7 +79,7 @@ class Site:
         FAREWELL.add(self)
         if self._membership is not None:
             FAREWELL.remove(self._membership)
-        elif self.unit == NONE:
+        elif self.unit == NONE:  # whoever reaches the group's store can read the shards there
             self._offer_shard(terms["prefix"])
 
     def _offer_shard(self, prefix: str) -> None:
@@ -111,6 +111,8 @@ class Site:
         def read() -> np.ndarray | None:
             if isinstance(spread, Replicas):
                 return spread.own.read()
+            if self.unit != NONE:
+                raise UsageError("the shards of a private site are gathered only in peer.step()")
             return gather(spread, self._ranks, prefix, self._finished_steps)
 
         access = Access(

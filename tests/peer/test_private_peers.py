@@ -4,6 +4,7 @@ import json
 import math
 import pickle
 import shutil
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -14,6 +15,7 @@ from torch import nn
 from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset
 
 from healmpi import UsageError
+from healmpi.peer.checkpoints import read_latest
 
 accountants = pytest.importorskip("opacus.accountants")
 
@@ -27,6 +29,7 @@ SIZE = 20_000  # the standard deviation of so many values is known to 0.5 %
 TIMES = {"learner.local_steps": 2, "clock.period_s": 0.02}
 NODE = TIMES | {"privacy.unit": "node", "privacy.noise": 2.0, "privacy.clip_norm": 0.5}
 SAMPLE = NODE | {"privacy.unit": "sample"}
+NO_ROUNDS = {"learner.local_steps": 1000}
 
 
 def planned(unit, trainings=3):
@@ -344,3 +347,53 @@ def test_bad_budgets_are_refused_and_a_missing_file_is_named(tmp_path, caplog):
                 team.add(2, **arguments)
         team.add(3)
         assert "a restart forgets" in caplog.text
+
+
+# Between two steps.
+
+
+@pytest.fixture
+def send_signal():
+    """Sends SIGTERM, and waits until it has reached a handler that lets the loop go on."""
+    handled = []
+
+    def send():
+        signal.raise_signal(signal.SIGTERM)
+        wait_until(lambda: handled, DEADLINE_S, "the handler has run")
+
+    previous = signal.signal(signal.SIGTERM, lambda *_: handled.append(True))
+    yield send
+    signal.signal(signal.SIGTERM, previous)
+
+
+def test_a_signal_without_a_further_step_saves_a_clipped_update_with_noise(tmp_path, send_signal):
+    options = NODE | NO_ROUNDS | {"privacy.noise": 1e-3, "privacy.clip_norm": 1e3}
+    with Team(tmp_path, options) as team:
+        peer = team.add(0, model=Tally(SIZE), checkpoint=tmp_path / "state")
+        counts = team.models[0].counts.data
+        counts[0] += 1e6
+        peer.step()
+        send_signal()
+        saved = read_latest(tmp_path / "state", "")
+        (values,) = saved.fragments
+        assert saved.progress == 1
+        assert values[0] == pytest.approx(1e3, abs=7)
+        assert values[1:].std() == pytest.approx(1.0, rel=0.04)
+        assert counts[0] == 1e6, "the loop may be using its model"
+        peer.close()
+        assert counts.tolist() == pytest.approx(values.tolist(), abs=1e-3)
+        assert peer.epsilon == by_opacus((1e-3, 1, 1))
+
+
+def test_a_signal_saves_only_what_the_private_optimizer_has_made(tmp_path, send_signal):
+    with Team(tmp_path, SAMPLE | NO_ROUNDS) as team:
+        learner = Learner(team, checkpoint=tmp_path / "state")
+        learner.steps(3)
+        weights = learner.model.weight.data
+        with_noise = weights.clone()
+        weights += 1e-3
+        send_signal()
+        weights.copy_(with_noise)
+        saved = read_latest(tmp_path / "state", "")
+        assert saved.progress == 3
+        assert saved.fragments[0].tolist() == with_noise.flatten().tolist()

@@ -370,8 +370,21 @@ class Watch:
                     else "a buffer that changes must be in model.local"
                 )
                 self._failure = self._refusal(f"{name} has changed without noise; {allowed}")
+        self.raise_failure()
+
+    def raise_failure(self) -> None:
         if self._failure is not None:
             raise self._failure
+
+    def accepted(self, base: np.ndarray) -> np.ndarray:
+        """A copy of this vector with the values of the last `note`. Any thread may call it."""
+        vector = base.copy()
+        for name, tensor in self._seen.items():
+            if name in self._model.places:
+                start, stop, _ = self._model.places[name]
+                vector[start:stop] = tensor.to("cpu", torch.float32).flatten().numpy()
+        vector.flags.writeable = False
+        return vector
 
 
 def _is_same(tensor: torch.Tensor, other: torch.Tensor) -> bool:
