@@ -48,11 +48,17 @@ SURVIVING_SHARE = 2 / 3
 RETURNING_SHARE = 0.6
 WIPED_SHARE = 0.3
 
-ALLOWED = {"MB": 5, "descriptors": 30}
-"""Growth from the second quarter of the samples to the last. Both vary with the size of the team."""
+ALLOWED = {"MB": 5, "descriptors": 15}
+"""Growth of a survivor over the second half of its life."""
 
-FEWEST_SAMPLES = 24
-"""A short soak goes on until it has so many, which takes some minutes."""
+FEWEST_MIXINGS = 12
+"""In each half, so a short soak takes some minutes."""
+
+FORMER_ADDRESSES = 4 * RECENT
+"""Members keep calling these at random, with descriptors for each. Among few, more calls coincide."""
+
+SETTLING_S = 10
+MEASURED_S = 90
 
 
 def main() -> None:
@@ -86,13 +92,13 @@ class Soak:
         self._mix()
         self._fill_directories()
 
-        samples = {place: [] for place in SURVIVORS}
-        while self._elapsed_s < SURVIVING_SHARE * seconds or len(samples[0]) < FEWEST_SAMPLES:
-            self._few_faults()
-            for place in SURVIVORS:
-                samples[place].append(team.usage(place))
-        for place, kind in SURVIVORS.items():
-            _check_growth(kind, samples[place])
+        half_s = SURVIVING_SHARE * seconds / 2
+        self._faults_for(half_s)
+        early = self._usage_of_survivors()
+        self._faults_for(half_s)
+        late = self._usage_of_survivors()
+        for kind, before, after in zip(SURVIVORS.values(), early, late, strict=True):
+            _check_growth(kind, before, after)
 
         end_s = self._elapsed_s + (1 - SURVIVING_SHARE) * seconds
         while self._elapsed_s < end_s:
@@ -106,14 +112,34 @@ class Soak:
         print("passed")
 
     def _fill_directories(self) -> None:
-        """Members keep calling RECENT former addresses. Their descriptors rise until they know so many."""
         team = self._team
         places = range(AT_FIRST, PLACES)
-        for _ in range(0, RECENT, len(places)):
+        for _ in range(0, FORMER_ADDRESSES, len(places)):
             for place in places:
                 team.start(place, ANCHORS, moves=True, kind=Kind.LISTENER)
             self._mix()
             team.kill(*places)
+
+    def _faults_for(self, seconds: float) -> None:
+        end_s = self._elapsed_s + seconds
+        for _ in range(FEWEST_MIXINGS):
+            self._few_faults()
+        while self._elapsed_s < end_s:
+            self._few_faults()
+
+    def _usage_of_survivors(self) -> np.ndarray:
+        """A row of means for each. They are alone and awake for that, since usage follows the team."""
+        team = self._team
+        team.kill(*team.running.keys() - SURVIVORS.keys())
+        for place in sorted(team.frozen):
+            team.thaw(place)
+        self._mix()
+        time.sleep(SETTLING_S)
+        samples = []
+        for _ in range(MEASURED_S):
+            samples.append([team.usage(place) for place in SURVIVORS])
+            time.sleep(1)
+        return np.mean(samples, axis=0)
 
     def _mix(self) -> None:
         team = self._team
@@ -240,12 +266,9 @@ class Soak:
         self._mix()
 
 
-def _check_growth(kind: Kind, samples: list[tuple[float, int]]) -> None:
-    quarter = len(samples) // 4
-    for (unit, allowed), values in zip(ALLOWED.items(), zip(*samples, strict=True), strict=True):
-        early = statistics.median(values[quarter : 2 * quarter])
-        late = statistics.median(values[-quarter:])
-        print(f"{kind}: {early:.1f} {unit} in the second quarter, {late:.1f} in the last")
+def _check_growth(kind: Kind, before: np.ndarray, after: np.ndarray) -> None:
+    for (unit, allowed), early, late in zip(ALLOWED.items(), before, after, strict=True):
+        print(f"{kind}: {early:.1f} {unit} at half time, {late:.1f} at the end")
         assert late <= early + allowed, f"the first {kind} has grown by {late - early:.1f} {unit}"
 
 
