@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import statistics
+import warnings
 import zipfile
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -71,7 +72,10 @@ def _rows_of(path: Path, sheet: str | int) -> list[_Row]:
         import python_calamine as calamine
     try:
         with path.open("rb") as file, calamine.load_workbook(file) as book:
-            chosen = _chosen(book, sheet, path)
+            with warnings.catch_warnings():
+                # Either default gives the same cells, and version 0.11 lacks the argument.
+                warnings.filterwarnings("ignore", ".*load_merged_cells", DeprecationWarning)
+                chosen = _chosen(book, sheet, path)
             cells = chosen.to_python(skip_empty_area=False)
     except calamine.CalamineError as error:
         raise TableError(f"a complete workbook without a password ({error})") from error
