@@ -46,6 +46,15 @@ datasets.tables splits
 
 BENCH_RUNS = "bench_run pattern_export pattern_record pattern_replay"
 
+PEER_MODEL = """
+blocks borrowed carried masters missed own_weights plain_names ramp saved_tensors shard_parts
+staging state_weights step_hook
+"""
+
+PEER_SITES = "mirror orders ranks replicas shards spread stripes"
+
+PEER_DP_SGD = "batches calls hooks optimizer penalties"
+
 MODULES = {
     "algorithms.agreement": "algorithms.heal.agreement algorithms.heal.hub_averaging",
     "algorithms.central": " ".join(f"algorithms.heal.{name}" for name in HEAL_FILES.split()),
@@ -111,7 +120,7 @@ MODULES = {
     "launch.suite": "runs.suite_file",
     "launch.trackers": "runs.trackers",
     "learning.batched": "learning.learners.batched",
-    "learning.borrowed": "peer.model.borrowed",
+    "learning.borrowed": "peer.training.model.borrowed",
     "datasets.data": "datasets.scaling datasets.classes",
     "learning.datasets.array_files": "datasets.arrays.storage",
     "learning.datasets.array_names": "datasets.arrays.names",
@@ -164,7 +173,7 @@ MODULES = {
     "learning.optimizers": "learning.learners.optimizers",
     "learning.peers": "datasets.ranks",
     "learning.perceptrons": "learning.learners.perceptrons",
-    "learning.privacy.own_loop": "peer.private_loop.batches peer.private_loop.optimizer",
+    "learning.privacy.own_loop": "peer.privacy.dp_sgd.batches peer.privacy.dp_sgd.optimizer",
     "learning.serial": "learning.learners.serial",
     "learning.task": "datasets.targets",
     "learning.task_checks": "learning.learners.task_checks",
@@ -220,6 +229,62 @@ MODULES = {
         f"algorithms.averages.{name}": "algorithms.averages.robust"
         for name in ROBUST_AVERAGES.split()
     },
+    "capacities": "node.capacities",
+    "lineage": "node.lineage",
+    "nesting": "files.nesting",
+    "pace": "node.pace",
+    "peer.admission": "peer.protocol.membership.admission",
+    "peer.attendance": "peer.protocol.membership.arrivals",
+    "peer.budget": "peer.privacy.budget",
+    "peer.by_rule": "peer.protocol.averaging.by_rule",
+    "peer.checkpoints": "peer.checkpoint.folder",
+    "peer.contents": "peer.protocol.averaging.payload_checks",
+    "peer.courier": "peer.transport.serializer",
+    "peer.desk": "peer.protocol.shared_state",
+    "peer.diary": "peer.event_log",
+    "peer.directory": "peer.protocol.membership.peer_table",
+    "peer.download": "peer.protocol.membership.download",
+    "peer.durations": "peer.protocol.averaging.durations",
+    "peer.election": "peer.protocol.averaging.hub_election",
+    "peer.ending": "peer.protocol.membership.final_agreement",
+    "peer.envelope": "peer.protocol.messages",
+    "peer.exact": "peer.protocol.averaging.exact",
+    "peer.farewell": "peer.shutdown",
+    "peer.fragment": "peer.protocol.averaging.fragment",
+    "peer.groups": "peer.protocol.averaging.groups",
+    "peer.guard": "peer.privacy.guard",
+    "peer.hub": "peer.protocol.membership.dedicated_hub",
+    "peer.keeper": "peer.checkpoint.writer",
+    "peer.layout": "peer.protocol.layout",
+    "peer.lightning": "peer.integrations.lightning",
+    "peer.lobby": "peer.protocol.membership.hub_bootstrap",
+    "peer.lock": "peer.checkpoint.lock",
+    "peer.loop": "peer.training.loop",
+    "peer.member": "peer.protocol.membership.member",
+    "peer.membership": "peer.session",
+    "peer.origin": "peer.protocol.origin",
+    "peer.post": "peer.transport.tcp",
+    "peer.progress": "peer.protocol.membership.progress_tracker",
+    "peer.rank_post": "peer.transport.mpi",
+    "peer.repair": "peer.protocol.averaging.repair",
+    "peer.roll": "peer.protocol.membership.progress_table",
+    "peer.runner": "peer.protocol.averaging.runner",
+    "peer.samples": "peer.training.samples",
+    "peer.saving": "peer.protocol.membership.checkpoint_schedule",
+    "peer.serving": "peer.serve",
+    "peer.share": "peer.protocol.averaging.share",
+    "peer.site": "peer.integrations.site",
+    "peer.snapshot": "peer.checkpoint.file_format",
+    "peer.start": "peer.training.initial_state",
+    "peer.terms": "peer.protocol.schema",
+    "peer.transformers": "peer.integrations.transformers",
+    "peer.turns": "peer.protocol.averaging.sync_schedule",
+    "peer.model": "",
+    **{f"peer.model.{name}": f"peer.training.model.{name}" for name in PEER_MODEL.split()},
+    "peer.sites": "",
+    **{f"peer.sites.{name}": f"peer.integrations.sites.{name}" for name in PEER_SITES.split()},
+    "peer.private_loop": "",
+    **{f"peer.private_loop.{name}": f"peer.privacy.dp_sgd.{name}" for name in PEER_DP_SGD.split()},
 }
 """Earlier modules, and the modules that now have their contents, separated by spaces.
 
@@ -319,7 +384,11 @@ def _extend_heal(module: Any) -> None:
         setattr(module.Heal, name, part(name))
 
 
-_EXTENSIONS = {"algorithms.heal.rule": _extend_heal, "pace": _extend_pace, "state": _extend_state}
+_EXTENSIONS = {
+    "algorithms.heal.rule": _extend_heal,
+    "node.pace": _extend_pace,
+    "state": _extend_state,
+}
 _WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in ATTRIBUTES}
 _WITH_ALIASES = {*MODULES, *_EXTENSIONS, *_WITH_ATTRIBUTES}
 

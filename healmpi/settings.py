@@ -9,7 +9,7 @@ A topology, rule, data set and so on declares its options in its own file, as a 
 
 `assemble` creates the sections of the configuration from these declarations. An option that several
 classes declare, such as `topology.view_size`, is one object that they share. Of healmpi, this
-module imports only nesting.py.
+module imports only files/nesting.py.
 
 msgspec, attrs or pydantic would replace about a sixth of this file, and delay the start of each
 rank by 16 to 93 ms. OmegaConf reads YAML, so `--set` could not take the values of a TOML file.
@@ -35,7 +35,7 @@ from dataclasses import dataclass, field, fields
 from datetime import date, time
 from typing import Any, ClassVar, TypeVar
 
-from healmpi.nesting import DEEPEST, TooDeep, parse_toml
+from healmpi.files.nesting import DEEPEST, TooDeep, parse_toml
 
 SectionType = TypeVar("SectionType", bound="Section")
 

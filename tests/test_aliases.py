@@ -3,10 +3,10 @@
 from importlib import import_module
 
 import pytest
+from healmpi.pace import Pace
 from launch import finish, python, start
 
 from healmpi import aliases
-from healmpi.pace import Pace
 from healmpi.state import Stateful, in_motion
 
 DOCUMENTED = """

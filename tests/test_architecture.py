@@ -54,7 +54,7 @@ SHARED = {
 ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
     "torch": (
-        "learning/", "datasets/", "demo/", "peer/model/", "peer/private_loop/", "peer/sites/",
+        "learning/", "datasets/", "demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
         "api/result.py", "api/peer.py", "bench/buffers.py",
     ),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
@@ -64,7 +64,7 @@ ALLOWED_IMPORTERS = {
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip
 PURE = (
-    "overlay/", "algorithms/", "config/", "node.py", "capacities.py", "lineage.py", "pace.py", "state.py", "messages.py",
+    "overlay/", "algorithms/", "config/", "node/", "state.py", "messages.py",
     "streams.py", "settings.py",
     "faults/plan.py", "faults/kinds.py",
 )  # fmt: skip
@@ -113,7 +113,7 @@ import healmpi.node
 from . import schema
 from healmpi.results import ResultsError, merge
 if TYPE_CHECKING:
-    from healmpi.pace import Pace
+    from healmpi.node.pace import Pace
 def later():
     from ..state import Stateful
     importlib.import_module("healmpi.streams")
@@ -124,7 +124,7 @@ def later():
         "results.schema",
         "results",
         "results.merge",
-        "pace",
+        "node.pace",
         "state",
         "streams",
     }

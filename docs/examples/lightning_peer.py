@@ -11,7 +11,7 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-from healmpi.peer.lightning import PeerCallback
+from healmpi.peer.integrations.lightning import PeerCallback
 
 
 class Classifier(lightning.LightningModule):

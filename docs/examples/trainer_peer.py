@@ -9,7 +9,7 @@ from pathlib import Path
 import torch
 import transformers
 
-from healmpi.peer.transformers import PeerCallback
+from healmpi.peer.integrations.transformers import PeerCallback
 
 
 def main():

@@ -17,8 +17,8 @@ import networkx
 ROOT = Path(__file__).resolve().parents[2]
 PICTURE = ROOT / "docs" / "packages.svg"
 
-CALLBACKS = ("healmpi.peer.lightning", "healmpi.peer.transformers")
-"""They lie in peer/ for the sake of their public names, but call Peer, so they count as api/."""
+CALLBACKS = ("healmpi.peer.integrations.lightning", "healmpi.peer.integrations.transformers")
+"""They lie among the integrations of peer/, but call Peer, so they count as api/."""
 
 LAYERS = {
     "What users call": [
@@ -43,13 +43,12 @@ LAYERS = {
         ("learning: models, tasks, learners", "algorithms: HEAL, the baselines", ""),
         ("datasets: reads and divides data", "", "overlay: Elevator, other topologies"),
         ("", "node: handle(event) -> actions", ""),
-        ("capacities: what links can carry", "lineage: what becomes of a training", "pace: expected durations"),
         ("", "state: plain data for checkpoints", ""),
     ],
     "Used everywhere, so drawn without arrows": [
         ("plugins: finds custom classes", "messages: kinds and fields", "streams: seeded random numbers"),
         ("settings: options and TOML", "machine: cores and memory", "version: its number"),
-        ("text_tables: csv as people save it", "nesting: TOML and JSON of limited depth", ""),
+        ("text_tables: csv as people save it", "files: read, lock and replace safely", ""),
     ],
 }  # fmt: skip
 """Groups of rows, from top to bottom. A package may import only from the rows below its own."""

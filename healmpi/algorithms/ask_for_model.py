@@ -24,7 +24,7 @@ from typing import Any
 from healmpi.algorithms.averaging import is_finite
 from healmpi.messages import Message, kind, to_each
 from healmpi.node import NEVER, Action, Node, Overlay, Rule, Setup, Step
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 RESTARTED = kind("restarted")
 """The sender has restarted without a model."""

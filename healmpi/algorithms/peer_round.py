@@ -24,7 +24,7 @@ from healmpi.algorithms.averaging import is_finite, with_buffers
 from healmpi.algorithms.records import PeerRecord
 from healmpi.messages import MODEL, Message, to_each
 from healmpi.node import NEVER, Action, Rule, Setup, Train, Trained
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 
 class PeerRound(Rule):

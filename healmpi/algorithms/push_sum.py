@@ -30,7 +30,7 @@ from healmpi.algorithms.averaging import is_finite, with_buffers
 from healmpi.algorithms.peer_round import PeerRound
 from healmpi.messages import MODEL, Kind, Message, kind, to_each
 from healmpi.node import Action, Rule, Setup, Train, Trained
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 INQUIRY = kind("parcel_inquiry")
 """Asks for a receipt. A parcel that arrives after it is not taken. number: the parcel's cycle."""

@@ -28,7 +28,7 @@ import numpy as np
 from healmpi.algorithms.peer_round import PeerRound
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, TREES, Action, Rule, Setup, Train, Trained
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.settings import Section, option
 
 OWN, OMITTED = "own", "omitted"

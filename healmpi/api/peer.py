@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 from healmpi.api import option_tables
 from healmpi.api.option_tables import CodeOffering, File
 from healmpi.learning.privacy.options import SAMPLE
-from healmpi.peer.diary import figures_of
-from healmpi.peer.farewell import FAREWELL
-from healmpi.peer.membership import Arguments, Membership
-from healmpi.peer.model.borrowed import BorrowedModel
-from healmpi.peer.model.buffer_roles import can_follow
+from healmpi.peer.event_log import figures_of
+from healmpi.peer.integrations.site import Site
+from healmpi.peer.integrations.sites.ranks import check_alone
 from healmpi.peer.options import Plan, plan_of
-from healmpi.peer.site import Site
-from healmpi.peer.sites.ranks import check_alone
+from healmpi.peer.protocol.schema import OtherTerms
+from healmpi.peer.session import Arguments, Membership
+from healmpi.peer.shutdown import FAREWELL
 from healmpi.peer.status import TeamStatus
-from healmpi.peer.terms import OtherTerms
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.buffer_roles import can_follow
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

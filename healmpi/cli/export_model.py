@@ -50,9 +50,9 @@ def execute(options: argparse.Namespace) -> int:
 def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
     from healmpi.learning.models import files
-    from healmpi.peer.checkpoints import read_latest
-    from healmpi.peer.model.plain_names import listed
-    from healmpi.peer.model.saved_tensors import SavedTensors
+    from healmpi.peer.checkpoint.folder import read_latest
+    from healmpi.peer.training.model.plain_names import listed
+    from healmpi.peer.training.model.saved_tensors import SavedTensors
 
     if node is not None:
         raise UsageError("--node", node, "the checkpoint of a team has only one model")

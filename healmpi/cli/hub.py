@@ -41,13 +41,13 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    from healmpi.peer.checkpoints import Folder
-    from healmpi.peer.download import largest_envelope
-    from healmpi.peer.keeper import interval_of
-    from healmpi.peer.post import TcpPost
-    from healmpi.peer.serving import serve
+    from healmpi.peer.checkpoint.folder import Folder
+    from healmpi.peer.checkpoint.writer import interval_of
+    from healmpi.peer.protocol.membership.download import largest_envelope
+    from healmpi.peer.protocol.training_history import fingerprint_of
+    from healmpi.peer.serve import serve
     from healmpi.peer.signals import USUAL, further_endings
-    from healmpi.peer.training import fingerprint_of
+    from healmpi.peer.transport.tcp import TcpPost
 
     if options.max_values < 1:
         raise UsageError("--max-values", options.max_values, "expected at least 1")

@@ -22,7 +22,7 @@ Real time adds:
     a rank is silent                after a second, four pings and two hops         silence
     a pause is announced            0.3 s and a hop ahead                           cycles_until_pause
 
-In lockstep the pace is pace.py:LOCKSTEP. `limits.step_timeout_s`, after which a stuck run ends, is
+In lockstep the pace is node/pace.py:LOCKSTEP. `limits.step_timeout_s`, after which a stuck run ends, is
 an option and is not computed. The functions that a Peer needs too are in waits.py.
 """
 
@@ -43,7 +43,7 @@ from healmpi.engine import budget
 from healmpi.network.links import Links
 from healmpi.network.machines import Machines
 from healmpi.node import HUBS
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.state import record
 from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
 

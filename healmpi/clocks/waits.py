@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from healmpi.config.protocol.sections import ClockSection
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
 
 TICKS_IN_MS = TICKS_IN_S // 1000

@@ -41,7 +41,7 @@ from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences.options import refuse_unused
 from healmpi.datasets.targets import FLAGS, NUMBERS, TOKENS
 from healmpi.datasets.user_files import UserFile, UserFiles, in_order
-from healmpi.nesting import TooDeep, parse_json
+from healmpi.files.nesting import TooDeep, parse_json
 from healmpi.settings import UsageError
 from healmpi.text_tables.recognition import format_of
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from healmpi.nesting import TooDeep, parse_json
+from healmpi.files.nesting import TooDeep, parse_json
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import numpy as np
 
 from healmpi.faults.node_ids import NodeIds
-from healmpi.lineage import Lineage
+from healmpi.node.lineage import Lineage
 from healmpi.transport.interface import Transport
 
 

@@ -14,15 +14,15 @@ from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import NONE, TOPK, Codec, rounding
 from healmpi.algorithms.codecs.topk import LargestChanges
 from healmpi.algorithms.participation import Draw
-from healmpi.capacities import UNLIMITED
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.kinds import ASK, RANDOM
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
-from healmpi.lineage import Lineage
 from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
+from healmpi.node.capacities import UNLIMITED
+from healmpi.node.lineage import Lineage
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.settings import Misuse

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.faults import spot_machines
-from healmpi.nesting import TooDeep, parse_json
+from healmpi.files.nesting import TooDeep, parse_json
 from healmpi.text_tables import dialect, packed
 
 SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}

@@ -24,7 +24,6 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from healmpi import streams
-from healmpi.capacities import Capacities
 from healmpi.messages import (
     HEADER_BYTES,
     HUBS,
@@ -38,6 +37,7 @@ from healmpi.messages import (
     counts_as_model,
 )
 from healmpi.network.profiles import Network, ticks
+from healmpi.node.capacities import Capacities
 
 UP, DOWN = 0, 1
 

@@ -37,7 +37,7 @@ PROTOCOL = "5"
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
 CALL = kind("call")
-"""The sender has begun a round, see turns.py."""
+"""The sender has begun a round, see sync_schedule.py."""
 
 PING = kind("ping", carries_model=True)
 PONG = kind("pong", carries_model=True)

@@ -5,10 +5,19 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from healmpi.peer import envelope, options, roll
-from healmpi.peer.envelope import ASK, BLANK, LONGEST_HEAD, ROLL, TEXT, Envelope
-from healmpi.peer.post import SMALL, TcpPost, address_in, is_reachable
-from healmpi.peer.roll import HAS_FINISHED, HAS_FOLDER, HAS_NO_DATA, IS_HUB, LEADS, Heard
+from healmpi.peer import options
+from healmpi.peer.protocol import messages
+from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership.progress_table import (
+    HAS_FINISHED,
+    HAS_FOLDER,
+    HAS_NO_DATA,
+    IS_HUB,
+    LEADS,
+    Heard,
+)
+from healmpi.peer.protocol.messages import ASK, BLANK, LONGEST_HEAD, ROLL, TEXT, Envelope
+from healmpi.peer.transport.tcp import SMALL, TcpPost, address_in, is_reachable
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.links import State
 from healmpi.transport.wire import WireError
@@ -66,7 +75,7 @@ def status_of(address: str, progress: int, rounds: int, present: list[Heard]) ->
         address=address,
         progress=progress,
         round=rounds,
-        steps_per_s=sum(heard.row.speed for heard in present) / roll.SPEED_PERIOD_S,
+        steps_per_s=sum(heard.row.speed for heard in present) / progress_table.SPEED_PERIOD_S,
         members=[_member_of(heard) for heard in present],
     )
 
@@ -82,7 +91,7 @@ def _member_of(heard: Heard) -> dict[str, Any]:
         "has_data": not row.flags & HAS_NO_DATA,
         "has_finished": row.flags & (HAS_FINISHED | HAS_NO_DATA) == HAS_FINISHED,
         "steps": row.steps,
-        "steps_per_s": row.speed / roll.SPEED_PERIOD_S,
+        "steps_per_s": row.speed / progress_table.SPEED_PERIOD_S,
         "progress": row.progress,
         "since_average_s": since_average_ms / 1000 if row.averaged_ms else None,
         "has_checkpoint": bool(row.flags & HAS_FOLDER),
@@ -147,7 +156,7 @@ class Inquiry:
     def ask(self, timeout_s: float) -> TeamStatus:
         """Raises ConnectionError without an answer."""
         deadline = time.monotonic() + timeout_s
-        question = envelope.encode(Envelope(ASK, self._post.address, BLANK))
+        question = messages.encode(Envelope(ASK, self._post.address, BLANK))
         while self._post.receive() is not None:  # late answers to earlier questions
             pass
         again = 0.0
@@ -184,14 +193,14 @@ class Inquiry:
 
     def _status_in(self, data: Any) -> TeamStatus:
         try:
-            letter = envelope.decode(data)
+            letter = messages.decode(data)
             if not options.has_protocol(letter.description):
                 raise ValueError(options.OTHER_PROTOCOL)
-            progress, rows = roll.parse(letter.description.get(TEXT, ""))
+            progress, rows = progress_table.parse(letter.description.get(TEXT, ""))
         except (WireError, ValueError):
             raise UsageError("ADDRESS", self._address, options.OTHER_PROTOCOL) from None
         sender = options.printable(letter.sender)
-        return status_of(sender, progress, letter.round, roll.present(rows))
+        return status_of(sender, progress, letter.round, progress_table.present(rows))
 
     def close(self) -> None:
         self._hang_up()

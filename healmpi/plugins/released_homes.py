@@ -1,4 +1,4 @@
-"""The modules in which version 0.2 had what is now in healmpi.datasets and healmpi.text_tables.
+"""The modules in which released versions had code that has moved since.
 
 A digest (digests.py) names an installed class or function by its module. Checkpoints store such
 digests, so that name must stay the same wherever the code moves.
@@ -52,12 +52,21 @@ _RENAMED = {
     "healmpi.text_tables.recognition": "datasets.other_formats.recognition",
 }
 
+_FROM_THE_ROOT = {
+    "healmpi.files.nesting": "healmpi.nesting",
+    "healmpi.node.capacities": "healmpi.capacities",
+    "healmpi.node.lineage": "healmpi.lineage",
+    "healmpi.node.pace": "healmpi.pace",
+}
+
 _AT_THE_TOP = {"census", "data", "gaps", "lazy_rows", "padding", "partition", "splits", "targets"}
 """These lay in healmpi.learning itself, and the others in healmpi.learning.datasets."""
 
 
 def home_of(module: str, qualified_name: str) -> str:
     """The released module of a class or function that is in this module today."""
+    if module in _FROM_THE_ROOT:
+        return _FROM_THE_ROOT[module]
     if module in _RENAMED:
         return _LEARNING + _RENAMED[module]
     if not str(module).startswith(_DATASETS):  # the module of a class can be None

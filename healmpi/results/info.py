@@ -20,7 +20,7 @@ import numpy as np
 from healmpi.config.catalogue import DIGEST
 from healmpi.config.configuration import Config, hash_of
 from healmpi.config.identity import Identity, changed, text_of
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.results import peer_log
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable

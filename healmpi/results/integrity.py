@@ -732,7 +732,7 @@ def storable(value: Any) -> Any:
 
 
 DEEPEST_CONFIG = 100
-"""The limit of healmpi/nesting.py, which the analysis cannot import."""
+"""The limit of healmpi/files/nesting.py, which the analysis cannot import."""
 
 
 def table_of(text: str) -> dict[str, Any]:

@@ -14,10 +14,10 @@ from healmpi.config.catalogue import DIGEST, TASKS
 from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import WITH_LOCAL
 from healmpi.datasets.data import Dataset
+from healmpi.files.nesting import parse_json
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import files
 from healmpi.learning.task import Task
-from healmpi.nesting import parse_json
 from healmpi.results import hosting
 from healmpi.results.final_models import NETWORK_FACTS
 from healmpi.results.scores import OWN_SAMPLES, TESTED_ON

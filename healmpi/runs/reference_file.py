@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.results.commit import PACKAGE
 from healmpi.settings import UsageError
 from healmpi.version import __version__

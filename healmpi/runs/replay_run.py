@@ -11,9 +11,9 @@ from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
 from healmpi.datasets import uncorrected_data
 from healmpi.faults.kinds import Byzantine
+from healmpi.files.nesting import parse_json
 from healmpi.messages import KIND_OF, named
-from healmpi.nesting import parse_json
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, has_secret_noise

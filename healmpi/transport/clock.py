@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Protocol
 
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 if TYPE_CHECKING:
     from healmpi.network.links import Links

@@ -34,7 +34,7 @@ from learners.tables import Row, interval, markdown
 from learners.workloads import WORKLOADS
 
 import healmpi
-from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.key import write_key
 
 WORKLOAD = WORKLOADS["transformer"]

@@ -72,7 +72,7 @@ RUNS_AT_ONCE = 2
 
 WITHOUT_CAPACITIES = """
 import runpy
-from healmpi.capacities import UNLIMITED
+from healmpi.node.capacities import UNLIMITED
 from healmpi.network.links import Links
 Links.capacities = UNLIMITED
 runpy.run_module("healmpi", run_name="__main__")

@@ -17,7 +17,7 @@ import torch
 import transformers
 from torch import distributed
 
-from healmpi.peer.transformers import PeerCallback
+from healmpi.peer.integrations.transformers import PeerCallback
 
 LONGEST_WAIT_S = 600
 

@@ -17,8 +17,8 @@ from healmpi.algorithms.bitmaps import bitmap_of
 from healmpi.algorithms.butterfly.plan import plan_of
 from healmpi.algorithms.butterfly.reduction import MEAN, PART
 from healmpi.algorithms.butterfly.rule import Butterfly, ButterflySettings
-from healmpi.capacities import Capacities
 from healmpi.messages import PACKET_IDS
+from healmpi.node.capacities import Capacities
 
 NODES = 8
 RUN = ("run.algorithm=butterfly", f"run.nodes={NODES}", "learner.learning_rate=0.1")

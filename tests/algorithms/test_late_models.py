@@ -12,7 +12,7 @@ from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, Setup, Train, Trained
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.results.schema import GROUP_OUTCOMES
 from healmpi.state import in_motion
 

@@ -15,7 +15,7 @@ from healmpi.algorithms.sparta import Sparta, SpartaSettings
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, MODEL, Message
 from healmpi.node import NEVER, Setup, Train, Trained
-from healmpi.pace import LOCKSTEP, Pace
+from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.settings import UsageError
 
 SIZE = 40

@@ -13,9 +13,9 @@ from healmpi.algorithms.relaysum import RelaySum, RelaySumSettings
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, MODEL, Message
 from healmpi.node import NEVER, CycleStarted, Node, Setup, Step, Trained
+from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.overlay.double_tree import DoubleTree
 from healmpi.overlay.topology import Start
-from healmpi.pace import LOCKSTEP, Pace
 from healmpi.settings import UsageError
 
 SIZE = 5

@@ -1,7 +1,7 @@
 """A custom rule that sets only `all_reduces` is told of every cycle, also in mid-round."""
 
 from healmpi.node import CycleStarted, Node, Overlay, Rule
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 
 class Waiting(Rule):

@@ -18,7 +18,7 @@ from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start, start_f
 from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
-from healmpi.peer.member import LONELY_REVIEWS, REVIEW
+from healmpi.peer.protocol.membership.member import LONELY_REVIEWS, REVIEW
 from healmpi.transport.clock import TICKS_IN_S
 
 pytestmark = pytest.mark.slow

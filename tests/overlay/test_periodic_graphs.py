@@ -13,10 +13,10 @@ from healmpi.algorithms.dsgd import DecentralizedSGD
 from healmpi.config.configuration import Config
 from healmpi.messages import MODEL, Message
 from healmpi.node import NEVER, CycleStarted, Node, Setup, Step, Trained
+from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.overlay.base_k import BaseK, BaseKSettings
 from healmpi.overlay.one_peer import OnePeer
 from healmpi.overlay.topology import Start
-from healmpi.pace import LOCKSTEP, Pace
 from healmpi.settings import UsageError
 
 

@@ -17,9 +17,9 @@ from peers import DEADLINE_S, QUICK, Tally, Team, free_address
 
 import healmpi
 from healmpi.cli.dispatch import main
-from healmpi.peer.checkpoints import Folder, read_latest
-from healmpi.peer.lobby import plan_for
-from healmpi.peer.terms import Terms
+from healmpi.peer.checkpoint.folder import Folder, read_latest
+from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
+from healmpi.peer.protocol.schema import Terms
 from healmpi.transport.tcp.key import write_key
 
 pytestmark = pytest.mark.slow

@@ -61,7 +61,7 @@ def test_working_peers_and_their_hub_load_no_data_set(tmp_path):
             hub.kill()
 
     for loaded in (of_peers, json.loads(output)):
-        assert "healmpi.peer.exact" in loaded
+        assert "healmpi.peer.protocol.averaging.exact" in loaded
         assert [name for name in loaded if name.startswith(OF_THE_BENCHMARK)] == []
 
 

@@ -15,8 +15,8 @@ import torch
 from peers import DEADLINE_S, Team
 
 import healmpi
-from healmpi.peer import diary
-from healmpi.peer.diary import Diary, path_for
+from healmpi.peer import event_log
+from healmpi.peer.event_log import Diary, path_for
 from healmpi.results import info, peer_log, verify
 from healmpi.results.peer_log import CAME, DROPPED, JOINED, WENT
 
@@ -132,7 +132,7 @@ def test_a_log_grows_and_is_continued_with_all_its_rows(tmp_path):
 KILLED = """
 import os, sys, time
 from pathlib import Path
-from healmpi.peer.diary import Diary
+from healmpi.peer.event_log import Diary
 log = Diary(Path("a.h5").absolute(), "10.0.0.1:7460")
 if not os.fork():  # like a worker of a DataLoader
     time.sleep(600)
@@ -164,8 +164,8 @@ def test_a_killed_peer_leaves_a_log_that_its_workers_do_not_keep_locked(tmp_path
 
 
 def test_a_full_disk_costs_rows_but_neither_the_log_nor_memory(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(diary, "MOST_WAITING", 50_000)
-    monkeypatch.setattr(diary, "WRITING_S", 0.01)
+    monkeypatch.setattr(event_log, "MOST_WAITING", 50_000)
+    monkeypatch.setattr(event_log, "WRITING_S", 0.01)
     path, limits = tmp_path / "a.h5", resource.getrlimit(resource.RLIMIT_FSIZE)
     record(path, [7.0])
     with contextlib.closing(Diary(path, "10.0.0.1:7460")) as log:

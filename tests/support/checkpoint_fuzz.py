@@ -1,6 +1,6 @@
 """Random saves, damage and restarts in the checkpoint folder of a team.
 
-tests/peer/test_checkpoint_folders.py uses a few seeds.
+tests/peer/checkpoint/test_checkpoint_folders.py uses a few seeds.
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ from unittest import mock
 
 import numpy as np
 
-from healmpi.peer import checkpoints
-from healmpi.peer.checkpoints import Folder, read_latest
-from healmpi.peer.snapshot import Snapshot
-from healmpi.peer.terms import Terms
-from healmpi.peer.training import SAVED, Training
+from healmpi.peer.checkpoint.file_format import Snapshot
+from healmpi.peer.checkpoint.folder import LOG, Folder, read_latest
+from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.training_history import SAVED, Training
 from healmpi.settings import UsageError
 
 ODD_VALUES = (0, 2, -1, 2**48, 10**400, 0.5, None, True, "", "\ud800", [], {}, {"w": [2**40]})
@@ -99,7 +98,7 @@ def folders(rng: random.Random, count: int = 40) -> None:
     """Raises if a folder gives anything but its newest whole checkpoint, or a UsageError."""
     with (
         tempfile.TemporaryDirectory() as top,
-        mock.patch.object(checkpoints.LOG, "disabled", True),
+        mock.patch.object(LOG, "disabled", True),
     ):
         _lives(Path(top, "lives"), rng, count)
         _wrong_contents(Path(top, "contents"), rng, count)

@@ -77,7 +77,10 @@ def server(listener: int) -> None:
             continue  # its packages change the recursion limit
         if module.name == "healmpi.api.interval_table":
             continue  # pandas imports pyarrow, which starts a thread
-        if module.name in ("healmpi.peer.lightning", "healmpi.peer.transformers"):
+        if module.name in (
+            "healmpi.peer.integrations.lightning",
+            "healmpi.peer.integrations.transformers",
+        ):
             continue  # their packages take seconds, and import pyarrow too
         if not module.name.startswith(("healmpi.__main__", "healmpi.bench")):
             with contextlib.suppress(ImportError):

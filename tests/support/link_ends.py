@@ -7,7 +7,7 @@ import select
 import sys
 import time
 
-from healmpi.peer.post import LARGE, SILENT_S, SMALL
+from healmpi.peer.transport.tcp import LARGE, SILENT_S, SMALL
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.links import Links, State

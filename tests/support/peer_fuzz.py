@@ -1,6 +1,6 @@
 """Random input for all that a peer decodes. Each function raises if the peer handles it wrongly.
 
-tests/peer/test_fuzzed_input.py uses a few seeds, and peer_soak.py new ones all the time.
+tests/peer/protocol/test_fuzzed_input.py uses a few seeds, and peer_soak.py new ones all the time.
 """
 
 from __future__ import annotations
@@ -17,13 +17,23 @@ from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
 from healmpi.messages import LOST, Message
-from healmpi.peer import envelope, roll
-from healmpi.peer.envelope import HISTORY, NODE, SAYINGS, TERMS, TEXT, VERSIONS, WELCOME, Envelope
-from healmpi.peer.lobby import plan_for
-from healmpi.peer.model.borrowed import BorrowedModel
-from healmpi.peer.origin import are_alike
+from healmpi.peer.protocol import messages
+from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
+from healmpi.peer.protocol.messages import (
+    HISTORY,
+    NODE,
+    SAYINGS,
+    TERMS,
+    TEXT,
+    VERSIONS,
+    WELCOME,
+    Envelope,
+)
+from healmpi.peer.protocol.origin import are_alike
+from healmpi.peer.protocol.schema import Terms
 from healmpi.peer.status import status_of
-from healmpi.peer.terms import Terms
+from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.links import HEADER, Links
 from healmpi.transport.wire import WireError
@@ -53,11 +63,11 @@ def envelopes(rng: random.Random, count: int = 1000) -> None:
     for _ in range(count):
         says = rng.choice(SAYINGS)
         message = Message(1, 2, 3, 4, 5, _payload(rng), 6) if says in (NODE, WELCOME) else None
-        data = envelope.encode(Envelope(says, "a", "mark", addresses=["b"], message=message))
-        assert envelope.encode(envelope.decode(data)) == data
+        data = messages.encode(Envelope(says, "a", "mark", addresses=["b"], message=message))
+        assert messages.encode(messages.decode(data)) == data
         with contextlib.suppress(WireError):
-            again = envelope.encode(envelope.decode(_damaged(data, rng)))
-            assert envelope.encode(envelope.decode(again)) == again
+            again = messages.encode(messages.decode(_damaged(data, rng)))
+            assert messages.encode(messages.decode(again)) == again
 
 
 def _damaged(data: bytes, rng: random.Random) -> bytes:
@@ -113,7 +123,7 @@ def contents(rng: random.Random) -> None:
     share = rng.choice((0.03, 0.1, 0.3))
 
     def alter(data: bytes) -> bytes:
-        return envelope.encode(_odd(envelope.decode(data), rng)) if rng.random() < share else data
+        return messages.encode(_odd(messages.decode(data), rng)) if rng.random() < share else data
 
     for number in range(4):
         network.add(number, [0][:number], listens=number < 3)
@@ -141,17 +151,23 @@ def carried(rng: random.Random, count: int = 200) -> None:
 
 def rolls(rng: random.Random, count: int = 1000) -> None:
     """A damaged roll is rejected with ValueError, or can be merged, passed on and shown."""
-    own = roll.Roll("a", 1, 0, 0)
+    own = progress_table.Roll("a", 1, 0, 0)
     for now_ms in range(count):
-        text = json.dumps(_altered([7, [*roll.Row("b", rng.randrange(3), now_ms), 5]], rng))
+        text = json.dumps(
+            _altered([7, [*progress_table.Row("b", rng.randrange(3), now_ms), 5]], rng)
+        )
         assert are_alike("1 2", text)
         try:
-            heard = roll.parse(text)
+            heard = progress_table.parse(text)
         except ValueError:
             continue
         own.merge(*heard, now_ms)
-        total, rows = roll.parse(own.as_json(now_ms))
-        assert str(status_of("a", total, 0, roll.present(rows))).replace("\n", "").isprintable()
+        total, rows = progress_table.parse(own.as_json(now_ms))
+        assert (
+            str(status_of("a", total, 0, progress_table.present(rows)))
+            .replace("\n", "")
+            .isprintable()
+        )
 
 
 def terms(rng: random.Random, count: int = 200) -> None:

@@ -17,16 +17,16 @@ from unittest import mock
 import numpy as np
 from peers import Tally
 
-from healmpi.peer.hub import HubMember
-from healmpi.peer.layout import Layout
-from healmpi.peer.lobby import Lobby
-from healmpi.peer.loop import Loop
-from healmpi.peer.member import Member
-from healmpi.peer.model.borrowed import BorrowedModel
+from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.options import plan_of
-from healmpi.peer.post import SILENT_S
-from healmpi.peer.snapshot import Snapshot
-from healmpi.peer.start import belongings_of, state_of
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.membership.dedicated_hub import HubMember
+from healmpi.peer.protocol.membership.hub_bootstrap import Lobby
+from healmpi.peer.protocol.membership.member import Member
+from healmpi.peer.training.initial_state import belongings_of, state_of
+from healmpi.peer.training.loop import Loop
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.transport.tcp import SILENT_S
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
@@ -38,7 +38,7 @@ def ticks(seconds: float) -> int:
 
 
 class Post:
-    """See healmpi/peer/post.py. Bytes wait until they can be sent, or their connection is closed.
+    """See healmpi/peer/transport/tcp.py. Bytes wait until they can be sent, or their connection is closed.
 
     - delay_s: of all that it sends or receives
     - bytes_in_s: the rate of its uplink for large messages

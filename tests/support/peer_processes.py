@@ -25,7 +25,7 @@ import torch
 from peers import Tally
 
 import healmpi
-from healmpi.peer.checkpoints import Snapshot, read_latest
+from healmpi.peer.checkpoint.folder import Snapshot, read_latest
 from healmpi.peer.status import Inquiry
 from healmpi.transport.tcp.key import write_key
 from healmpi.transport.tcp.links import PIECE_BYTES

@@ -16,10 +16,10 @@ from launch import wait_until
 from peers import DEADLINE_S, QUICK, Tally
 
 import healmpi
-from healmpi.peer import rank_post
-from healmpi.peer.checkpoints import read_latest
-from healmpi.peer.post import LARGE
-from healmpi.peer.rank_post import RankPost
+from healmpi.peer.checkpoint.folder import read_latest
+from healmpi.peer.transport import mpi
+from healmpi.peer.transport.mpi import RankPost
+from healmpi.peer.transport.tcp import LARGE
 
 scene = sys.argv[1]
 if scene == "funneled":
@@ -111,7 +111,7 @@ def last_mean(model):
 
 def unequal():
     """The last models differ. One has diverged in its second piece, and one has another size."""
-    rank_post.PIECE_VALUES = 1
+    mpi.PIECE_VALUES = 1
     model = np.array([[1, 2], [3, 8], [0, np.nan], [7, 7, 7]][rank], np.float32)
     model.flags.writeable = False
     return last_mean(model).tolist()
@@ -119,7 +119,7 @@ def unequal():
 
 def large():
     """Models of a hundred pieces and a bit."""
-    rank_post.PIECE_VALUES = 20_000
+    mpi.PIECE_VALUES = 20_000
     models = torch.randn(world.size, 2_000_003, generator=torch.Generator().manual_seed(0))
     expected = (sum(models.double()) / world.size).float()
     tracemalloc.start()

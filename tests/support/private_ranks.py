@@ -1,4 +1,4 @@
-"""Ranks whose only step leaves with the last mean, for tests/peer/test_private_peers.py."""
+"""Ranks whose only step leaves with the last mean, for tests/peer/privacy/test_private_peers.py."""
 
 import json
 

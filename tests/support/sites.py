@@ -24,8 +24,8 @@ from peers import DEADLINE_S, Tally, free_address
 from torch import distributed, nn
 
 import healmpi
-from healmpi.peer.checkpoints import read_latest
-from healmpi.peer.sites.ranks import Ranks
+from healmpi.peer.checkpoint.folder import read_latest
+from healmpi.peer.integrations.sites.ranks import Ranks
 from healmpi.transport.tcp.key import write_key
 
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo"}
@@ -342,7 +342,7 @@ def count_broadcasts(place):
 
 def report_samples(place):
     """The numbers that reach the first rank's loop, and the errors of bad ones."""
-    from healmpi.peer.loop import Loop
+    from healmpi.peer.training.loop import Loop
 
     with (
         mock.patch.object(Loop, "step", autospec=True, side_effect=Loop.step) as spy,

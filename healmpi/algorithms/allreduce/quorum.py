@@ -18,7 +18,7 @@ from typing import Any
 from healmpi.algorithms.bitmaps import bitmap_of, ids_in
 from healmpi.messages import PACKET_IDS, Message, kind, to_each
 from healmpi.node import NEVER
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 READY = kind("ready", promises=True)

@@ -75,7 +75,7 @@ from healmpi.node import (
     Train,
     Trained,
 )
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.settings import Section, UsageError, option
 
 OUTER_MOMENTUM = kind("outer_momentum", carries_model=True)

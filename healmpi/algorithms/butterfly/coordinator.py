@@ -13,7 +13,7 @@ from typing import NamedTuple
 from healmpi.algorithms.bitmaps import bitmap_of
 from healmpi.messages import Message, kind, to_each
 from healmpi.node import NEVER
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 STATUS = kind("member_status")

@@ -10,7 +10,7 @@ import numpy as np
 
 from healmpi.algorithms.bitmaps import ids_in
 from healmpi.algorithms.heal_fast.piecewise import Span
-from healmpi.capacities import Capacities
+from healmpi.node.capacities import Capacities
 
 HALVINGS = 40
 

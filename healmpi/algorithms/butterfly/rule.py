@@ -44,7 +44,7 @@ from healmpi.algorithms.heal_fast.piecewise import Piecewise
 from healmpi.algorithms.outer_optimizers import momentum_option, outer_of, outer_option, rate_option
 from healmpi.messages import Kind, Message, to_each
 from healmpi.node import HUBS, Action, Rule, Setup, Train, Trained
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.settings import Section, option
 
 

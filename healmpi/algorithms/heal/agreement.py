@@ -58,7 +58,7 @@ from healmpi.node import (
     GroupReport,
     Overlay,
 )
-from healmpi.pace import LOCKSTEP, Pace
+from healmpi.node.pace import LOCKSTEP, Pace
 
 ATTEMPT_TICKS = 5
 

@@ -19,7 +19,7 @@ from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
 from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.messages import HUBS, Commitment, Message, kind, to_each
 from healmpi.node import NEVER, Action, GroupReport, Overlay
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 HUB_AVERAGE = kind("hub_average", carries_model=True, serves=HUBS, weighs=True)
 """A hub's average, sent to another hub.

@@ -28,7 +28,7 @@ from healmpi.algorithms.heal.settings import HEAVIEST, NEXT, HealSettings, sent_
 from healmpi.algorithms.heal.variant import Variant
 from healmpi.messages import MODEL, Message, message_of, to_each
 from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Trained
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 
 class Hub(Part):

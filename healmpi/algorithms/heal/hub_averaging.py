@@ -9,7 +9,7 @@ import numpy as np
 
 from healmpi.messages import Commitment, Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged, Overlay
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 Used = tuple[int, int, np.ndarray, int]

@@ -9,7 +9,7 @@ from typing import ClassVar
 from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.messages import CLIENTS, kind
 from healmpi.node import Rule
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)

@@ -42,7 +42,7 @@ from healmpi.algorithms.outer_optimizers import outer_of
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import GROUP_REDUCTION, MODEL, Kind, Message
 from healmpi.node import HUBS, Action, GroupAbandoned, GroupAveraged, Setup, Trained
-from healmpi.pace import LOCKSTEP, Pace
+from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.settings import Section
 
 MOST_REQUESTS = 5

@@ -4,7 +4,7 @@
     send        each hub gets its slice of the changes, and a round is open
     answered    by all hubs, or a short while after half of them: the round has ended
 
-The owner decides when to train and to send: rule.py in a run, and peer/exact.py in a Peer.
+The owner decides when to train and to send: rule.py in a run, and peer/protocol/averaging/exact.py in a Peer.
 """
 
 from __future__ import annotations

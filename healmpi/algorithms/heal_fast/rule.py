@@ -34,9 +34,9 @@ from healmpi.algorithms.outer_optimizers import (
 )
 from healmpi.messages import Kind, Message
 from healmpi.node import NEVER, SLICES, Action, Rule, Setup, Train, Trained
+from healmpi.node.pace import Pace
 from healmpi.overlay.roster.leader import UNKNOWN, Roster
 from healmpi.overlay.roster.node import RosterNode
-from healmpi.pace import Pace
 from healmpi.settings import Section, option
 
 GRACE = 0.5

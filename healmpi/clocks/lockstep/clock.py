@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from healmpi.pace import LOCKSTEP
+from healmpi.node.pace import LOCKSTEP
 
 
 class Lockstep:

@@ -18,7 +18,7 @@ from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.realtime.round_trips import RoundTrips
 from healmpi.clocks.realtime.silences import Silences
 from healmpi.messages import Message
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.transport.interface import Channel, Facts
 from healmpi.transport.membership import MESSAGE, Membership
 from healmpi.transport.wire import decode, encode, pieces

@@ -11,7 +11,7 @@ from typing import Any
 
 from healmpi.clocks import timeouts
 from healmpi.engine.events.timing import Timing
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 
 class Lateness:

@@ -12,7 +12,7 @@ from healmpi.engine.events.driver import EventDriver
 from healmpi.faults.kinds import ASK
 from healmpi.learning.learners.learner import TrainJob, TrainResult
 from healmpi.node import Action, Event, GroupReport, Node
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.transport.interface import TickEnd
 
 

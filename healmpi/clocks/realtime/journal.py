@@ -25,10 +25,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.files.nesting import parse_json
 from healmpi.messages import KIND_OF, Message, named
-from healmpi.nesting import parse_json
 from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 CHUNK = 2**20
 """Length of a chunk, in int64 values."""

@@ -35,7 +35,7 @@ from healmpi.node import (
     Train,
     Trained,
 )
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.transport.realtime_groups import averaged
 
 MOST_KEPT = 1000

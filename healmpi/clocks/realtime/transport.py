@@ -20,7 +20,7 @@ from healmpi.clocks.realtime.carrier import Carrier
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupReport
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.interface import FAILED, Seconds, TickEnd, TransportBase, nothing
 from healmpi.transport.placement import Placement

@@ -29,8 +29,8 @@ from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
 from healmpi.messages import HEADER_BYTES, Message, counts_as_model
 from healmpi.node import HUBS, Action, CycleStarted, EnterGroup, Node, Setup, Step, Train, Trained
+from healmpi.node.pace import Pace
 from healmpi.overlay.topology import Start
-from healmpi.pace import Pace
 
 MOST_ROUNDS = 128
 """Enough to meet a rule that sends a whole model in every hundredth round."""

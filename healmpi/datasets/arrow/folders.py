@@ -21,7 +21,7 @@ from healmpi.datasets.arrow import lakes
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
 from healmpi.datasets.user_files import in_order
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.text_tables.dialect import TableError
 
 _STATE = "state.json"

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.datasets.arrow import libraries
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.settings import UsageError, error_text
 
 _NAME = re.compile(r"(?!buckets/)\w[\w.-]*/\w[\w.-]*(?<!\.py)")

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.datasets.arrow.piece import from_extra
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.settings import error_text
 from healmpi.text_tables.dialect import TableError
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.settings import installing
 from healmpi.text_tables.dialect import TableError
 

@@ -28,7 +28,7 @@ from typing import Any
 from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.engine.checkpoints import state_file
 from healmpi.engine.checkpoints.state_file import Damaged
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.results.folder import PartsFolder, write_whole
 from healmpi.results.integrity import table_of
 from healmpi.results.merge import PartsState, state_of_parts

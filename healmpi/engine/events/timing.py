@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from healmpi.network.links import Links
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,8 +19,8 @@ import numpy as np
 
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.pretrained_folders import ADAPTER_CONFIG
+from healmpi.files.nesting import parse_json
 from healmpi.learning.models.huggingface import adapters
-from healmpi.nesting import parse_json
 from healmpi.settings import UsageError, error_text, installing
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ import statistics
 from typing import Any, NamedTuple
 
 from healmpi.node import NEVER
+from healmpi.node.pace import Pace
 from healmpi.overlay.roster import choice, repair
-from healmpi.pace import Pace
 from healmpi.state import Stateful
 
 UNKNOWN = 2**31 - 1

@@ -19,10 +19,10 @@ from typing import Any, ClassVar
 
 from healmpi.messages import Message, kind, to_each
 from healmpi.node import NEVER, Overlay
+from healmpi.node.pace import LOCKSTEP
 from healmpi.overlay.roster.leader import ORDINARY, SETTLED, STANDINGS, UNKNOWN, Leader, Roster
 from healmpi.overlay.roster.recent_peers import RecentPeers
 from healmpi.overlay.topology import Start, first_view
-from healmpi.pace import LOCKSTEP
 
 Claim = tuple[int, int]
 """The cycle in which a node has claimed the lead, and its id. Checkpoints need a plain tuple."""

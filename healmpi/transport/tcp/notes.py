@@ -12,7 +12,7 @@ import stat
 from pathlib import Path
 from typing import Any
 
-from healmpi.nesting import parse_json
+from healmpi.files.nesting import parse_json
 from healmpi.settings import UsageError
 
 LARGEST_BYTES = 2**20

@@ -34,7 +34,7 @@ from healmpi.engine.stop_conditions import Stopper
 from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks

@@ -5,7 +5,7 @@ from simulate import simulate
 
 from healmpi.clocks.realtime.journal import Code, Journal, entries
 from healmpi.clocks.realtime.replay import Replay
-from healmpi.pace import Pace
+from healmpi.node.pace import Pace
 
 RELEASED = {
     "hop": 11,

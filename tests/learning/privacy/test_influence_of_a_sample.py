@@ -106,7 +106,7 @@ def test_one_more_sample_adds_its_own_clipped_gradient(kind, clipped_sum, tmp_pa
 
 
 def test_the_sum_of_a_model_in_16_bits_is_rounded_only_after_the_noise(tmp_path, monkeypatch):
-    from healmpi.peer.private_loop.optimizer import PrivateOptimizer
+    from healmpi.peer.privacy.dp_sgd.optimizer import PrivateOptimizer
 
     sums = []
     monkeypatch.setattr(PrivateOptimizer, "_noisy_step", lambda _, total, __: sums.append(total))

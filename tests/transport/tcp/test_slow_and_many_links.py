@@ -14,7 +14,7 @@ from hosts import Hosts
 from launch import SUPPORT, wait_until
 from peers import DEADLINE_S, free_address
 
-from healmpi.peer.post import SILENT_S
+from healmpi.peer.transport.tcp import SILENT_S
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.links import PIECE_BYTES, Links, State
 

@@ -1,0 +1,1 @@
+"""Safe ways to read, lock and replace files."""

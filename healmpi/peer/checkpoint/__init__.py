@@ -1,0 +1,1 @@
+"""Saves the state of a team, and resumes from it."""

@@ -1,0 +1,279 @@
+"""The state of a team, and the file that holds it (docs/formats.md)."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import io
+import json
+import os
+import struct
+import zipfile
+import zlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import IO, Any, NamedTuple
+
+import numpy as np
+
+from healmpi.files.nesting import parse_json
+from healmpi.peer.protocol.messages import LARGEST
+from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.training_history import SAVED, SAVED_WITH_OTHER_KEY, Training, history_in
+
+FORMAT = "healmpi-team"
+VERSION = 2
+
+HEAD = "head.json"
+MODEL = "model.npy"
+MOMENTUM = "momentum.npy"
+CARRIED = "carried.bin"
+FLOAT = np.dtype("<f4")
+
+NO_COMMENT = bytes(2)
+"""How a zip archive without a comment ends."""
+
+BLOCK_BYTES = 2**22
+"""So many bytes are read at a time."""
+
+
+class Snapshot(NamedTuple):
+    """The state of a team.
+
+    - progress: the steps of all peers together
+    - fragments: the model, as float32 and cut as `terms.layout().fragments`; read-only if loaded
+    - momentum: that of the outer optimizer, cut likewise; empty without one
+    - carried: the records of peer/training/model/carried.py
+    - digests: those of the frozen parameters
+    - origin: the fingerprint of the team's first model, or ''
+    - key: the fingerprint of the key with which it was saved, or ''
+    - folder: from which it was read
+    """
+
+    terms: Terms
+    progress: int
+    round: int
+    fragments: Sequence[np.ndarray]
+    momentum: Sequence[np.ndarray]
+    carried: bytes
+    digests: Mapping[str, str]
+    origin: str
+    training: Training = Training()
+    key: str = ""
+    folder: Path | None = None
+
+    def under_key(self, key: str) -> Snapshot:
+        """A saved state for a member whose key has this fingerprint. Ranks have no key."""
+        if not (key and self.key) or key == self.key:
+            return self
+        return self._replace(training=self.training._replace(source=SAVED_WITH_OTHER_KEY))
+
+
+class Damaged(Exception):
+    """A file is not as it was saved. The text says how."""
+
+
+class LaterVersion(Exception):
+    """A later healmpi has saved a file. The text is the version of its format."""
+
+
+# Writing a file.
+
+
+class _Summing(io.RawIOBase):
+    """Passes bytes on, and keeps their CRC-32. It cannot seek, so zipfile writes each byte once."""
+
+    def __init__(self, file: IO[bytes]):
+        self._file = file
+        self.checksum = 0
+
+    def write(self, data: Any) -> int:
+        self.checksum = zlib.crc32(data, self.checksum)
+        return self._file.write(data)
+
+
+def write_snapshot(file: IO[bytes], snapshot: Snapshot) -> None:
+    """Copies no array. Summing and writing both release the GIL."""
+    head = _head_of(snapshot)
+    _parse_head(head)  # or a file that cannot be read would replace those that can
+    members: dict[str, Iterable[Any]] = {HEAD: [head], CARRIED: [snapshot.carried]}
+    members[MODEL] = _vector_parts(snapshot.fragments, snapshot.terms)
+    if len(snapshot.momentum):
+        members[MOMENTUM] = _vector_parts(snapshot.momentum, snapshot.terms)
+
+    summing = _Summing(file)
+    with zipfile.ZipFile(summing, "w") as archive:
+        for name, parts in members.items():
+            with archive.open(zipfile.ZipInfo(name), "w", force_zip64=True) as member:
+                for part in parts:
+                    member.write(part)
+
+    # An archive ends with the length of its comment. The checksum becomes that comment.
+    file.seek(-len(NO_COMMENT), os.SEEK_END)
+    file.write(_ending(summing.checksum))
+
+
+def _ending(checksum: int) -> bytes:
+    comment = b"%08x" % checksum
+    return struct.pack("<H", len(comment)) + comment
+
+
+def _head_of(snapshot: Snapshot) -> bytes:
+    fields = {
+        "format": FORMAT,
+        "version": VERSION,
+        "progress": int(snapshot.progress),
+        "round": int(snapshot.round),
+        "origin": snapshot.origin,
+        "training": snapshot.training.id,
+        "history": snapshot.training.history,
+        "key": snapshot.key,
+        "digests": dict(snapshot.digests),
+        "terms": json.loads(snapshot.terms.as_json()),
+    }
+    return json.dumps(fields).encode()
+
+
+def _vector_parts(fragments: Sequence[np.ndarray], terms: Terms) -> Iterator[bytes | memoryview]:
+    yield _npy_header(terms.size)
+    for fragment, (start, stop) in zip(fragments, terms.layout().fragments, strict=True):
+        assert fragment.shape == (stop - start,), (fragment.shape, start, stop)
+        yield np.ascontiguousarray(fragment, FLOAT).view(np.uint8).data
+
+
+def _npy_header(size: int) -> bytes:
+    """128 bytes. They are compared and not parsed, so they must not depend on numpy's version."""
+    fields = f"{{'descr': '<f4', 'fortran_order': False, 'shape': ({size},), }}"
+    line = f"{fields:<117}\n".encode()
+    return b"\x93NUMPY\x01\x00" + struct.pack("<H", len(line)) + line
+
+
+# Reading a file.
+
+
+def read_snapshot(path: Path, keeps_values: bool = True) -> Snapshot:
+    """Raises Damaged, LaterVersion and OSError.
+
+    - keeps_values: if false, the vectors are only checked, and take no memory
+    """
+    with _opened(path) as (file, archive):
+        # The head comes first, since a later version may end in another way.
+        head = _parse_head(archive.read(HEAD))
+        _check_sum(file)
+        names = {*archive.namelist()}
+        if names - {MOMENTUM} != {HEAD, MODEL, CARRIED}:
+            raise ValueError("it does not have the expected members")
+        vectors: dict[str, list[np.ndarray]] = {MODEL: [], MOMENTUM: []}
+        for name in vectors.keys() & names:
+            for fragment in _fragments(archive, name, head.terms):
+                if keeps_values:
+                    vectors[name].append(fragment)
+        return head._replace(
+            fragments=vectors[MODEL], momentum=vectors[MOMENTUM], carried=archive.read(CARRIED)
+        )
+
+
+def read_head(path: Path) -> Snapshot:
+    """Like `read_snapshot`, but it neither reads nor checks vectors and records."""
+    with _opened(path) as (_, archive):
+        return _parse_head(archive.read(HEAD))
+
+
+@contextlib.contextmanager
+def _opened(path: Path) -> Iterator[tuple[IO[bytes], zipfile.ZipFile]]:
+    """A file and its archive. Errors that their content causes become Damaged."""
+    try:
+        with path.open("rb") as file, zipfile.ZipFile(file) as archive:
+            _check_directory(archive, os.fstat(file.fileno()).st_size)
+            yield file, archive
+    except (zipfile.BadZipFile, ValueError, EOFError, RuntimeError, struct.error) as error:
+        raise Damaged(str(error)[:200] or "it ends too early") from None
+    except OSError as error:
+        # These are a bad sector and an absurd offset. After others the file may well be whole.
+        if error.errno in (errno.EIO, errno.EINVAL):
+            raise Damaged(error.strerror) from None
+        raise
+
+
+def _check_directory(archive: zipfile.ZipFile, size_bytes: int) -> None:
+    """After this, no member takes more memory than the file has bytes."""
+    for member in archive.infolist():
+        if member.compress_type != zipfile.ZIP_STORED or member.compress_size != member.file_size:
+            raise ValueError("a member is compressed")
+        if not 0 <= member.header_offset <= size_bytes - member.file_size:
+            raise ValueError("a member lies outside the file")
+    if HEAD not in archive.namelist():
+        raise ValueError(f"it has no {HEAD}")
+
+
+def _check_sum(file: IO[bytes]) -> None:
+    """Check the CRC-32 of the whole archive. Those of its members leave out zip's own fields."""
+    end = file.seek(-len(_ending(0)), os.SEEK_END)
+    file.seek(0)
+    checksum = 0
+    for start in range(0, end, BLOCK_BYTES):
+        checksum = zlib.crc32(file.read(min(BLOCK_BYTES, end - start)), checksum)
+    if file.read() != _ending(zlib.crc32(NO_COMMENT, checksum)):
+        raise ValueError("its checksum is wrong")
+
+
+def _parse_head(text: bytes) -> Snapshot:
+    """A snapshot without vectors and records. Raises ValueError and LaterVersion."""
+    fields = parse_json(text)
+    if type(fields) is not dict or fields.get("format") != FORMAT:
+        raise ValueError("it is no checkpoint of a team")
+    if _is_count(fields.get("version")) and fields["version"] > VERSION:
+        raise LaterVersion(fields["version"])
+    is_allowed = (
+        all(_is_count(fields.get(name)) for name in ("version", "progress", "round"))
+        and fields["version"] > 0
+        and type(fields.get("key", "")) is str
+        and type(fields.get("origin")) is str
+        and type(fields.get("digests")) is dict
+        and all(type(digest) is str for digest in fields["digests"].values())
+    )
+    if not is_allowed:
+        raise ValueError(f"{HEAD} has a value that is not allowed")
+    return Snapshot(
+        terms=Terms.from_json(json.dumps(fields.get("terms"))),
+        progress=fields["progress"],
+        round=fields["round"],
+        fragments=(),
+        momentum=(),
+        carried=b"",
+        digests=fields["digests"],
+        origin=fields["origin"],
+        training=_training_in(fields),
+        key=fields.get("key", ""),
+    )
+
+
+def _training_in(fields: dict[str, Any]) -> Training:
+    """Raises ValueError."""
+    if fields["version"] == 1:
+        return Training.of_origin(fields["origin"], fields["progress"])
+    if not _is_count(fields.get("training")):
+        raise ValueError(f"{HEAD} does not name its training")
+    return Training(fields["training"], SAVED, history_in(fields.get("history")))
+
+
+def _is_count(value: Any) -> bool:
+    return type(value) is int and 0 <= value <= LARGEST
+
+
+def _fragments(archive: zipfile.ZipFile, name: str, terms: Terms) -> Iterator[np.ndarray]:
+    """Each is read-only and has its own memory, so that it can be freed alone."""
+    header = _npy_header(terms.size)
+    size_bytes = len(header) + terms.size * FLOAT.itemsize
+    with archive.open(name) as member:
+        if archive.getinfo(name).file_size != size_bytes or member.read(len(header)) != header:
+            raise ValueError(f"{name} does not have {terms.size} values of float32")
+        for start, stop in terms.layout().fragments:
+            yield np.frombuffer(member.read((stop - start) * FLOAT.itemsize), FLOAT)
+
+
+def remove_snapshot(path: Path) -> None:
+    """Raises LaterVersion instead of removing what this version cannot judge."""
+    with contextlib.suppress(Damaged):
+        read_head(path)
+    path.unlink()

@@ -1,0 +1,249 @@
+"""Keeps the state of a team in a folder, so that it outlives all members (docs/formats.md).
+
+    team-00000041.npz   the checkpoint before the newest
+    team-00000042.npz   the newest; the number counts the saves in this folder
+    team.lock           locked by the process that saves
+    given-up/           a folder like this one for each state that another has replaced
+
+A file gets its name only when it is whole and on the disk, and never changes after that. So readers
+need no lock. Hubs use this module, so it imports no torch.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import re
+import secrets
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from healmpi.peer.checkpoint.file_format import (
+    VERSION,
+    Damaged,
+    LaterVersion,
+    Snapshot,
+    read_head,
+    read_snapshot,
+    remove_snapshot,
+    write_snapshot,
+)
+from healmpi.peer.checkpoint.lock import LEASE_S, Lock, Taken
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+NAME = re.compile(r"team-([0-9]{8,})\.npz")
+TEMPORARY_NAME = re.compile(r"team-[0-9a-f]{16}\.tmp")
+LOCK_NAME = "team.lock"
+GIVEN_UP = "given-up"
+
+
+class Folder:
+    """The checkpoints of one member. Makes the folder and locks it. Raises UsageError.
+
+    - argument: the name by which errors refer to the path
+    - path: absolute, since the loop may change the working directory
+    - key: the fingerprint of the member's key
+    - lease_s: see Lock
+    """
+
+    def __init__(
+        self, path: Path, argument: str = "checkpoint", key: str = "", lease_s: float = LEASE_S
+    ):
+        self.key = key
+        self.path = path.absolute()
+        self._argument = argument
+        self._last_saved: _Stamp | None = None
+        try:
+            with contextlib.ExitStack() as undo:
+                _make_folder(self.path)
+                self._lock = Lock(self.path / LOCK_NAME, lease_s)
+                undo.callback(self._lock.release)
+                self._temporary().touch()  # shows that the folder is writable
+                self._remove_temporaries()
+                undo.pop_all()
+        except Taken:
+            why = "another peer or hub is using this folder; give each its own"
+            raise UsageError(argument, str(path), why) from None
+        except OSError as error:
+            why = f"expected a folder that can be written ({error.strerror})"
+            raise UsageError(argument, str(path), why) from None
+
+    def load(self) -> Snapshot | None:
+        """The newest checkpoint that opens; None if there is no file yet. Raises UsageError."""
+        saved = _newest(self.path, self._argument, read_snapshot)
+        return None if saved is None else saved.under_key(self.key)
+
+    def save(self, snapshot: Snapshot) -> None:
+        """Add a checkpoint, and keep the last good one beside it. Raises OSError.
+
+        Any thread may call this, one at a time. The arrays must not change until it returns.
+        """
+        self._check_open()
+        older = _checkpoints_in(self.path)
+        number = _number_of(older[0]) + 1 if older else 1
+        path = self.path / _name_of(number)
+        self._write(snapshot, path)
+        self._keep_last_good(older)
+        self._last_saved = _Stamp.of(path)
+
+    def new_place(self, given_up: Snapshot) -> Path:
+        """A name for `set_aside`."""
+        return self.path / GIVEN_UP / f"{given_up.progress}-steps-{secrets.token_hex(4)}"
+
+    def set_aside(self, given_up: Snapshot, place: Path) -> None:
+        """Save a state in a folder from which nothing is ever removed. Raises OSError."""
+        _make_folder(place)
+        self._write(given_up, place / _name_of(1))
+
+    def _write(self, snapshot: Snapshot, path: Path) -> None:
+        temporary = self._temporary()
+        try:
+            with temporary.open("xb") as file:
+                write_snapshot(file, snapshot._replace(key=snapshot.key or self.key))
+                file.flush()
+                os.fsync(file.fileno())
+            self._check_open()
+            temporary.replace(path)
+        finally:
+            temporary.unlink(missing_ok=True)
+        _sync_folder(path.parent)
+
+    def close(self) -> None:
+        """Let others use the folder. A save that is still writing fails."""
+        self._lock.release()
+
+    def _check_open(self) -> None:
+        if not self._lock.is_held:
+            raise OSError(errno.EBADF, "the folder of checkpoints is closed", str(self.path))
+
+    def _temporary(self) -> Path:
+        # Without locks two processes may save here, and they must not write the same file.
+        return self.path / f"team-{secrets.token_hex(8)}.tmp"
+
+    def _remove_temporaries(self) -> None:
+        for path in self.path.iterdir():
+            if TEMPORARY_NAME.fullmatch(path.name) and path.is_file():
+                path.unlink(missing_ok=True)
+
+    def _keep_last_good(self, newest_first: list[Path]) -> None:
+        has_good = False
+        for path in newest_first:
+            # The new checkpoint is safe by now. What cannot be judged or removed stays.
+            with contextlib.suppress(OSError, LaterVersion):
+                if not has_good and self._is_good(path):
+                    has_good = True
+                else:
+                    remove_snapshot(path)
+
+    def _is_good(self, path: Path) -> bool:
+        """Reads the file, unless it is untouched since the last save."""
+        if _Stamp.of(path) == self._last_saved:
+            return True
+        try:
+            read_snapshot(path, keeps_values=False)
+        except Damaged:
+            return False
+        return True
+
+
+class _Stamp(NamedTuple):
+    """What differs after a file has been written to."""
+
+    name: str
+    size_bytes: int
+    modified_ns: int
+
+    @staticmethod
+    def of(path: Path) -> _Stamp:
+        status = path.stat()
+        return _Stamp(path.name, status.st_size, status.st_mtime_ns)
+
+
+def read_latest(path: Path, argument: str) -> Snapshot:
+    """The newest checkpoint in a folder that opens, also while a member saves. Raises UsageError."""
+    snapshot = _newest(path, argument, read_snapshot)
+    if snapshot is None:
+        why = "expected a folder with the checkpoint of a team; this one has none"
+        raise UsageError(argument, str(path), why)
+    return snapshot
+
+
+def read_latest_head(path: Path, argument: str) -> Snapshot | None:
+    """The same without vectors and records; None if there is no file. Raises UsageError."""
+    return _newest(path, argument, read_head)
+
+
+def _newest(folder: Path, argument: str, read: Callable[[Path], Snapshot]) -> Snapshot | None:
+    try:
+        # This repeats only if a member has saved twice between the listing and the reading.
+        while paths := _checkpoints_in(folder):
+            try:
+                return _first_that_opens(paths, argument, read)._replace(folder=folder)
+            except OSError:
+                if _checkpoints_in(folder) == paths:
+                    raise
+    except OSError as error:
+        raise UsageError(argument, str(folder), f"it cannot be read ({error})") from None
+    except MemoryError:
+        raise UsageError(argument, str(folder), "its checkpoint does not fit into memory") from None
+    return None
+
+
+def _first_that_opens(
+    paths: list[Path], argument: str, read: Callable[[Path], Snapshot]
+) -> Snapshot:
+    folder = str(paths[0].parent)
+    faults = []
+    for path in paths:
+        try:
+            snapshot = read(path)
+        except Damaged as damage:
+            faults.append(f"{path.name} is damaged ({damage})")
+        except LaterVersion as version:
+            why = f"{path.name} has format {version}, and this healmpi reads format {VERSION}"
+            raise UsageError(argument, folder, f"{why}; install a later healmpi") from None
+        else:
+            if faults:
+                text = "in %s, %s; using the earlier %s, with %d steps"
+                LOG.warning(text, folder, ", ".join(faults), path.name, snapshot.progress)
+            return snapshot
+    why = f"none of its checkpoints opens: {', '.join(faults)}"
+    raise UsageError(argument, folder, f"{why}; restore a copy, or name another folder")
+
+
+def _checkpoints_in(folder: Path) -> list[Path]:
+    """The newest comes first."""
+    paths = [path for path in folder.iterdir() if NAME.fullmatch(path.name)]
+    return sorted(paths, key=_number_of, reverse=True)
+
+
+def _name_of(number: int) -> str:
+    return f"team-{number:08d}.npz"
+
+
+def _number_of(path: Path) -> int:
+    return int(path.stem.removeprefix("team-"))
+
+
+def _make_folder(path: Path) -> None:
+    missing = [folder for folder in (path, *path.parents) if not folder.exists()]
+    path.mkdir(parents=True, exist_ok=True)
+    for folder in missing:
+        _sync_folder(folder.parent)
+
+
+def _sync_folder(path: Path) -> None:
+    """Make the names in a folder survive a loss of power."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # some file systems sync only files
+            raise
+    finally:
+        os.close(descriptor)

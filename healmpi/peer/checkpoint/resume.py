@@ -1,0 +1,126 @@
+"""The state with which a peer begins: that of a checkpoint, or its model if that is further.
+
+With `{peer}` in the name of its folder, a peer that returns under another address has a new folder.
+So it also reads those beside it, and never changes them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+from healmpi.peer.checkpoint.file_format import Snapshot
+from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
+from healmpi.peer.checkpoint.writer import Keeper
+from healmpi.peer.protocol.membership.admission import Belongings
+from healmpi.peer.protocol.schema import OtherTerms
+from healmpi.peer.training.initial_state import adapted, misfit, state_of
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.buffer_roles import can_follow
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+def start_of(
+    model: BorrowedModel,
+    own: Belongings,
+    steps: int,
+    keeper: Keeper | None,
+    neighbours: Sequence[Path] = (),
+) -> Snapshot:
+    """steps: those of the model. neighbours: the folders of other addresses. Raises UsageError."""
+    if keeper is None:
+        return state_of(model, own, steps)
+    folder = keeper.folder
+    saved = folder.load()
+    _check_fit(saved, own)
+    further = _further_beside(saved, _heads_in(neighbours, model, own))
+    _check_fit(further, own)
+    best = saved if further is None else further.under_key(folder.key)
+    if best is None:
+        return state_of(model, own, steps)
+
+    if best.progress >= steps:
+        LOG.info("the checkpoint in %s has %d steps", best.folder, best.progress)
+        start = adapted(best, own)
+        winner = f"the checkpoint in {best.folder}"
+    else:
+        training = best.training._replace(history=())
+        start = state_of(model, own, steps)._replace(training=training)
+        winner = "your model"
+    if saved is not None and not start.training.contains(saved.training):
+        LOG.warning(
+            "%s has %d steps, so it replaces the checkpoint of %d steps, which is kept in %s",
+            winner,
+            start.progress,
+            saved.progress,
+            keeper.give_up(saved),
+        )
+    return start
+
+
+def _check_fit(saved: Snapshot | None, own: Belongings) -> None:
+    if saved is not None and (why := misfit(saved, own)):
+        expected = "expected a new folder, or one of this model"
+        error = OtherTerms("checkpoint", str(saved.folder), f"{expected}, but {why}")
+        raise error.between(own.terms.of_model, saved.terms.of_model)
+
+
+def _further_beside(saved: Snapshot | None, heads: dict[Path, Snapshot]) -> Snapshot | None:
+    """The furthest checkpoint of the same training, if it is further than the peer's own."""
+    if not heads:
+        return None
+    training = (saved or heads[max(heads, key=_changed_at)]).training.id
+    related = [path for path, head in heads.items() if head.training.id == training]
+    if saved is None and len(related) < len(heads):
+        LOG.warning(
+            "the folders beside this peer's have several trainings; it takes the one that was "
+            "saved last, as in %s",
+            related[0],
+        )
+    least = saved.progress if saved else 0
+    for path in sorted(related, key=lambda path: -heads[path].progress):
+        if heads[path].progress <= least:
+            break
+        try:
+            further = read_latest(path, "checkpoint")
+        except UsageError as error:
+            _warn_of_unreadable(path, error)
+            continue
+        if further.progress > least:
+            return further
+    return None
+
+
+def _heads_in(
+    neighbours: Sequence[Path], model: BorrowedModel, own: Belongings
+) -> dict[Path, Snapshot]:
+    """Those of the newest checkpoints of this model, by folder."""
+    heads = {}
+    for path in neighbours:
+        try:
+            head = read_latest_head(path, "checkpoint")
+        except UsageError as error:
+            _warn_of_unreadable(path, error)
+            continue
+        if head is None:
+            continue
+        why = misfit(head, own)
+        if why and not can_follow(model.module, own.terms.of_model, head.terms.of_model):
+            LOG.warning("the checkpoint in %s is not used, since %s", path, why)
+        else:
+            heads[path] = head
+    return heads
+
+
+def _warn_of_unreadable(path: Path, error: UsageError) -> None:
+    LOG.warning("the checkpoint in %s is not used: %s", path, error)
+
+
+def _changed_at(folder: Path) -> float:
+    with contextlib.suppress(OSError):  # it has just been removed
+        return folder.stat().st_mtime
+    return 0.0

@@ -1,0 +1,72 @@
+"""Whether a model fits into a hub's memory. docs/firewalls.md has the measurements."""
+
+from __future__ import annotations
+
+from healmpi.machine import memory
+from healmpi.peer.checkpoint.file_format import Snapshot
+from healmpi.peer.options import Plan
+from healmpi.peer.protocol.membership.download import WORD_BYTES
+from healmpi.peer.protocol.schema import Terms
+from healmpi.settings import UsageError
+
+COPIES = 3
+"""Of the trained values: the model, the one that is being saved, and the slices under way."""
+
+COPIES_FOR_MOMENTUM = 4
+COPIES_WITHOUT_FRAGMENTS = 4
+
+LEAST_RESERVE_BYTES = 32 * 10**6
+MOST_RESERVE_BYTES = 300 * 10**6
+COPIES_IN_RESERVE = 4
+"""The reserve is for the stacks and heaps of threads, and for small models, which travel at once."""
+
+COPIES_OF_CARRIED = 4
+"""The present one, the one that is being saved, and the next as it arrives and as it is kept."""
+
+LEAST_CARRIED_BYTES = 2**20
+"""The reserve has room for this, so counters always travel."""
+
+
+def check_memory(terms: Terms, plan: Plan, loaded: Snapshot | None = None) -> None:
+    """Raise UsageError unless the trained values fit. loaded: the hub's own checkpoint.
+
+    A restart may use up the reserve, so that a model that has just fitted is accepted again.
+    """
+    needed = _working_bytes(terms, plan)
+    if loaded is None:
+        needed += _reserve_bytes(terms)
+    available = _available_bytes(loaded)
+    if needed > available:
+        raise UsageError(
+            f"the model's {terms.size:,} trained values need {needed / 1e6:,.0f} MB of memory, and "
+            f"the hub has {available / 1e6:,.0f} MB; give it more, or train fewer values"
+        )
+
+
+def room_for_carried(terms: Terms, plan: Plan, loaded: Snapshot | None) -> float:
+    """The most bytes that a hub fetches beside the model (model/carried.py)."""
+    spare = _available_bytes(loaded) - _working_bytes(terms, plan) - _reserve_bytes(terms)
+    return max(LEAST_CARRIED_BYTES, spare / COPIES_OF_CARRIED)
+
+
+def _working_bytes(terms: Terms, plan: Plan) -> int:
+    copies = COPIES
+    if plan.has_momentum:
+        copies += COPIES_FOR_MOMENTUM
+    if terms.fragments == 1:
+        copies += COPIES_WITHOUT_FRAGMENTS
+    return copies * WORD_BYTES * terms.size
+
+
+def _reserve_bytes(terms: Terms) -> int:
+    wanted = LEAST_RESERVE_BYTES + COPIES_IN_RESERVE * WORD_BYTES * terms.size
+    return min(wanted, MOST_RESERVE_BYTES)
+
+
+def _available_bytes(loaded: Snapshot | None) -> float:
+    """As before the checkpoint was loaded."""
+    available = memory.available_bytes()
+    if loaded is not None:
+        available += sum(vector.nbytes for vector in (*loaded.fragments, *loaded.momentum))
+        available += len(loaded.carried)
+    return available

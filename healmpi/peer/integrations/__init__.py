@@ -1,0 +1,1 @@
+"""Peers inside DDP, FSDP, Lightning and the Hugging Face Trainer."""

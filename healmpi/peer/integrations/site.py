@@ -1,0 +1,254 @@
+"""A peer that consists of the ranks of a torch process group (docs/sites.md).
+
+Only the first rank has a Membership. It gives the others orders (peer/integrations/sites/orders.py), so all
+change their model in the same call. Each call ends with its Status, which all ranks then show.
+
+A step in which nothing is due costs one small broadcast. Waiting for the team may take longer than
+the group's timeout. An error of the first rank's peer, such as a refusal, is raised on all ranks.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import secrets
+import threading
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, cast
+
+import numpy as np
+
+from healmpi.learning.privacy.options import NONE, SAMPLE
+from healmpi.peer.integrations.sites.orders import Orders, SiteModel
+from healmpi.peer.integrations.sites.ranks import Ranks
+from healmpi.peer.integrations.sites.replicas import Replicas
+from healmpi.peer.integrations.sites.rescue import ShardGiver, gather
+from healmpi.peer.integrations.sites.spread import spread_of
+from healmpi.peer.options import Plan
+from healmpi.peer.session import Arguments, Membership, Status
+from healmpi.peer.shutdown import FAREWELL, NAP_S, NEEDED_STEP_S, SAVING_S
+from healmpi.peer.status import TeamStatus
+from healmpi.peer.training.last_steps import Access
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.samples import count_of, needs_samples
+from healmpi.settings import UsageError
+
+LATE_SIGNAL_S = 5.0
+"""How long a rank waits for its own signal after the first rank's farewell."""
+
+
+class Site:
+    """Has the methods of a Membership. Only the first rank's plan and arguments count.
+
+    All ranks call `step`, `close`, and `global_model` before that, together. Raises UsageError.
+    """
+
+    def __init__(
+        self,
+        module: Any,
+        group: Any,
+        read_plan: Callable[[], Plan],
+        given: Arguments,
+        team: Mapping[str, str] | None = None,
+    ):
+        self._ranks = Ranks(group)
+        self._orders = Orders(self._ranks)
+        self._membership: Membership | None = None
+        self._giver: ShardGiver | None = None
+        self._process = os.getpid()
+        self._last_model: np.ndarray | None = None
+        self.is_open = True
+        self.farewells = 0
+        self._steps = 0
+        self._finished_steps = 0
+        self._in_step = threading.Lock()
+        self._is_seen_off = threading.Event()
+        terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
+        self.unit: str = terms["unit"]
+        self.needs_samples: bool = terms["needs_samples"]
+        self._spread = spread_of(module, terms["local"], self._ranks, team)
+        self._orders.spread = self._spread
+        self._model = SiteModel(self._spread, self._orders)
+        try:
+            self._together("Peer(...)", lambda: self._join(given, terms["prefix"]), may_wait=True)
+        except BaseException:
+            self.leave()
+            raise
+        FAREWELL.add(self)
+        if self._membership is not None:
+            FAREWELL.remove(self._membership)
+        elif self.unit == NONE:  # whoever reaches the group's store can read the shards there
+            self._offer_shard(terms["prefix"])
+
+    def _offer_shard(self, prefix: str) -> None:
+        spread = self._spread
+        if not isinstance(spread, Replicas) and self._ranks.rank in spread.senders():
+            self._giver = ShardGiver(spread, self._ranks, prefix)
+            atexit.register(self.leave)
+
+    def _terms(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
+        """What the other ranks must know of the options."""
+        if given.are_ranks:
+            why = "expected HOST:PORT at which other peers reach the first rank of process_group"
+            raise UsageError("listen", None, f"{why}, or else `join`")
+        self._plan = read_plan()
+        config = self._plan.config
+        if config.privacy.unit == SAMPLE:
+            why = "the ranks of a process_group add up gradients that are not clipped"
+            raise UsageError("privacy.unit", SAMPLE, f"{why}; expected 'node', or a Peer for each")
+        return {
+            "local": config.model.local,
+            "unit": config.privacy.unit,
+            "needs_samples": needs_samples(config),
+            "prefix": f"healmpi/{secrets.token_hex(8)}",  # of its keys in the group's store
+        }
+
+    def _join(self, given: Arguments, prefix: str) -> None:
+        spread = self._spread
+
+        def read() -> np.ndarray | None:
+            if isinstance(spread, Replicas):
+                return spread.own.read()
+            if self.unit != NONE:
+                raise UsageError("the shards of a private site are gathered only in peer.step()")
+            return gather(spread, self._ranks, prefix, self._finished_steps)
+
+        access = Access(
+            spread.own, read, is_site=True, has_lost_rank=lambda: self._orders.has_lost_rank
+        )
+        self._membership = Membership(cast(BorrowedModel, self._model), self._plan, given, access)
+
+    @property
+    def _first(self) -> Membership:
+        assert self._membership is not None
+        return self._membership
+
+    def _together(self, call: str, work: Callable[[], None], may_wait: bool = False) -> None:
+        def with_status() -> Status:
+            work()
+            status = self._first.status
+            # Each rank adds the steps itself, since only a status that has changed is broadcast.
+            return status._replace(progress=status.progress - self._steps)
+
+        status = Status(*self._orders.together(call, with_status, may_wait))
+        self.status = status._replace(
+            members=tuple(status.members), progress=status.progress + self._steps
+        )
+        if status.farewells != self.farewells:
+            self.farewells = status.farewells
+            self._is_seen_off.set()
+
+    def see_off(self, ends: bool) -> None:
+        """See shutdown.py. If a step comes soon, the signal goes on at its end, on all ranks."""
+        if self._membership is None:
+            if not self._is_seen_off.wait(NEEDED_STEP_S) and self._giver:
+                self._giver.give()
+        else:
+            self._membership.see_off(ends)
+        # A handler may end the process or use the group, so it must not come between two orders.
+        if self._in_step.acquire(timeout=SAVING_S):
+            self._in_step.release()
+        self._is_seen_off.clear()
+
+    def team_status(self) -> TeamStatus:
+        if self._membership is None:
+            raise UsageError("only the first rank of process_group knows the status of the team")
+        return self._membership.team_status()
+
+    def step(self, samples: Any) -> None:
+        total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
+        self._steps += 1
+        with self._in_step, self._giver.stepping() if self._giver else contextlib.nullcontext():
+            self._together("step()", lambda: self._first.step(total))
+            self._finished_steps += 1
+        if self._is_seen_off.is_set():
+            self._await_signal()
+
+    def _await_signal(self) -> None:
+        """The first rank's handler may be what sends it, as Lightning's is."""
+        deadline = time.monotonic() + LATE_SIGNAL_S
+        while self._is_seen_off.is_set() and time.monotonic() < deadline:
+            time.sleep(NAP_S)
+        self._is_seen_off.clear()
+
+    def _sum_of(self, samples: Any) -> int:
+        """If one rank has no proper number, all raise."""
+        try:
+            count = count_of(samples, is_needed=True)
+        except UsageError:
+            self._ranks.sum(np.array([0, 1]))
+            raise
+        total, refusals = self._ranks.sum(np.array([count, 0]))
+        if refusals:
+            raise UsageError(
+                "another rank of process_group has given peer.step no proper `samples`"
+            )
+        return int(total)
+
+    def record(self, figures: Mapping[bytes, float]) -> None:
+        if self._membership is not None:
+            self._membership.record(figures)
+
+    def global_model(self) -> Any:
+        if not isinstance(self._spread, Replicas):
+            raise UsageError(
+                "global_model() cannot copy a sharded model. After close(), the model itself has "
+                "the last average"
+            )
+        own = self._spread.own
+        if self.is_open:
+            self._together("global_model()", lambda: None)
+            return own.copy_with(self._common())
+        if self._membership is not None:
+            return own.copy_with(self._membership.common)
+        if self._last_model is None:
+            raise UsageError("this Peer has left after an error; only rank 0 has the last average")
+        return own.copy_with(self._last_model)
+
+    def _common(self) -> np.ndarray:
+        is_first = self._ranks.is_first
+        vector = self._first.common if is_first else np.empty(self._spread.size, np.float32)
+        self._ranks.broadcast(vector)
+        return vector
+
+    def close(self) -> None:
+        if not self.is_open:
+            return
+        try:
+            self._together("close()", lambda: None)  # a rank with more steps is told so here
+            if not isinstance(self._spread, Replicas):
+                self._spread.renew_digests()
+            self._together("close()", self._finish, may_wait=True)
+            if self._giver:
+                self._giver.close()
+            if isinstance(self._spread, Replicas):
+                common = self._common()  # so that each rank can save it without the others
+                self._last_model = None if self._ranks.is_first else common
+            self._ranks.conclude()
+        finally:
+            self.leave()
+
+    def _finish(self) -> None:
+        self._first.close()
+        # Each rank's last forward pass has changed its buffers in another way.
+        model = self._model
+        start = model.size - model.buffers
+        model.load(model.read((start, model.size)), exactly=True, start=start)
+        model.load_carried(model.carried())
+
+    def leave(self) -> None:
+        """It uses no collective, since the other ranks may be anywhere after an exception."""
+        self.is_open = False
+        if self._giver and os.getpid() == self._process:
+            atexit.unregister(self.leave)
+            with FAREWELL.children.ignored():
+                self._giver.give()
+                self._giver.close()
+        if self._membership is None:
+            self._is_seen_off.set()
+            self._spread.close()
+        else:
+            self._membership.leave()
+        FAREWELL.remove(self)

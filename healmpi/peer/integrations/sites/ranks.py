@@ -1,0 +1,179 @@
+"""The ranks of the user's process group, and what they send each other.
+
+Each wait ends at the group's own timeout, or when a rank's process ends; torch raises then.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import torch
+from torch import distributed, nn
+
+from healmpi.peer.training.model.shard_parts import is_dtensor
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+PIECE_VALUES = 2**22
+"""An array travels in pieces of at most so many values, since each may need a copy on a GPU."""
+
+WITH_GROUP = "process_group=torch.distributed.group.WORLD, or the group that trains the model"
+
+
+class Ranks:
+    """A process group. Arrays are flat, and lie in host memory. Raises UsageError.
+
+    - rank, count: this process's number in the group, and the size of the group
+    - numbers: those of the group's ranks in the default group
+    """
+
+    def __init__(self, group: Any):
+        if not (distributed.is_available() and isinstance(group, distributed.ProcessGroup)):
+            raise UsageError(
+                "process_group",
+                group,
+                "expected a torch process group of which this rank is a member, such as "
+                "torch.distributed.group.WORLD",
+            )
+        try:
+            self.numbers = distributed.get_process_group_ranks(group)
+        except KeyError:
+            raise UsageError("process_group has been destroyed; expected one that works") from None
+        self._group = group
+        self.rank = group.rank()
+        self.count = group.size()
+        self._last_work: Any = None
+        self._device = device_for(distributed.get_backend_config(group))
+
+    @property
+    def is_first(self) -> bool:
+        return self.rank == 0
+
+    @property
+    def store(self) -> Any:
+        """The keys and values through which the ranks have found each other."""
+        return self._group.get_group_store()
+
+    def broadcast(self, array: np.ndarray, sender: int = 0) -> None:
+        """Fill the array of each rank with the sender's."""
+        for piece in _pieces(array):
+            tensor = self._tensor_of(piece)
+            distributed.broadcast(tensor, self.numbers[sender], self._group)
+            if self.rank != sender:
+                _store(tensor, piece)
+
+    def broadcast_bytes(self, data: bytes, sender: int = 0) -> bytes:
+        """The sender's data."""
+        length = np.array([len(data)], np.int64)
+        self.broadcast(length, sender)
+        if self.rank == sender:
+            self.broadcast(np.frombuffer(data, np.uint8), sender)
+            return data
+        octets = np.empty(length[0], np.uint8)
+        self.broadcast(octets, sender)
+        return octets.tobytes()
+
+    def exchange(self, value: Any) -> list[Any]:
+        """The value of each rank, as JSON has it."""
+        data = json.dumps(value).encode()
+        return [json.loads(self.broadcast_bytes(data, sender)) for sender in range(self.count)]
+
+    def sum(self, array: np.ndarray) -> np.ndarray:
+        tensor = torch.tensor(array, device=self._device)
+        distributed.all_reduce(tensor, group=self._group)
+        return tensor.cpu().numpy()
+
+    def conclude(self) -> None:
+        """Wait for all ranks. The process may end right after this.
+
+        gloo's threads need the interpreter to free the tensors of a collective, and abort the
+        process if it is ending. They free the earlier ones during this wait, and never this one.
+        """
+        tensor = torch.zeros(1, device=self._device)
+        self._last_work = distributed.all_reduce(tensor, group=self._group, async_op=True)
+        self._last_work.wait()
+
+    def send(self, array: np.ndarray, receiver: int) -> None:
+        for piece in _pieces(array):
+            distributed.send(self._tensor_of(piece), self.numbers[receiver], self._group)
+
+    def receive(self, length: int, sender: int) -> np.ndarray:
+        """So many float32 values."""
+        array = np.empty(length, np.float32)
+        for piece in _pieces(array):
+            tensor = self._tensor_of(piece)
+            distributed.recv(tensor, self.numbers[sender], self._group)
+            _store(tensor, piece)
+        return array
+
+    def _tensor_of(self, piece: np.ndarray) -> torch.Tensor:
+        # torch warns of an array that is read-only.
+        return torch.from_numpy(piece if piece.flags.writeable else piece.copy()).to(self._device)
+
+
+def _pieces(array: np.ndarray) -> Iterator[np.ndarray]:
+    return (array[start : start + PIECE_VALUES] for start in range(0, len(array), PIECE_VALUES))
+
+
+def _store(tensor: torch.Tensor, piece: np.ndarray) -> None:
+    if tensor.device.type != "cpu":  # otherwise they share their memory
+        torch.from_numpy(piece).copy_(tensor)
+
+
+def device_for(backends: str) -> torch.device:
+    """Where a group needs its tensors. backends: such as "cpu:gloo,cuda:nccl"."""
+    kinds = [pair.partition(":")[0] for pair in backends.split(",")]
+    if "cpu" in kinds:
+        return torch.device("cpu")
+    return torch.device(kinds[0], torch.get_device_module(kinds[0]).current_device())
+
+
+def default_group(model: nn.Module) -> Any:
+    """The group of all ranks, or None if this process trains the model alone."""
+    if not (distributed.is_available() and distributed.is_initialized()):
+        return None
+    is_alone = distributed.get_world_size() == 1 and not is_sharded(model)
+    return None if is_alone else distributed.group.WORLD
+
+
+def is_sharded(model: nn.Module) -> bool:
+    """Whether it has parameters of the type DTensor. A forward pass hides those of FSDP."""
+    has_dtensors = any(map(is_dtensor, model.parameters()))
+    kinds = {kind.__name__ for layer in model.modules() for kind in type(layer).__mro__}
+    return has_dtensors or "FSDPModule" in kinds
+
+
+def ranks_of_replicas(model: nn.Module) -> set[int]:
+    """The ranks of each DistributedDataParallel in the model, by their default numbers."""
+    return {
+        number
+        for layer in model.modules()
+        if isinstance(layer, nn.parallel.DistributedDataParallel)
+        for number in distributed.get_process_group_ranks(layer.process_group)
+    }
+
+
+def check_alone(model: Any) -> None:
+    """For a Peer without a process group: refuse a sharded model, and warn of replicas."""
+    if not isinstance(model, nn.Module):
+        return
+    if is_sharded(model):
+        why = f"it is sharded; make the Peer on every rank, with {WITH_GROUP}"
+        raise UsageError("model", type(model).__name__, why)
+    for layer in model.modules():
+        if isinstance(layer, nn.parallel.DistributedDataParallel):
+            count = layer.process_group.size()
+            if count > 1:
+                LOG.warning(
+                    "this model is one of %d replicas of DistributedDataParallel, and they will "
+                    "drift apart, since an average changes only this one. Make the Peer on every "
+                    "rank, with %s",
+                    count,
+                    WITH_GROUP,
+                )
+                return

@@ -1,0 +1,129 @@
+"""Gathers a sharded model when no further step comes, as after an exception.
+
+The ranks may then be anywhere, also in a collective that never ends. So their shards travel through
+the store of the process group. A rank puts its shard there when it ends, or when the first one asks.
+The keys have the count of steps, so shards of different steps are never mixed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from healmpi.peer.integrations.sites.ranks import Ranks
+from healmpi.peer.training.model.trained import TrainedWeights
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.peer.integrations.sites.shards import Shards
+
+PIECE_VALUES = 2**20
+"""torch's store takes at most 8 MB at a time."""
+
+LOOK_S = 1.0
+"""How often a rank looks whether the first one asks."""
+
+PIECE_S = 8.0
+"""Longest wait for each next piece."""
+
+NAP_S = 0.01
+
+
+class ShardGiver:
+    """The part of a further rank. prefix: of the site's keys."""
+
+    def __init__(self, shards: Shards, ranks: Ranks, prefix: str):
+        self._shards = shards
+        self._ranks = ranks
+        self._prefix = prefix
+        self._trained = TrainedWeights(shards.own)
+        self._steps = 0  # those that this rank has finished
+        self._given_steps = 0
+        self._giving = threading.Lock()
+        self._is_closed = threading.Event()
+        self._thread = threading.Thread(target=self._listen, name="healmpi.Peer shard", daemon=True)
+        self._thread.start()
+
+    @contextlib.contextmanager
+    def stepping(self) -> Iterator[None]:
+        """Surrounds this rank's part in `peer.step()`."""
+        self._trained.note_step()
+        try:
+            yield
+        except BaseException:
+            self._is_closed.set()  # it may have loaded half of an average
+            raise
+        self._trained.accept()
+        self._steps += 1
+
+    def _listen(self) -> None:
+        with contextlib.suppress(RuntimeError):  # the store has ended
+            while not self._is_closed.wait(LOOK_S):
+                if self._ranks.store.check([_question(self._prefix, self._steps)]):
+                    self.give()
+
+    def give(self) -> None:
+        """If this fails, the first rank reports the lost steps."""
+        with self._giving, contextlib.suppress(RuntimeError, UsageError):
+            steps = self._steps
+            if steps == self._given_steps or self._is_closed.is_set():
+                return
+            own = self._shards.own
+            for start in range(0, own.size, PIECE_VALUES):
+                was_trained = self._trained.are_present()
+                piece = own.read((start, min(own.size, start + PIECE_VALUES)))
+                if not (was_trained and self._trained.are_present()):
+                    return
+                key = _piece_key(self._prefix, steps, self._ranks.rank, start)
+                self._ranks.store.set(key, piece.tobytes())
+            self._given_steps = steps
+
+    def close(self) -> None:
+        self._is_closed.set()
+        self._thread.join(PIECE_S)
+
+
+def gather(shards: Shards, ranks: Ranks, prefix: str, steps: int) -> np.ndarray | None:
+    """On the first rank, the whole model after so many steps; None if a shard is missing."""
+    whole = 0, shards.size
+    vector = np.empty(shards.size, np.float32)
+    own_part = shards.own.read()
+    try:
+        ranks.store.set(_question(prefix, steps), b"")
+        for sender in shards.senders():
+            _, size = shards.holdings[sender].own_span(whole)
+            part = np.empty(size, np.float32)
+            for start in range(0, size, PIECE_VALUES):
+                key = _piece_key(prefix, steps, sender, start)
+                part[start : start + PIECE_VALUES] = _take(ranks, key)
+            shards.holdings[sender].put(part, vector, 0)
+    except (RuntimeError, TimeoutError):
+        return None
+    shards.holdings[0].put(own_part, vector, 0)  # last, since its buffers count
+    vector.flags.writeable = False
+    return vector
+
+
+def _take(ranks: Ranks, key: str) -> np.ndarray:
+    """The store's own wait would hold up all its other users in this process."""
+    deadline = time.monotonic() + PIECE_S
+    while not ranks.store.check([key]):
+        if time.monotonic() >= deadline:
+            raise TimeoutError
+        time.sleep(NAP_S)
+    piece = np.frombuffer(ranks.store.get(key), np.float32)
+    ranks.store.delete_key(key)
+    return piece
+
+
+def _question(prefix: str, steps: int) -> str:
+    return f"{prefix}/{steps}/wanted"
+
+
+def _piece_key(prefix: str, steps: int, rank: int, start: int) -> str:
+    return f"{prefix}/{steps}/{rank}/{start}"

@@ -1,0 +1,72 @@
+"""Finds out how a model is spread over the ranks of a process group, and whether they agree.
+
+Replicas and Shards both have the attributes of a BorrowedModel of the whole model, and those of its
+methods that send nothing: `after_step`, `close`, `ease_in`, `load_carried`, and the four for
+another thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from torch import nn
+
+from healmpi.peer.integrations.sites.ranks import Ranks, is_sharded, ranks_of_replicas
+from healmpi.peer.integrations.sites.replicas import Replicas
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.peer.integrations.sites.shards import Shards
+
+
+def spread_of(
+    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None = None
+) -> Replicas | Shards:
+    """All ranks call this together. If one refuses its model, all raise UsageError."""
+    try:
+        spread = _of_this_rank(module, local, ranks, team)
+    except UsageError as error:
+        ranks.exchange({"refusal": str(error)})
+        raise
+    own = spread.description() | {
+        "the kind of the model": type(spread).__name__.lower(),
+        "the order of the tensors": ", ".join(spread.places),
+    }
+    _check_agreement(ranks.exchange({"description": own}))
+    if not isinstance(spread, Replicas):
+        spread.meet()
+    return spread
+
+
+def _of_this_rank(
+    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None
+) -> Replicas | Shards:
+    if isinstance(module, nn.Module) and is_sharded(module):
+        from healmpi.peer.integrations.sites.shards import Shards  # its imports take a second
+
+        return Shards(module, local, ranks, team)
+    own = BorrowedModel(module, local, team)
+    of_ddp = ranks_of_replicas(module)
+    if of_ddp and of_ddp != set(ranks.numbers):
+        why = f"expected the ranks of the model's DistributedDataParallel, {sorted(of_ddp)}"
+        raise UsageError("process_group", ranks.numbers, why)
+    return Replicas(own, ranks)
+
+
+def _check_agreement(reports: list[dict[str, Any]]) -> None:
+    for rank, report in enumerate(reports):
+        if "refusal" in report:
+            raise UsageError(f"on rank {rank} of process_group, {report['refusal']}")
+    first = reports[0]["description"]
+    for rank, report in enumerate(reports):
+        other = report["description"]
+        shapes_first = sorted(first | other, key=lambda name: not name.startswith("the shape"))
+        for name in shapes_first:
+            if first.get(name) != other.get(name):
+                raise UsageError(
+                    f"the ranks of process_group must have the same model, but {name} is "
+                    f"{first.get(name, 'missing')} on rank 0 and {other.get(name, 'missing')} "
+                    f"on rank {rank}"
+                )

@@ -1,0 +1,1 @@
+"""Differential privacy for the user's training loop."""

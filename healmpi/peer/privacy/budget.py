@@ -1,0 +1,141 @@
+"""What a private peer has spent and may still spend, and the file that keeps it over restarts."""
+
+from __future__ import annotations
+
+import bisect
+import json
+import math
+import os
+from pathlib import Path
+
+from healmpi.files.nesting import parse_json
+from healmpi.learning.privacy.accounting import Spending, epsilon_of, noise_for
+from healmpi.learning.privacy.options import PrivacySettings
+from healmpi.results.whole_files import write_whole
+from healmpi.settings import UsageError
+
+FORMAT = "healmpi spent 1"
+
+
+class Budget:
+    """Counts the uses of the Gaussian mechanism. Its methods raise UsageError.
+
+    - uses: how many of them make one training. The file is written for so many in advance, so it
+      is never behind what has happened
+    - left: how many more are allowed, once `plan` has been called
+    """
+
+    def __init__(self, settings: PrivacySettings, uses: int, path: Path | None):
+        self._settings = settings
+        self._uses = uses
+        self._path = path
+        self._stored = self._read()
+        self._earlier = {} if self._stored is None else self._parse(self._stored)
+        self._noise = 0.0
+        self._rate = 0.0
+        self._made = 0
+        self._written = 0
+        self.left = math.inf
+        self._write(0)
+
+    @property
+    def epsilon(self) -> float:
+        return self._epsilon(self._made)
+
+    def plan(self, rate: float) -> float:
+        """The noise for uses in which a unit takes part with this probability."""
+        settings = self._settings
+        planned = self._settings.trainings * self._uses
+        self._noise = noise_for(settings, rate, planned)
+        self._rate = rate
+        if settings.epsilon:
+            rest = max(0, planned - self._earlier.get((self._noise, rate), 0))
+            self.left = rest
+            if self._epsilon(rest) > settings.epsilon:  # earlier lives had other options
+                counts = range(1, rest + 1)
+                self.left = bisect.bisect_right(counts, settings.epsilon, key=self._epsilon)
+        return self._noise
+
+    def require(self) -> None:
+        """Raise if nothing is left."""
+        if not self.left:
+            raise UsageError(
+                f"the privacy budget is used up: this peer has spent {self.epsilon:.4g} of "
+                f"privacy.epsilon = {self._settings.epsilon:g}, and learns no more. "
+                "End your loop when `peer.has_budget` is false"
+            )
+
+    def spend(self) -> None:
+        """Count one use. Call this before it."""
+        self.require()
+        if self._made >= self._written:
+            self._write(self._made + int(min(self._uses, self.left)))
+        self._made += 1
+        self.left -= 1
+
+    def close(self) -> None:
+        """Take back what was written in advance."""
+        if self._written > self._made:
+            self._write(self._made)
+
+    def _history(self, more: int) -> list[Spending]:
+        counts = dict(self._earlier)
+        kind = (self._noise, self._rate)
+        counts[kind] = counts.get(kind, 0) + more
+        return [Spending(noise, rate, steps) for (noise, rate), steps in counts.items() if steps]
+
+    def _epsilon(self, more: int) -> float:
+        return epsilon_of(self._history(more), self._settings.delta)
+
+    # The file.
+
+    def _refusal(self, why: str) -> UsageError:
+        return UsageError("spent", str(self._path), why)
+
+    def _read(self) -> bytes | None:
+        try:
+            return self._path.read_bytes() if self._path else None
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise self._refusal(f"it cannot be read ({error.strerror})") from None
+
+    def _parse(self, data: bytes) -> dict[tuple[float, float], int]:
+        try:
+            stored = parse_json(data)
+            unit = stored["unit"]
+            uses = [Spending(**fields) for fields in stored["uses"]]
+            counts = {(use.noise, use.rate): use.steps for use in uses}
+            are_distinct = len(counts) == len(uses)
+            is_sound = stored["format"] == FORMAT and are_distinct and all(map(_is_possible, uses))
+        except (ValueError, KeyError, TypeError):
+            is_sound = False
+        if not is_sound:
+            raise self._refusal("it is damaged, or no Peer has written it; expected a new name")
+        if counts and unit != self._settings.unit:
+            raise self._refusal(f"it counts for privacy.unit = {unit!r}; expected the same unit")
+        return counts
+
+    def _write(self, count: int) -> None:
+        if self._path is not None:
+            if self._read() != self._stored:
+                raise self._refusal("something else has changed it; expected one for each peer")
+            uses = [use._asdict() for use in self._history(count)]
+            fields = {"format": FORMAT, "unit": self._settings.unit, "uses": uses}
+            data = json.dumps(fields).encode()
+            try:
+                write_whole(self._path, data)
+                self._stored = data
+                folder = os.open(self._path.parent, os.O_RDONLY)
+                try:
+                    os.fsync(folder)  # or a power failure could bring back the earlier file
+                finally:
+                    os.close(folder)
+            except OSError as error:
+                raise self._refusal(f"it cannot be written ({error.strerror})") from None
+        self._written = count
+
+
+def _is_possible(use: Spending) -> bool:
+    has_steps = type(use.steps) is int and use.steps > 0
+    return 0 < use.noise < math.inf and 0 < use.rate <= 1 and has_steps

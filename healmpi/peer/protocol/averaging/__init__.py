@@ -1,0 +1,1 @@
+"""The rounds in which a team averages its models."""

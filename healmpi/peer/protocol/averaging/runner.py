@@ -1,0 +1,309 @@
+"""What both ways of averaging have in common: cycles, rounds, and a peer that is alone.
+
+Cycles are counted by each peer for itself, from the count of the peer through which it has joined.
+A peer that is alone has no node: its own model is the common one, until it meets another peer.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi import streams
+from healmpi.algorithms.averaging import Counts
+from healmpi.clocks import waits
+from healmpi.messages import Message
+from healmpi.node import Overlay, Setup
+from healmpi.node.lineage import Lineage
+from healmpi.node.pace import Pace
+from healmpi.overlay.topology import Start
+from healmpi.peer.event_log import Diary
+from healmpi.peer.options import Plan
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.protocol.shared_state import Desk, Handover, Offer, Turn
+from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
+
+AWAY = 2 * TICKS_IN_S
+"""A peer that is this late for a cycle was frozen. Its node is told of the cycles that it missed."""
+
+LONG = 60 * TICKS_IN_S
+"""After this time without an average, a peer that trains warns. The time then doubles."""
+
+SEED_BITS = 31
+"""Peers share no seed, so each draws its own from the system."""
+
+
+class Surroundings(NamedTuple):
+    """What a runner needs of its peer.
+
+    - node: its id
+    - send: takes a message for another peer, and the `part` of its envelope
+    - effort: returns the ticks of processor time that the thread and the post have used so far
+    - duty: see overlay/roster/leader.py
+    """
+
+    plan: Plan
+    layout: Layout
+    node: int
+    desk: Desk
+    send: Callable[[Message, int], None]
+    effort: Callable[[], int]
+    diary: Diary | None
+    duty: int
+
+
+class Standing(NamedTuple):
+    """Where a team stands when a peer enters it. A founder begins in cycle 0. team: see shared_state.py."""
+
+    team: int
+    fragments: Sequence[np.ndarray]
+    momentum: Sequence[np.ndarray]
+    cycle: int
+    round: int
+
+
+Arrival = tuple[int, Message]
+"""A message, after the `part` of its envelope."""
+
+
+class Runner:
+    """One peer's averaging in one team. Times are ticks.
+
+    - common: the fragments of the last common model
+    - momentum: those of the outer momentum of an exact round, if any. They change in place
+    - round: the number of averages that the team has made
+    - averaged_at: when it has last had one
+    - callers: the ids of the live peers that only dial out. The member sets them
+    - heard_round, heard_cycle: the largest ones of other peers
+    - has_finished: whether the loop has made its last hand-over
+    """
+
+    def __init__(self, around: Surroundings, standing: Standing, period: int, now: int):
+        self._around = around
+        self._team = standing.team
+        self.common = [*standing.fragments]
+        self.momentum = [*standing.momentum]
+        self.averaged_at: int | None = None
+        self.callers: Sequence[int] = ()
+        self.cycle = standing.cycle
+        self.round = standing.round
+        self.heard_round = 0
+        self.heard_cycle = 0
+        self.has_finished = False
+        self._joins = self.cycle > 0
+        self._period = period
+        self._next_cycle = now
+        self._serial = 0
+        self._serials = [0] * len(self.common)  # by fragment
+        self._waiting_since: int | None = None  # of the first hand-over after the last average
+        self._long = LONG
+        around.desk.offers = [Offer(self._team, 0, values) for values in self.common]
+
+    # For the member. The user's thread may read `common`, `is_hub` and `round`.
+
+    @property
+    def has_company(self) -> bool:
+        """Whether it has a node."""
+        raise NotImplementedError
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether steps that the loop makes now would be averaged without delay."""
+        return True
+
+    @property
+    def is_hub(self) -> bool:
+        raise NotImplementedError
+
+    @property
+    def leads(self) -> bool:
+        return False
+
+    @property
+    def view(self) -> Sequence[int]:
+        """The ids that its node knows."""
+        raise NotImplementedError
+
+    def set_view(self, view: Sequence[int]) -> None:
+        raise NotImplementedError
+
+    @property
+    def wake(self) -> int:
+        """When `run` must be called even if nothing arrives."""
+        raise NotImplementedError
+
+    @property
+    def patience(self) -> int:
+        """How long a message and its answer may take."""
+        raise NotImplementedError
+
+    def work(self, now: int) -> int:
+        """How long others must wait for this peer's part in a round; 0: it has none."""
+        raise NotImplementedError
+
+    @property
+    def lag(self) -> int:
+        """How long its answers have lately been under way; 0: unknown."""
+        return 0
+
+    def adapt(self, now: int, live: Sequence[Contact]) -> None:
+        """Wait as long as the live peers need."""
+        raise NotImplementedError
+
+    def meet(self, known: Sequence[int], now: int) -> None:
+        """Create the node, since there are other peers."""
+        raise NotImplementedError
+
+    def part(self, now: int) -> None:
+        """Drop the node, since no other peer is left."""
+        raise NotImplementedError
+
+    def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
+        """Begin a cycle if it is time, and handle messages and deadlines."""
+        raise NotImplementedError
+
+    def trained(self, handover: Handover, now: int) -> None:
+        """Take the loop's steps. Subclasses call this first."""
+        index = handover.fragment
+        self._serial = handover.serial
+        self._serials[index] = handover.serial
+        self.has_finished = handover.linger is not None
+        if self._waiting_since is None:
+            self._waiting_since = now
+        if diary := self._around.diary:
+            steps = handover.steps if index == 0 else 0  # they count once for all fragments
+            diary.trained(handover.values, steps, index)
+        if not self.has_company:
+            self.common[index] = handover.values
+            self._compare(handover.values, index)
+            if index == len(self.common) - 1:
+                self._record(is_average=False)
+
+    def warn_of_silence(self, now: int, others: int) -> None:
+        """Warn if the loop's steps have not been averaged for long. others: the live ones."""
+        since = self._waiting_since
+        if since is not None and now - since >= self._long + self.patience:
+            self._long = 2 * (now - since)
+            cause = (
+                f"although this peer is connected to {others} others; check the links and firewalls"
+                if others
+                else "since this peer has no other; it trains alone"
+            )
+            LOG.warning("no average for %.0f s, %s", (now - since) / TICKS_IN_S, cause)
+
+    # For final_agreement.py.
+
+    @property
+    def hubs(self) -> Sequence[int]:
+        """The peers without which it cannot know that its model is the last one."""
+        return ()
+
+    @property
+    def has_delivered(self) -> bool:
+        """Whether the common model is known to contain all hand-overs."""
+        raise NotImplementedError
+
+    @property
+    def heard_at(self) -> int:
+        """When the common model last changed, if that shows that the end draws near."""
+        return 0
+
+    @property
+    def versions(self) -> list[int]:
+        """Those of the slices of `common`, if it has any."""
+        return []
+
+    def conclude(self, now: int) -> str:
+        """All known peers have finished. Returns a text that is equal in all once they may leave.
+
+        It is '' until there is one.
+        """
+        raise NotImplementedError
+
+    def last_values(self) -> list[np.ndarray]:
+        """The common model, with the hand-overs that it is known to lack."""
+        return [*self.common]
+
+    def offer_last(self) -> None:
+        """Leave the model with which the loop ends on the desk."""
+
+    # For subclasses.
+
+    def _works(self, now: int, live: Sequence[Contact]) -> list[int]:
+        """Those of the peers that train."""
+        works = [self.work(now), *(contact.work for contact in live)]
+        return [work for work in works if work]
+
+    def _hop(self, round_trips: Sequence[int]) -> int:
+        slack = waits.given_slack(self._around.plan.config.clock)
+        return slack + waits.way_of(max(round_trips, default=0))
+
+    def _begins_cycle(self, now: int) -> bool:
+        """Count the next cycle if it is time."""
+        late = now - self._next_cycle
+        if late < 0:
+            return False
+        missed = max(1, late // self._period) if late > AWAY else 0
+        self.cycle += 1 + missed
+        made_up = late if late < self._period / 2 else 0
+        self._next_cycle = now + self._period - made_up
+        return True
+
+    def _start(self, known: Sequence[int]) -> Start:
+        rng = streams.picker(secrets.randbits(SEED_BITS), "overlay")
+        return Start(self._around.node, sorted(known), self.cycle + 1, rng)
+
+    def _setup(
+        self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace, index: int = 0
+    ) -> Setup:
+        """model: the values of the fragment with this index."""
+        plan = self._around.plan
+        layout = self._around.layout
+        node = self._around.node
+        return Setup(
+            node,
+            plan.config.run.nodes,
+            settings,
+            overlay,
+            model,
+            streams.picker(secrets.randbits(SEED_BITS), "learning"),
+            plan.config.chosen.average.at(node, Counts()),
+            pace=pace,
+            joins=self._joins,
+            buffers=len(model) - layout.trained_in(index),
+            parameters=layout.parameters if len(model) == layout.size else {},
+            lineage=Lineage(counts_steps=False),
+        )
+
+    def _send(self, message: Message) -> None:
+        """Send a message that is about the whole model, or about none."""
+        self._around.send(message, 0)
+
+    def _offer(self, values: np.ndarray, index: int = 0) -> None:
+        self._around.desk.offers[index] = Offer(self._team, self._serials[index], values)
+
+    def _give_turn(self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)) -> None:
+        self._around.desk.turn = Turn(self._team, self._serial, step, kept, fragments)
+
+    def _count_average(self, now: int) -> None:
+        self.averaged_at = now
+        self.round = max(self.round + 1, self.heard_round)
+        self._waiting_since = None
+        self._long = LONG
+
+    def _compare(self, values: np.ndarray, index: int = 0) -> None:
+        """Note for the log with which values a fragment goes on after its round."""
+        if diary := self._around.diary:
+            diary.offered(values, index)
+
+    def _record(self, is_average: bool) -> None:
+        """End a round in the log."""
+        if diary := self._around.diary:
+            diary.ended(self.round, is_average, self.is_hub)

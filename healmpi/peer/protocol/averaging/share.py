@@ -1,0 +1,159 @@
+"""Whether a peer trains, and so with which share its steps enter the team's model.
+
+A peer that trains reports a weight to the leader, and the roster has the sum of all weights. Its
+share is its part of that sum *while it makes its steps*, so a change that arrives late keeps it.
+
+A dead peer keeps its share for the few seconds until the roster drops it.
+"""
+
+from __future__ import annotations
+
+import collections
+import statistics
+from typing import NamedTuple
+
+from healmpi.peer.protocol.shared_state import Desk
+from healmpi.transport.clock import TICKS_IN_S
+
+PAUSE = 10 * TICKS_IN_S
+PAUSE_STEPS = 10
+"""A peer whose model has not changed for this time, and that of so many steps, only watches."""
+
+CONFIRMING_HOPS = 3
+"""A new weight counts when the roster has it and the loop has made a further step, in which other
+peers may have begun too. At the latest it counts after so many hops.
+"""
+
+ELECTING_HOPS = 12
+"""For so long a new leader may not know all peers yet. Meanwhile no share grows."""
+
+TOLERANCE = 0.02
+"""A weight by samples is reported anew when it has changed by this share."""
+
+MEASURED_STEPS = 5
+
+
+class Unconfirmed(NamedTuple):
+    """What a new weight waits for: the sum in the roster and a count of steps, or else a tick."""
+
+    total: int
+    steps: int
+    deadline: int
+
+
+class _Seal(NamedTuple):
+    """Up to a fragment's last change: the time in which the share was known, and its sum over that."""
+
+    time: int
+    sum: float
+
+
+class Share:
+    """Times are ticks. by_samples: the weight is the mean number of samples in a step, and not 1.
+
+    - fragments: their number. Each is sealed at its own time
+    - weight: what the peer reports; 0: it does not train
+    """
+
+    def __init__(self, desk: Desk, by_samples: bool, fragments: int, now: int):
+        self._desk = desk
+        self._by_samples = by_samples
+        self.weight = 0
+        self._unconfirmed: Unconfirmed | None = None
+        self._steps = desk.steps
+        self._stepped_at: int | None = None
+        self._durations = collections.deque[int](maxlen=MEASURED_STEPS)
+        self._active_at: int | None = None  # when the loop last seemed to learn
+        self._has_changed = False  # whether any hand-over has changed the model
+        self._changing = {*range(fragments)}  # all but those whose last hand-over has not
+        self._has_finished = False
+        self._reviewed_at = now
+        self._total = 0
+        self._electing_until = now
+        self._current = 0.0
+        self._time = 0  # in which the share was known
+        self._sum = 0.0  # of the share over this time
+        self._sealed = [_Seal(time=0, sum=0.0)] * fragments
+
+    @property
+    def step_time(self) -> int:
+        """How long a step takes; 0: unknown."""
+        return statistics.median_low(self._durations) if self._durations else 0
+
+    def handed_over(self, now: int, fragment: int, is_empty: bool) -> None:
+        self._count_steps(now)
+        if is_empty:
+            self._changing.discard(fragment)
+        else:
+            self._changing.add(fragment)
+            self._has_changed = True
+            self._active_at = now
+        if not (self._changing or self._has_changed):
+            self._active_at = None
+
+    def finish(self) -> None:
+        self._has_finished = True
+        self._active_at = None
+        self._changing = set()
+
+    def _count_steps(self, now: int) -> None:
+        steps = self._desk.steps
+        if steps == self._steps:
+            return
+        if self._stepped_at is not None:
+            self._durations.append((now - self._stepped_at) // (steps - self._steps))
+        self._steps = steps
+        self._stepped_at = now
+        if self._changing:
+            self._active_at = now
+
+    def leader_changed(self, now: int, hop: int) -> None:
+        if self._total:
+            self._electing_until = now + ELECTING_HOPS * hop
+
+    def review(self, now: int, owes: bool, total: int, hop: int) -> None:
+        """Set `weight`.
+
+        - owes: whether the peer has steps that need a share
+        - total: the sum of the weights in the roster; 0 if there is none
+        """
+        self._count_steps(now)
+        if self._current and not self._has_finished:
+            self._time += now - self._reviewed_at
+            self._sum += self._current * (now - self._reviewed_at)
+        self._reviewed_at = now
+        longest = max(PAUSE, PAUSE_STEPS * max(self._durations, default=0))
+        trains = owes or (self._active_at is not None and now < self._active_at + longest)
+        before = self.weight
+        self.weight = self._weight_in_training() if trains else 0
+        if self.weight and not before:
+            deadline = now + CONFIRMING_HOPS * hop
+            self._unconfirmed = Unconfirmed(total + self.weight, self._steps + 1, deadline)
+        if wanted := self._unconfirmed:
+            is_shown = total >= wanted.total and self._steps >= wanted.steps
+            self._unconfirmed = None if is_shown or now >= wanted.deadline else wanted
+        self._total = max(total, self._total) if now < self._electing_until else total
+        is_confirmed = self.weight and self._unconfirmed is None
+        is_known = is_confirmed and self._total >= self.weight * (1 - 2 * TOLERANCE)
+        self._current = self.weight / max(self.weight, self._total) if is_known else 0.0
+        self._desk.awaits_step = bool(self._changing) and not is_confirmed
+
+    def _weight_in_training(self) -> int:
+        if not self._by_samples:
+            return 1
+        mean = self._desk.samples / max(1, self._desk.steps)
+        is_near = self.weight and abs(mean - self.weight) <= TOLERANCE * self.weight
+        return self.weight if is_near else max(1, round(mean))
+
+    def of_unsealed(self, fragment: int) -> float:
+        """The mean share since `sealed`; 0: it is not known yet.
+
+        It is at most the present one, so that the shares of one round add up to at most 1.
+        """
+        seal = self._sealed[fragment]
+        elapsed = self._time - seal.time
+        mean = (self._sum - seal.sum) / elapsed if elapsed > 0 else self._current
+        return min(mean, self._current or mean)
+
+    def sealed(self, fragment: int) -> None:
+        self._sealed[fragment] = _Seal(self._time, self._sum)

@@ -1,0 +1,1 @@
+"""Who is in a team: joining, failure detection and leaving."""

@@ -1,0 +1,112 @@
+"""Warns a member's user of what goes wrong between it and the others. Times are ticks."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Sequence
+
+from healmpi.peer.protocol.averaging.runner import Runner
+from healmpi.peer.protocol.membership.peer_table import Directory
+from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, Heard
+from healmpi.peer.transport.tcp import Post, TcpPost, is_reachable
+from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.tcp.links import State
+
+LOG = logging.getLogger("healmpi.peer")
+
+LONELY = 10 * TICKS_IN_S
+"""After this time without anybody, a member that has `join` says so."""
+
+REFUSED_REVIEWS = 4
+"""A refusal is told once it has lasted so many. A crowded member may close a single good call."""
+
+
+class Alerts:
+    """Each warning comes once, and again only after its cause has ended and returned.
+
+    - has_seen_hub: its team has had a `healmpi hub`, on which the user may rely to keep the model
+    """
+
+    def __init__(self, post: Post, directory: Directory):
+        self._post = post
+        self._directory = directory
+        self.has_seen_hub = False
+        self._has_met = False
+        self._has_told_of_loneliness = False
+        self._refusals = Counter[int]()  # by the id of a seed
+        self._errors: set[tuple[str, str]] = set()
+        self._round = 0
+        # Counts of the loop's steps:
+        self._round_step = 0  # those handed over when that round was seen
+        self._shared_step = 0  # those that others have, or whose loss has been told
+
+    def note_company(self) -> None:
+        self._has_met = True
+
+    def review(self, now: int, present: Sequence[Heard]) -> None:
+        """For a member that is in a team."""
+        self._warn_of_refusals()
+        if now >= LONELY:
+            self.warn_if_lonely()
+        others = [row for row, _ in present if row.name != self._post.address]
+        self.has_seen_hub |= any(row.flags & HAS_NO_DATA for row in others)
+        errors = {(row.name, row.error) for row in others if row.error}
+        for name, error in sorted(errors - self._errors):
+            LOG.warning("the member at %s cannot save its checkpoint (%s)", name, error)
+        self._errors = errors
+
+    def _warn_of_refusals(self) -> None:
+        for seed in self._directory.seeds:
+            if seed.is_live:
+                del self._refusals[seed.id]
+            if seed.state is not State.REFUSED:
+                continue
+            self._refusals[seed.id] += 1
+            if self._refusals[seed.id] == REFUSED_REVIEWS:
+                LOG.warning("%s in `join` refuses this member: %s", seed.address, seed.state.value)
+
+    def warn_if_lonely(self) -> None:
+        if self._post.has_join and not (self._has_met or self._has_told_of_loneliness):
+            self._has_told_of_loneliness = True
+            LOG.warning("this member is alone although `join` was given (%s)", self.seed_states())
+
+    def seed_states(self) -> str:
+        """What has become of the calls to the addresses in `join`."""
+        if is_reachable(self._post.address):
+            obstacle = "cannot reach the address in `listen`"
+        else:
+            obstacle = "has an older healmpi; install the same version"
+        reasons = {
+            None: "no answer",
+            State.LOST: "the connection has ended",
+            State.UP: f"it has not sent the model, or {obstacle}",
+            State.REFUSED: State.REFUSED.value,
+        }
+        causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._directory.seeds]
+        if isinstance(self._post, TcpPost):
+            causes += [f"{name}: this host is not known" for name in self._post.unknown]
+        return "; ".join(causes)
+
+    # Steps that only this process has. step: the last one that the loop has handed over.
+
+    def note_delivery(self, runner: Runner, step: int) -> None:
+        if not (runner.has_company and self._directory.live()):
+            return
+        if runner.has_delivered:
+            self._shared_step = step
+        if runner.round != self._round:
+            self._shared_step = max(self._shared_step, self._round_step)
+            self._round = runner.round
+            self._round_step = step
+
+    def note_confirmation(self, step: int) -> None:
+        self._shared_step = step
+
+    def warn_of_unshared(self, step: int) -> None:
+        if step > self._shared_step and (self._has_met or self._post.has_join):
+            LOG.warning(
+                "up to %d steps of this peer may not have reached the others",
+                step - self._shared_step,
+            )
+            self._shared_step = step

@@ -1,0 +1,141 @@
+"""When a peer whose loop has ended may leave, and what its model then lacks.
+
+Once the peers that it knows have finished and the common model has its own steps, a peer shows them
+a digest of that model. If all show the same one, each has a model with the steps of all. Hubs know
+all peers, so this covers the team. A peer that leaves then shows the digest a last time, as proof.
+
+Peers that only dial out do not see each other. So a member shows them a digest only once all of them
+show it, and vouches for them that way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from healmpi.peer.protocol.averaging.runner import Runner
+from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.protocol.membership.proposals import VALUE_OF, greatest
+from healmpi.transport.clock import TICKS_IN_S
+
+MODEL = ""
+"""The name of the model's digest among those of tensors."""
+
+LAST_TRANSFERS = 30 * TICKS_IN_S
+"""After `linger`, the wait for each next average, with twice the patience of the runner."""
+
+MOST_TRANSFERS = 10
+"""A peer leaves after so many of these waits, even if averages still arrive."""
+
+RETURNING = 5 * TICKS_IN_S
+"""How long a peer that is alone waits for a lost one."""
+
+RECENTLY = 30 * TICKS_IN_S
+"""How old a loss may be that it reports."""
+
+MOST_NAMED = 5
+"""Largest number of names in a remark."""
+
+
+class Ending:
+    """Times are ticks. carried: the digests of the tensors that are not averaged, by name.
+
+    - proposals: its own at first, and then the best that it has seen (proposals.py)
+    - shown: what the peer shows the others
+    - proof: what a peer has shown when it left
+    - is_agreed: whether all have the same model
+    """
+
+    def __init__(self, now: int, linger: int, carried: Mapping[str, str]):
+        self._begun = now
+        self._linger = linger
+        self._carried = carried
+        self.proposals: dict[str, str] = {}
+        self.shown: dict[str, str] = {}
+        self.proof: Mapping[str, str] = {}
+        self.is_agreed = False
+
+    def missing(
+        self,
+        now: int,
+        runner: Runner,
+        live: Sequence[Contact],
+        lost: Mapping[str, int],
+        may_be_all: bool,
+        unseen: Sequence[str],
+    ) -> str | None:
+        """None: the peer must stay. Otherwise what its model lacks, or ''.
+
+        - lost: address -> when a peer was lost that had not finished
+        - may_be_all: false if the post knows of further peers that have not finished
+        - unseen: such peers that this one cannot connect to
+        """
+        training = [contact.address for contact in live if not contact.has_finished]
+        if live:
+            training += unseen
+        have_finished = may_be_all and not training
+        digest = vouched(runner.conclude(now), live) if have_finished and live else ""
+        shown = [contact.shown for contact in live]
+        self.proposals = greatest([self.proposals, self.proof, *shown])
+        self.shown = {**self._carried, **self.proposals, MODEL: digest} if digest else {}
+        self.is_agreed = bool(digest) and self._all_show(digest, runner, live)
+        if self.proof and not self.is_agreed:
+            self.is_agreed = self.proof.get(MODEL) == runner.conclude(now)
+        is_late = now >= self._begun + self._linger
+        awaits_lost = any(now < moment + RETURNING for moment in lost.values()) and not is_late
+        if self.is_agreed or (have_finished and not live and not awaits_lost):
+            return "; ".join(self._remarks(live, lost))
+        is_under_way = have_finished or not runner.has_delivered
+        extension = LAST_TRANSFERS + 2 * runner.patience if self._linger and is_under_way else 0
+        end = self._begun + self._linger
+        if now < min(max(end, runner.heard_at) + extension, end + MOST_TRANSFERS * extension):
+            return None
+        return "; ".join([*self._causes(runner, training, may_be_all), *self._remarks((), lost)])
+
+    @staticmethod
+    def _all_show(digest: str, runner: Runner, live: Sequence[Contact]) -> bool:
+        has_hubs = {contact.id for contact in live} >= {*runner.hubs}
+        return has_hubs and all(contact.shown.get(MODEL) == digest for contact in live)
+
+    def _causes(self, runner: Runner, training: list[str], may_be_all: bool) -> list[str]:
+        causes = []
+        if training or not may_be_all:
+            who = _listed(training) or "other ranks"
+            causes.append(
+                f"it lacks the further steps of {who}, which had not finished within "
+                f"linger = {self._linger / TICKS_IN_S:g} s; raise `linger` to wait"
+            )
+        if not runner.has_delivered:
+            causes.append("the last steps of this peer may not have reached the others")
+        return causes or ["the others have not confirmed in time that they have the same one"]
+
+    def _remarks(self, live: Sequence[Contact], lost: Mapping[str, int]) -> list[str]:
+        remarks = []
+        if gone := [address for address in lost if lost[address] > self._begun - RECENTLY]:
+            remarks.append(f"it lacks the last steps of {_listed(gone)}, lost before finishing")
+        others = [shown for shown in (self.proof, *(contact.shown for contact in live)) if shown]
+        differing = [
+            name
+            for name, digest in self._carried.items()
+            if VALUE_OF + name not in self.proposals
+            and any(shown.get(name, digest) != digest for shown in others)
+        ]
+        if differing:
+            remarks.append(
+                f"the peers differ in {_listed(differing)}, since only trained parameters and "
+                "floating-point buffers that start finite are averaged; if that is meant, use "
+                "model.local"
+            )
+        return remarks
+
+
+def vouched(digest: str, live: Sequence[Contact]) -> str:
+    """The digest if all live peers that only dial out show it, and otherwise ''."""
+    callers = (contact for contact in live if not contact.is_reachable)
+    return digest if all(caller.shown.get(MODEL) == digest for caller in callers) else ""
+
+
+def _listed(names: list[str]) -> str:
+    shown = sorted(names)[:MOST_NAMED]
+    if len(names) > MOST_NAMED:
+        shown.append(f"{len(names) - MOST_NAMED} more")
+    return ", ".join(shown)

@@ -1,0 +1,180 @@
+"""The members of a team with their latest figures, and the sum of their steps. Peers gossip it.
+
+Each member writes only its own row. A row is passed on while it is fresh, so the roll does not grow
+with the number of restarts, and the sum travels beside the rows. To merge two rolls, each sum is
+raised by the steps that only the other side knows of, and the larger one holds. So the sides of a
+partition add up, and a step that arrives on two ways counts once.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, NamedTuple
+
+from healmpi.files.nesting import parse_json
+from healmpi.peer.protocol.messages import LARGEST
+
+PASSED_ON_MS = 30_000
+"""Older rows are only remembered, in case their members return."""
+
+PRESENT_MS = 3_000
+PRESENT_ROUNDS = 6
+"""A member counts as present for this time after its row was written, and so many rounds of gossip."""
+
+MOST_ROWS = 1024
+MOST_REMEMBERED = 4096
+LONGEST_NAME = 300
+LONGEST_ERROR = 120
+LONGEST_TEXT = 2**20
+
+PAUSE_MS = 500
+PAUSE_FOR_ROW_MS = 40
+"""Between two rounds of gossip. A long roll travels less often: about 8 kB/s for each member."""
+
+SPEED_PERIOD_S = 1000
+"""A speed counts the steps in this time, so that a whole number does for a slow member too."""
+
+IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER = (1 << bit for bit in range(6))
+
+
+class Row(NamedTuple):
+    """One member since it has entered the team.
+
+    - life: a random number
+    - lived_ms: when the row was written, counted from that entry
+    - flags: IS_HUB and the like
+    - steps: that it has handed over
+    - speed: its steps in SPEED_PERIOD_S
+    - progress: the team's steps, as it knows them
+    - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
+    - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
+    - error: why it cannot save at present, or ''
+    """
+
+    name: str
+    life: int
+    lived_ms: int = 0
+    flags: int = 0
+    steps: int = 0
+    speed: int = 0
+    progress: int = 0
+    averaged_ms: int = 0
+    bytes_sent: int = 0
+    bytes_received: int = 0
+    saved_progress: int = 0
+    since_save_ms: int = 0
+    error: str = ""
+
+
+class Heard(NamedTuple):
+    """A row, and how long ago it was written."""
+
+    row: Row
+    age_ms: int
+
+
+class Roll:
+    """Times are those of this member. total: the steps of all, the earlier members' included."""
+
+    def __init__(self, name: str, life: int, total: int, now_ms: int):
+        self.total = total
+        self._life = life
+        self._entered_ms = now_ms
+        self._rows = {life: Row(name, life, progress=total)}
+        self._written_ms = {life: now_ms}
+
+    def count(self, steps: int) -> None:
+        """Add steps of this member."""
+        own = self._rows[self._life]
+        self._rows[self._life] = own._replace(steps=own.steps + steps)
+        self.total = min(LARGEST, self.total + steps)
+
+    def write(self, now_ms: int, averaged_at_ms: int | None, **figures: Any) -> None:
+        """Renew this member's row."""
+        own = self._rows[self._life]
+        self._written_ms[self._life] = now_ms
+        self._rows[self._life] = own._replace(
+            lived_ms=max(own.lived_ms + 1, now_ms - self._entered_ms),
+            averaged_ms=0 if averaged_at_ms is None else max(1, averaged_at_ms - self._entered_ms),
+            progress=self.total,
+            **figures,
+        )
+
+    def fresh(self, now_ms: int) -> list[Heard]:
+        """The rows that are passed on, the latest first."""
+        ages = ((now_ms - written, life) for life, written in self._written_ms.items())
+        latest = sorted((age, life) for age, life in ages if age < PASSED_ON_MS)
+        return [Heard(self._rows[life], age) for age, life in latest[:MOST_ROWS]]
+
+    def as_json(self, now_ms: int) -> str:
+        rows = [(*row, age) for row, age in self.fresh(now_ms)]
+        return json.dumps([self.total, *rows], separators=(",", ":"))
+
+    def adopt(self, rows: list[Heard], now_ms: int) -> None:
+        """Take rows whose steps are in `total` already."""
+        for row, age in rows:
+            known = self._rows.get(row.life)
+            if row.life != self._life and (known is None or row.lived_ms > known.lived_ms):
+                self._rows[row.life] = row
+                self._written_ms[row.life] = now_ms - age
+        if len(self._rows) > MOST_REMEMBERED:
+            others = sorted(self._rows.keys() - {self._life}, key=self._written_ms.__getitem__)
+            for life in others[:MOST_ROWS]:
+                del self._rows[life], self._written_ms[life]
+
+    def merge(self, total: int, rows: list[Heard], now_ms: int) -> None:
+        ours = self.total
+        theirs = total
+        for row, age in rows:
+            if (known := self._rows.get(row.life)) is not None:
+                ours += max(0, row.steps - known.steps)
+                theirs += max(0, known.steps - row.steps)
+            elif now_ms - age - row.lived_ms > self._entered_ms - PASSED_ON_MS:
+                ours += row.steps  # those of an earlier member may be in the first total
+        self.total = min(LARGEST, max(ours, theirs))
+        self.adopt(rows, now_ms)
+
+
+def pause_ms(rows: list[Heard]) -> int:
+    return min(PASSED_ON_MS // (2 * PRESENT_ROUNDS), max(PAUSE_MS, PAUSE_FOR_ROW_MS * len(rows)))
+
+
+def present(rows: list[Heard]) -> list[Heard]:
+    """Those of the members that seem to live, by name. One that has restarted has its last row."""
+    oldest = PRESENT_MS + PRESENT_ROUNDS * pause_ms(rows)
+    by_entry = sorted(rows, key=lambda heard: -heard.age_ms - heard.row.lived_ms)
+    latest = {heard.row.name: heard for heard in by_entry if heard.age_ms < oldest}
+    return [heard for _, heard in sorted(latest.items()) if not heard.row.flags & HAS_LEFT]
+
+
+def parse(text: str) -> tuple[int, list[Heard]]:
+    """The total and the rows in any text. Raises ValueError."""
+    fields = parse_json(text) if len(text) <= LONGEST_TEXT else None
+    if type(fields) is not list or not 0 < len(fields) <= 1 + MOST_ROWS:
+        raise ValueError("a roll is a list of limited length")
+    total, *rows = fields
+    if not (_is_count(total) and all(map(_is_row, rows))):
+        raise ValueError("a roll has a value that is not allowed")
+    return total, [Heard(Row(*row), age_ms) for *row, age_ms in rows]
+
+
+def _is_row(fields: Any) -> bool:
+    if type(fields) is not list or len(fields) != len(Row._fields) + 1:
+        return False
+    name, *counts, error, age_ms = fields
+    has_texts = _is_text(name, LONGEST_NAME) and _is_text(error, LONGEST_ERROR)
+    return has_texts and all(map(_is_count, (*counts, age_ms)))
+
+
+def _is_text(text: Any, longest: int) -> bool:
+    return type(text) is str and len(text) <= longest and text.isascii() and text.isprintable()
+
+
+def fitted(error: str) -> str:
+    """Any text as the error of a row."""
+    return re.sub(r"[^ -~]", "?", error[:LONGEST_ERROR])
+
+
+def _is_count(value: Any) -> bool:
+    return type(value) is int and 0 <= value <= LARGEST

@@ -1,0 +1,122 @@
+"""Keeps a member's own row of the roll, and tells its loop how far the team is.
+
+Steps count when they are handed over. Those of a loop that has never changed its model do not, or
+a peer that only watches could seem to have the furthest state.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import secrets
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership.progress_table import (
+    HAS_FINISHED,
+    SPEED_PERIOD_S,
+    Heard,
+    Roll,
+)
+from healmpi.peer.protocol.shared_state import Desk, Handover, OtherSteps
+from healmpi.peer.transport.tcp import is_reachable
+from healmpi.transport.clock import TICKS_IN_S
+
+TICKS_IN_MS = 1000
+
+MEASURED = 10
+"""A member's speed is taken over so many reviews in which it has made steps."""
+
+LIFE_BITS = 40
+"""Of the random number that tells a member's row from all others, also from its earlier ones."""
+
+
+class _Reading(NamedTuple):
+    """The loop's count of steps at one tick."""
+
+    tick: int
+    steps: int
+
+
+class Progress:
+    """One member in one team. Times are ticks.
+
+    - team: see shared_state.py
+    - total, rows: the roll when it enters
+    - present: the members at the last review. The user's thread may read it
+    - speed: their steps in a second
+    - has_learnt: whether the loop has changed the model in this team
+    - counted_step: the loop's last step that is in the total
+    """
+
+    def __init__(self, name: str, desk: Desk, team: int, total: int, rows: list[Heard], now: int):
+        self._name = name
+        self._desk = desk
+        self._team = team
+        self._roll = Roll(name, secrets.randbits(LIFE_BITS), total, now // TICKS_IN_MS)
+        self._roll.adopt(rows, now // TICKS_IN_MS)
+        self.counted_step = desk.steps
+        self._readings = collections.deque([_Reading(now, desk.steps)], maxlen=MEASURED)
+        self._told_at = 0
+        self.present: list[Heard] = []
+        self.speed = 0
+        self.has_learnt = False
+        self._publish()
+
+    @property
+    def total(self) -> int:
+        return self._roll.total
+
+    def _publish(self) -> None:
+        self._desk.progress = OtherSteps(self._team, self._roll.total - self.counted_step)
+
+    def handed_over(self, handover: Handover) -> None:
+        self.has_learnt = self.has_learnt or not np.array_equal(handover.values, handover.base)
+        if self.has_learnt and handover.step > self.counted_step:
+            self._roll.count(handover.step - self.counted_step)
+            self.counted_step = handover.step
+            self._publish()
+
+    def hear(self, text: str, now: int) -> None:
+        with contextlib.suppress(ValueError):  # the sender is faulty
+            total, rows = progress_table.parse(text)
+            self._roll.merge(total, rows, now // TICKS_IN_MS)
+            self._publish()
+
+    def write(self, now: int, averaged_at: int | None, **figures: Any) -> None:
+        """Renew the member's row. figures: further fields of Row."""
+        averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
+        self._roll.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)
+
+    def _own_speed(self, now: int) -> int:
+        first = self._readings[0]
+        latest = self._readings[-1]
+        has_paused = len(self._readings) > 1 and now - latest.tick > 2 * (latest.tick - first.tick)
+        if has_paused:
+            return 0
+        steps = self._desk.steps - first.steps
+        return SPEED_PERIOD_S * TICKS_IN_S * steps // max(1, now - first.tick)
+
+    def as_json(self, now: int) -> str:
+        return self._roll.as_json(now // TICKS_IN_MS)
+
+    def review(self, now: int) -> bool:
+        """Returns whether it is time to gossip."""
+        if self._desk.steps != self._readings[-1].steps:
+            self._readings.append(_Reading(now, self._desk.steps))
+        fresh = self._roll.fresh(now // TICKS_IN_MS)
+        self.present = progress_table.present(fresh)
+        self.speed = sum(heard.row.speed for heard in self.present) // SPEED_PERIOD_S
+        is_due = now >= self._told_at + TICKS_IN_MS * progress_table.pause_ms(fresh)
+        if is_due:
+            self._told_at = now
+        return is_due
+
+    def unseen(self) -> list[str]:
+        """The members that have not finished, and with which this one can have no connection."""
+        if is_reachable(self._name):
+            return []
+        names = (heard.row.name for heard in self.present if not heard.row.flags & HAS_FINISHED)
+        return [name for name in names if name != self._name and not is_reachable(name)]

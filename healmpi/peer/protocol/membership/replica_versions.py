@@ -1,0 +1,64 @@
+"""How new the other members' copies of the common model are, for a member that is about to leave.
+
+That its hubs have averaged its steps is not enough: it may be one of them itself, and the copy that
+a member saves follows the hubs a little later. So it asks for their versions. Times are ticks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import operator
+from collections.abc import Callable, Sequence
+
+from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.transport.clock import TICKS_IN_S
+
+ASKING = TICKS_IN_S // 10
+"""Time between two questions."""
+
+MOST_ASKED = 8
+
+
+class Copies:
+    """The answers in one departure. ask: sends the question to these members."""
+
+    def __init__(self, ask: Callable[[list[Contact]], None]):
+        self._ask = ask
+        self._next_question = 0
+        self._first: dict[int, list[int]] = {}  # versions, by the id of a member
+        self._latest: dict[int, list[int]] = {}
+
+    def ask(self, live: Sequence[Contact], now: int) -> None:
+        if now >= self._next_question:
+            self._next_question = now + ASKING
+            self._ask(_asked(live))
+
+    def hear(self, sender: Contact, text: str) -> None:
+        with contextlib.suppress(ValueError):  # the sender is faulty
+            versions = [*map(int, text.split())]
+            self._first.setdefault(sender.id, versions)
+            self._latest[sender.id] = versions
+
+    def have(self, versions: list[int], live: Sequence[Contact]) -> bool:
+        """Whether any member has these versions, and each one without a loop does."""
+        holders = {node for node, held in self._latest.items() if _covers(held, versions)}
+        without_loop = {contact.id for contact in _asked(live) if contact.has_finished}
+        return bool(holders) and holders >= without_loop
+
+    def are_within(self, versions: list[int], live: Sequence[Contact]) -> bool:
+        """Whether these versions have all that the others had when they first answered."""
+        firsts = (self._first.get(contact.id) for contact in _asked(live))
+        return all(first is not None and _covers(versions, first) for first in firsts)
+
+
+def text_of(versions: list[int]) -> str:
+    return " ".join(map(str, versions))
+
+
+def _asked(live: Sequence[Contact]) -> list[Contact]:
+    return sorted(live, key=lambda contact: not contact.has_finished)[:MOST_ASKED]
+
+
+def _covers(held: list[int], wanted: list[int]) -> bool:
+    """Lists of different lengths are from different rosters."""
+    return len(held) == len(wanted) and all(map(operator.ge, held, wanted))

@@ -1,0 +1,113 @@
+"""What the user's loop and the second thread of a peer leave for each other.
+
+Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
+needs a lock. The loop numbers its hand-overs in a team from 1. A `serial` names the last one that the
+thread has seen. `team` counts the teams that the peer has entered, so it is new if one is entered again.
+"""
+
+from __future__ import annotations
+
+import queue
+import threading
+from typing import NamedTuple
+
+import numpy as np
+
+
+class Handover(NamedTuple):
+    """What the loop has learnt in one fragment. Vectors are float32.
+
+    - values, base: with and without its own steps since the fragment's last hand-over
+    - step, steps: the count of its steps, and how many of them that are
+    - cost, work: the ticks of processor time that it has spent on the peer, and in all, since it
+      last handed over the first fragment
+    - linger: None unless the loop has ended; then the ticks that it waits for others
+    """
+
+    team: int
+    serial: int
+    values: np.ndarray
+    base: np.ndarray
+    step: int
+    steps: int
+    cost: int = 0
+    work: int = 0
+    linger: int | None = None
+    fragment: int = 0
+
+    def change(self, trained: int) -> np.ndarray:
+        """What the steps have changed. After so many values come buffers, which stay values."""
+        change = self.values - self.base
+        change[trained:] = self.values[trained:]
+        change.flags.writeable = False
+        return change
+
+
+class Offer(NamedTuple):
+    """A fragment of the team's model, plus what it lacks of its hand-overs up to `serial`."""
+
+    team: int
+    serial: int
+    model: np.ndarray
+
+
+class Turn(NamedTuple):
+    """The loop shall hand over these fragments when its count of steps has reached `step`.
+
+    - kept: how much of that change its model keeps until the answer comes; see sync_schedule.py
+    """
+
+    team: int
+    serial: int
+    step: int
+    kept: float = 1.0
+    fragments: tuple[int, ...] = (0,)
+
+
+class OtherSteps(NamedTuple):
+    """The steps of a team, without those that the loop has counted in `Desk.steps`."""
+
+    team: int
+    steps: int
+
+
+class Desk:
+    """From the loop:
+
+    - steps, samples: how many it has made and seen
+    - handovers: in their order
+    - flushed: an event for the thread to set once the hand-overs so far are delivered and saved
+    - taken: by fragment, the last offer that it has continued from
+
+    From the thread:
+
+    - offers, turn: the latest ones; an offer for each fragment
+    - portion: how many offers a step may take
+    - pieces: how many of a team's model have arrived
+    - awaits_step: whether each step must wake it, because the peer's share depends on that
+    - carried: what came with the team's model, see BorrowedModel.carried
+    - settled: the records that all peers end with (proposals.py)
+    - progress: how far the team is
+    - failure: why the thread has ended
+    - missing: None until a peer that has finished may leave; then what its model lacks, or ''
+    - has_joined, has_ended: set when the loop may begin, and after `missing`; both after a failure
+    """
+
+    def __init__(self) -> None:
+        self.steps = 0
+        self.samples = 0
+        self.handovers = queue.SimpleQueue[Handover]()
+        self.flushed: threading.Event | None = None
+        self.taken: list[Offer] = []
+        self.offers: list[Offer] = []
+        self.portion = 1
+        self.pieces = 0
+        self.turn: Turn | None = None
+        self.awaits_step = False
+        self.carried = b""
+        self.settled = b""
+        self.progress = OtherSteps(team=0, steps=0)
+        self.failure: Exception | None = None
+        self.missing: str | None = None
+        self.has_joined = threading.Event()
+        self.has_ended = threading.Event()

@@ -1,0 +1,106 @@
+"""Which training a state belongs to, and which earlier states it contains (docs/restarts.md).
+
+A training begins when an untrained peer founds a team, and lasts over all restarts. But such a peer
+may also be the first to return to an earlier training, with an empty disk. So a new training gives
+way to a saved one while it is young, unless their keys differ.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+from typing import Any, NamedTuple
+
+from healmpi.files.nesting import parse_json
+from healmpi.peer.protocol.messages import HISTORY, LARGEST, Envelope
+from healmpi.plugins.finding import path_of
+from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.tcp.key import read_key
+
+UNKNOWN = 0
+"""The id of a model that its user has restored. It fits any training."""
+
+NEW, SAVED, SAVED_WITH_OTHER_KEY = range(3)
+"""Where a team has its state from. SAVED: a folder, or a hub that has outlived its peers."""
+
+YOUNG = 600 * TICKS_IN_S
+
+MOST_BRANCHES = 64
+"""A history forgets earlier ones."""
+
+History = tuple[tuple[int, int], ...]
+
+
+class Training(NamedTuple):
+    """That of one state.
+
+    - id: the number of its first team
+    - source: NEW, SAVED or SAVED_WITH_OTHER_KEY
+    - history: the branches that the state has passed, each with its progress there. A *branch* is
+      a team, or one of its members while that is alone
+    """
+
+    id: int = UNKNOWN
+    source: int = NEW
+    history: History = ()
+
+    @staticmethod
+    def of_welcome(welcome: Envelope) -> Training:
+        history: History = ()
+        with contextlib.suppress(ValueError):  # the sender is faulty
+            history = history_in(parse_json(welcome.description.get(HISTORY, "")))
+        return Training(welcome.training, welcome.source, history)
+
+    @staticmethod
+    def of_origin(origin: str, progress: int) -> Training:
+        """For a checkpoint of format 1. All those of one training have the same origin."""
+        number = int(hashlib.sha256(json.dumps(origin).encode()).hexdigest()[:12], 16)
+        return Training(number, SAVED, ((number, progress),))
+
+    def contains(self, other: Training) -> bool:
+        """Whether this state has grown from the other one."""
+        reached = dict(self.history)
+        return all(reached.get(branch, 0) >= progress for branch, progress in other.history[-1:])
+
+    def advanced(self, branch: int, progress: int) -> Training:
+        """The training after steps on a branch, if there were any."""
+        if progress <= max(dict(self.history).values(), default=0):
+            return self
+        earlier = [(other, reached) for other, reached in self.history if other != branch]
+        return self._replace(history=(*earlier, (branch, progress))[-MOST_BRANCHES:])
+
+    def told(self, number: int, source: int) -> Training:
+        """With the id and the source that another member of its team knows."""
+        return Training(self.id or number, max(self.source, source), self.history)
+
+
+def history_in(pairs: Any) -> History:
+    """Check a history from JSON. Raises ValueError."""
+    if type(pairs) is not list or len(pairs) > MOST_BRANCHES or not all(map(_is_pair, pairs)):
+        raise ValueError("the history of the training has a value that is not allowed")
+    return tuple(map(tuple, pairs))
+
+
+def _is_pair(pair: Any) -> bool:
+    has_two = type(pair) is list and len(pair) == 2
+    return has_two and all(type(number) is int and 0 <= number <= LARGEST for number in pair)
+
+
+def are_unrelated(theirs: Envelope, ours: Envelope) -> bool:
+    """Whether the senders have trained models of which neither may replace the other."""
+    both = theirs, ours
+    if theirs.training == ours.training or theirs.team == ours.team:
+        return False
+    if not all(side.progress and side.training != UNKNOWN for side in both):
+        return False
+    sources = {side.source for side in both}
+    may_have_returned = any(side.source == NEW and side.age < YOUNG for side in both)
+    return SAVED_WITH_OTHER_KEY in sources or (SAVED in sources and not may_have_returned)
+
+
+def fingerprint_of(key: Any) -> str:
+    """What a checkpoint remembers of the key in this file. Raises UsageError."""
+    secret = read_key(path_of(os.fspath(key)))
+    return hashlib.sha256(b"healmpi checkpoint " + secret).hexdigest()[:16]

@@ -1,0 +1,334 @@
+"""One process as a member of a team: from joining, over its steps, to leaving (api/peer.py)."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import glob
+import logging
+import math
+import os
+import secrets
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.learning.privacy.options import NONE
+from healmpi.peer.checkpoint.folder import Folder
+from healmpi.peer.checkpoint.lock import LEASE_S
+from healmpi.peer.checkpoint.resume import start_of
+from healmpi.peer.checkpoint.writer import Keeper, interval_of
+from healmpi.peer.event_log import Diary, path_for
+from healmpi.peer.options import Plan, require_exact
+from healmpi.peer.privacy.guard import Guard
+from healmpi.peer.protocol.averaging.runner import Runner
+from healmpi.peer.protocol.membership.download import largest_envelope
+from healmpi.peer.protocol.membership.member import Member
+from healmpi.peer.protocol.training_history import fingerprint_of
+from healmpi.peer.shutdown import FAREWELL
+from healmpi.peer.status import TeamStatus, status_of
+from healmpi.peer.training.initial_state import belongings_of, steps_in
+from healmpi.peer.training.last_steps import Access, LastSteps
+from healmpi.peer.training.loop import Loop
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.samples import count_of, needs_samples
+from healmpi.peer.transport.mpi import RankPost
+from healmpi.peer.transport.tcp import Post, TcpPost, is_reachable
+from healmpi.runs import launchers
+from healmpi.settings import UsageError
+from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
+
+LONGEST_WAIT_S = 10**6
+
+TIMEOUT_S = 60
+LINGER_S = 10
+"""The defaults of `timeout` and `linger`."""
+
+TIMEOUT_OF_RANKS_S = 600
+LINGER_OF_RANKS_S = LONGEST_WAIT_S
+"""The same among ranks. A launcher ends all of them if one dies, so they can wait."""
+
+FOUNDER_S = 60.0
+"""Longest wait of a peer that founds a team unless another one answers."""
+
+WAITING_SHARE = 0.25
+"""After this share of `timeout` without a team, a peer that has steps goes on alone."""
+
+TURN_S = 30.0
+"""Longest wait of a last fragment for its turn, unless `linger` is shorter. It saves memory."""
+
+
+class Arguments(NamedTuple):
+    """Those of `Peer`, as the user has given them."""
+
+    listen: Any
+    join: Any
+    key: Any
+    timeout: Any
+    linger: Any
+    log: Any
+    spent: Any
+    advertise: Any
+    checkpoint: Any
+    checkpoint_every: Any
+    progress: Any
+
+    @property
+    def are_ranks(self) -> bool:
+        return self.listen is None and not self.join
+
+
+class Status(NamedTuple):
+    """See the properties of `Peer`. farewells: how many it has made in its steps."""
+
+    round: int
+    is_hub: bool
+    members: tuple[str, ...]
+    epsilon: float
+    has_budget: bool
+    progress: int
+    farewells: int
+
+
+class Membership:
+    """Making it joins or founds a team. Its methods do what those of `Peer` say.
+
+    - access: that of a site
+    - unit: of its privacy
+    """
+
+    def __init__(
+        self, model: BorrowedModel, plan: Plan, given: Arguments, access: Access | None = None
+    ):
+        usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
+        usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
+        timeout = _seconds("timeout", given.timeout, usual_timeout)
+        self._linger = _seconds("linger", given.linger, usual_linger)
+        self.needs_samples = needs_samples(plan.config)
+        self._model = model
+        self.unit = plan.config.privacy.unit
+        if given.spent is not None and self.unit == NONE:
+            raise UsageError("spent", given.spent, "it needs privacy.unit = 'sample' or 'node'")
+        access = access or Access(model, model.read)
+        self._last_model: np.ndarray | None = None  # the mean of all ranks
+        self._process = os.getpid()
+        with contextlib.ExitStack() as undo:
+            self._set_up(plan, given, timeout, undo)
+            self._steps = LastSteps(self._loop, self._member, access, self.unit)
+            undo.pop_all()
+        self.is_open = True
+        self._member.start()
+        atexit.register(self.leave)
+        if self._ranks is not None:
+            self._ranks.before_finalize(self.leave)
+        try:
+            if not self._steps.join(max(timeout, FOUNDER_S) if self._post.may_found else timeout):
+                raise UsageError("join", given.join, self._why_alone(timeout))
+        except BaseException:
+            self.leave()
+            raise
+        FAREWELL.add(self)
+
+    def _set_up(
+        self, plan: Plan, given: Arguments, timeout: float, undo: contextlib.ExitStack
+    ) -> None:
+        config = plan.config
+        steps = steps_in(given.progress)
+        interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
+        own = belongings_of(self._model, plan)
+        largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
+        self._ranks = _ranks(given, timeout) if given.are_ranks else None
+        post = self._ranks or _post(given, plan, largest)
+        self._post = post
+        undo.callback(post.close)
+        log, spent, checkpoint = _paths(given, post.address)
+        self._folder = None
+        keeper = None
+        if checkpoint is not None:
+            key = "" if given.are_ranks else fingerprint_of(given.key)
+            lease_s = LEASE_S if given.timeout is None else timeout
+            self._folder = Folder(checkpoint, key=key, lease_s=lease_s)
+            undo.callback(self._folder.close)
+            keeper = Keeper(self._folder, interval)
+        start = start_of(self._model, own, steps or 0, keeper, _neighbours(given, checkpoint))
+        own = own._replace(
+            is_counted=steps is not None or start.progress > 0,
+            waiting=round(WAITING_SHARE * timeout * TICKS_IN_S),
+        )
+        self._guard = None
+        if self.unit != NONE:
+            self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
+        self._diary = None if log is None else Diary(log, post.address)
+        member = Member(plan, own, start, post, self._diary, keeper)
+        self._member = member
+        self._loop = Loop(self._model, own.layout, member.desk, member.wake, self._guard)
+
+    def _why_alone(self, timeout: float) -> str:
+        seeds = self._member.alerts.seed_states()
+        return (
+            f"expected a running peer, but none has sent its model within {timeout:g} s ({seeds}). "
+            "Check addresses, key and firewalls, or raise `timeout`. The first peer has no `join`"
+        )
+
+    def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
+        assert self._guard is not None
+        return self._guard.make_private(optimizer, loader, loss_reduction)
+
+    def step(self, samples: Any) -> None:
+        self._steps.step(count_of(samples, self.needs_samples))
+
+    @property
+    def farewells(self) -> int:
+        return self._steps.farewells
+
+    def see_off(self, ends: bool) -> None:
+        """See shutdown.py."""
+        try:
+            self._steps.see_off()
+        finally:
+            if ends or not self.is_open:
+                self._stop()
+
+    # What the user asks for.
+
+    def record(self, figures: Mapping[bytes, float]) -> None:
+        if self._diary:
+            self._diary.record(figures, self._member.desk.steps)
+
+    @property
+    def _runner(self) -> Runner:
+        assert self._member.runner is not None
+        return self._member.runner
+
+    @property
+    def status(self) -> Status:
+        return Status(
+            round=self._runner.round,
+            is_hub=self._runner.is_hub,
+            members=self._member.members,
+            epsilon=self._guard.budget.epsilon if self._guard else math.inf,
+            has_budget=self._guard is None or self._guard.budget.left > 0,
+            progress=self._loop.progress,
+            farewells=self.farewells,
+        )
+
+    def team_status(self) -> TeamStatus:
+        present = self._member.progress.present
+        return status_of(self._post.address, self.status.progress, self._runner.round, present)
+
+    @property
+    def common(self) -> np.ndarray:
+        """The values of the last average."""
+        last = self._last_model
+        return np.concatenate(self._runner.common) if last is None else last
+
+    def global_model(self) -> Any:
+        return self._model.copy_with(self.common)
+
+    def close(self) -> None:
+        if not self.is_open:
+            return
+        ranks = self._ranks
+        try:
+            self._model.after_step()
+            is_trained = self._steps.finish(self._linger, min(self._linger, TURN_S))
+            if missing := self._loop.take_last() if is_trained else self._loop.await_end():
+                LOG.warning("this peer's model may not be the team's last one: %s", missing)
+            if ranks is not None:
+                ranks.result = self._loop.release() if is_trained else self.common
+        finally:
+            self.leave()
+        if ranks is not None and ranks.result is not None:
+            self._last_model = ranks.result
+            if is_trained:
+                self._model.load(ranks.result, exactly=True)
+        if not is_trained:
+            LOG.warning(
+                "this peer's model is not the team's last one: it keeps the weights that it was "
+                "given after the last peer.step(). Close the peer before you load others"
+            )
+
+    def leave(self) -> None:
+        if not self.is_open or os.getpid() != self._process:
+            return
+        with FAREWELL.children.ignored():
+            try:
+                self._steps.break_off()
+            finally:
+                self._release()
+
+    def _release(self) -> None:
+        if not self.is_open:  # the user's handler has closed the peer
+            return
+        atexit.unregister(self.leave)
+        self.is_open = False
+        with contextlib.ExitStack() as undo:
+            for part in self._guard, self._folder, self._model:
+                if part is not None:
+                    undo.callback(part.close)
+            undo.callback(FAREWELL.remove, self)
+            undo.callback(self._stop)  # a handler may raise during the first wait for the disk
+            self._stop()
+
+    def _stop(self) -> None:
+        """Say goodbye, and finish the files. Any thread may call this, also again."""
+        self._member.stop()
+        if self._diary:
+            self._diary.close()
+
+
+def _seconds(name: str, value: Any, usual: float) -> float:
+    if value is None:
+        return usual
+    if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
+        raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
+    return value
+
+
+def _paths(given: Arguments, address: str) -> list[Path | None]:
+    """Those of `log`, `spent` and `checkpoint`."""
+    if not is_reachable(address) and "{peer}" in str(given.spent):
+        why = "expected a name without {peer}, since a peer without `listen` has no lasting address"
+        raise UsageError("spent", given.spent, why)
+    paths: dict[str, Path | None] = {}
+    for argument in ("log", "spent", "checkpoint"):
+        value = getattr(given, argument)
+        path = None if value is None else path_for(value, address, given.are_ranks, argument)
+        for other, taken in paths.items():
+            if path is not None and path == taken:
+                raise UsageError(argument, value, f"expected another file than `{other}`")
+        paths[argument] = path
+    return [*paths.values()]
+
+
+def _neighbours(given: Arguments, own: Path | None) -> list[Path]:
+    """The folders that `checkpoint` names for other addresses."""
+    if own is None:
+        return []
+    stand_in = secrets.token_hex(16)
+    template = path_for(given.checkpoint, stand_in, given.are_ranks, "checkpoint")
+    pattern = glob.escape(str(template)).replace(stand_in, "*")
+    folders = {Path(name).resolve() for name in glob.glob(pattern + os.sep)}
+    return sorted(folders - {own})
+
+
+def _ranks(given: Arguments, timeout_s: float) -> RankPost:
+    if launchers.given_rank() is None or launchers.is_started_by_hand():
+        why = "expected HOST:PORT at which other peers reach this one, or else `join`"
+        raise UsageError(
+            "listen", None, f"{why}, unless mpirun or srun --mpi=... starts the script"
+        )
+    if given.advertise is not None:
+        raise UsageError("advertise", given.advertise, "expected it only together with `listen`")
+    _, launched = launchers.launched_size() or ("", 1)
+    return RankPost(launched, timeout_s)
+
+
+def _post(given: Arguments, plan: Plan, largest: int) -> Post:
+    if given.listen is None:
+        require_exact(plan, "in a Peer without `listen`")
+    return TcpPost(given.listen, given.join, given.key, largest, given.advertise)

@@ -1,0 +1,133 @@
+"""Describes the user's model to the thread, and fits a checkpoint to it."""
+
+from __future__ import annotations
+
+import logging
+import operator
+from typing import Any
+
+import numpy as np
+
+from healmpi.learning.privacy.options import NONE
+from healmpi.peer.checkpoint.file_format import Snapshot
+from healmpi.peer.options import Plan, described, differences
+from healmpi.peer.protocol import records
+from healmpi.peer.protocol.layout import LARGEST_FRAGMENT, Layout
+from healmpi.peer.protocol.membership.admission import Belongings, frozen_differences
+from healmpi.peer.protocol.origin import origin_of
+from healmpi.peer.protocol.schema import LARGEST, Terms
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.plain_names import listed
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+def steps_in(progress: Any) -> int | None:
+    """The argument `progress` as a plain number. Raises UsageError."""
+    if progress is None:
+        return None
+    try:
+        steps = -1 if isinstance(progress, bool) else operator.index(progress)
+    except TypeError:
+        steps = -1
+    if not 0 <= steps <= LARGEST:
+        why = f"expected the whole number of steps that the model has had, from 0 to {LARGEST}"
+        raise UsageError("progress", progress, why)
+    return steps
+
+
+def belongings_of(model: BorrowedModel, plan: Plan) -> Belongings:
+    """Raises UsageError."""
+    count = None if plan.has_fragments else 1
+    layout = Layout.of(model.size, model.buffers, model.places, count)
+    if layout.longest > LARGEST_FRAGMENT:
+        why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
+        raise UsageError("model", type(model.module).__name__, f"{why} with these options")
+    terms = Terms(
+        description=described(plan) | model.description(),
+        options=dict(plan.table),
+        shapes={name: [*shape] for name, (*_, shape) in model.places.items()},
+        tied=_tied_names(model),
+        buffers=model.buffers,
+        most_carried=model.most_carried,
+        fragments=len(layout.fragments),
+    )
+    own = Belongings(layout, terms, plan.has_momentum)
+    if plan.config.privacy.unit == NONE:
+        return own._replace(
+            frozen_digests=model.frozen_digests,
+            carried=model.carried,
+            carried_digests=model.carried_digests,
+        )
+    # What the loop changes later has no noise, and named records may hold ranges of the data.
+    digests = model.frozen_digests()
+    _, numbered = records.split(model.carried())
+    return own._replace(
+        frozen_digests=lambda: digests,
+        carried=lambda: numbered,
+        carried_digests=lambda: _withhold_digests(model),
+    )
+
+
+def _withhold_digests(model: BorrowedModel) -> dict[str, str]:
+    """A private peer shows none at its end. It tells its user what the team lacks."""
+    named, _ = records.split(model.carried())
+    if changed := [name for name, record in named.items() if record.kind == records.CHANGED]:
+        LOG.warning(
+            "not shared with the team or its checkpoints: %s, since the changes have no noise. "
+            "If that is meant, use model.local",
+            listed(changed),
+        )
+    return {}
+
+
+def _tied_names(model: BorrowedModel) -> dict[str, str]:
+    tensors = model.names().tensors
+    placed = {id(tensor): name for name, tensor in tensors.items() if name in model.places}
+    return {
+        name: placed[id(tensor)]
+        for name, tensor in tensors.items()
+        if id(tensor) in placed and name not in model.places
+    }
+
+
+def state_of(model: BorrowedModel, own: Belongings, steps: int) -> Snapshot:
+    """The user's model, which has had so many steps."""
+    fragments = [model.read(span) for span in own.layout.fragments]
+    origin = origin_of(own.layout, fragments)
+    return Snapshot(
+        terms=own.terms,
+        progress=steps,
+        round=0,
+        fragments=fragments,
+        momentum=_no_momentum(own),
+        carried=b"",
+        digests={},
+        origin=origin,
+    )
+
+
+def misfit(saved: Snapshot, own: Belongings) -> str:
+    """Why a checkpoint is not one of this model, or ''. It needs only the checkpoint's head."""
+    own_shapes = own.terms.of_model
+    saved_shapes = saved.terms.of_model
+    if [*own_shapes.items()] != [*saved_shapes.items()]:
+        return differences(own_shapes, saved_shapes)
+    return frozen_differences(own.frozen_digests(), saved.digests)
+
+
+def adapted(saved: Snapshot, own: Belongings) -> Snapshot:
+    """The options may have changed since, and with them the fragments and the outer optimizer."""
+    keeps_momentum = own.has_momentum and len(saved.momentum) > 0
+    return saved._replace(
+        terms=own.terms,
+        fragments=own.layout.cut_anew(saved.fragments),
+        momentum=own.layout.cut_anew(saved.momentum) if keeps_momentum else _no_momentum(own),
+    )
+
+
+def _no_momentum(own: Belongings) -> list[np.ndarray]:
+    if not own.has_momentum:
+        return []
+    return [np.zeros(stop - start, np.float32) for start, stop in own.layout.fragments]

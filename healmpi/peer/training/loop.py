@@ -1,0 +1,357 @@
+"""The part of a peer that runs in the user's training loop. It waits only to join and to end.
+
+The loop never stops for its team. When it is a fragment's turn, the loop hands over its values, and
+trains on. When values are offered, it continues from them, plus the steps that it has not handed over.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Callable
+
+import numpy as np
+
+from healmpi.algorithms.averaging import is_finite
+from healmpi.peer.privacy.guard import Guard
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.shared_state import Desk, Handover, Offer, Turn
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
+
+NAP_S = 0.001
+
+LATE_STEPS = 100
+"""A loop that begins after so many steps of its team is eased in."""
+
+
+class Loop:
+    """Keeps the user's model and the team in touch. Its methods raise the failure of the thread.
+
+    - wake: makes the thread look at the desk
+    - guard: of a private peer, which has only one fragment
+    - loads: how often it has changed the model
+    - is_interrupted: an exception has come while it changed the model or handed it over
+    - is_hurried: the last fragments wait for no turn. Any thread may set it
+    """
+
+    def __init__(
+        self,
+        model: BorrowedModel,
+        layout: Layout,
+        desk: Desk,
+        wake: Callable[[], None],
+        guard: Guard | None,
+    ):
+        self._model = model
+        self._layout = layout
+        self._desk = desk
+        self._wake = wake
+        self._guard = guard
+        self.loads = 0
+        self.is_interrupted = False
+        self.is_hurried = False
+        self._team = 0
+        self._serial = 0
+        self._cost_ns = 0
+        self._handed_ns = time.thread_time_ns()
+        self._has_diverged = False
+        self._last_taken = 0
+        self._other_steps = 0
+        # By fragment:
+        self._bases: dict[int, np.ndarray] = {}  # without the steps that are not handed over
+        self._seen: list[Offer] = []  # the last offers that it has looked at
+        self._serials: list[int] = []  # of the last hand-overs
+        self._handed_steps: list[int] = []
+
+    @property
+    def progress(self) -> int:
+        """The steps of the team whose model the loop has. The thread may be in another one already."""
+        others = self._desk.progress
+        if others.team == self._team:
+            self._other_steps = others.steps
+        return self._other_steps + self._desk.steps
+
+    @property
+    def unsent_steps(self) -> int:
+        """The steps that it has not handed over in all fragments."""
+        return self._desk.steps - min(self._handed_steps)
+
+    def join(self, timeout_s: float) -> bool:
+        """Wait for the model of a team, as long as pieces of it arrive. Returns whether it has come."""
+        desk = self._desk
+        pieces = -1
+        while pieces < desk.pieces and not desk.has_joined.is_set():
+            pieces = desk.pieces
+            desk.has_joined.wait(timeout_s)
+        self._raise_failure()
+        self._offers()
+        return bool(self._team)
+
+    def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
+        """note_step: called when the model has the result of the step, and no new average yet."""
+        desk = self._desk
+        self._raise_failure()
+        self._model.after_step()
+        note_step()
+        if self._guard:
+            self._guard.step(self._bases[0])
+        desk.samples += samples
+        desk.steps += 1
+        if desk.awaits_step:
+            self._wake()
+        offers = self._offers()
+        turn = desk.turn
+        if turn and (not self._is_current(turn) or desk.steps < turn.step):
+            turn = None
+        if not (offers or turn) or self._model.wants_pause():
+            return
+        begun_ns = time.thread_time_ns()
+        self.is_interrupted = True
+        due = turn.fragments if turn else ()
+        not_due = [index for index in offers if index not in due]
+        for index in not_due[: desk.portion]:
+            self._take(index, offers[index])
+            self._last_taken = index
+        for index in due:
+            self._hand_over(index, offers.get(index), turn.kept if turn else 1.0)
+        self.is_interrupted = False
+        self._cost_ns += time.thread_time_ns() - begun_ns
+
+    def flush(self) -> None:
+        """Hand over all fragments out of turn."""
+        self.is_interrupted = True
+        for index in range(len(self._layout.fragments)):
+            self._hand_over(index, self._new_offers().get(index))
+        self.is_interrupted = False
+
+    def hand_over_copy(self, vector: np.ndarray) -> bool:
+        """The same with the model's values, and without touching it. False: they are not finite."""
+        if self._guard:
+            vector = self._guard.release_copy(self._bases[0], vector, self.unsent_steps)
+        with np.errstate(over="ignore", invalid="ignore"):
+            if not is_finite(vector):
+                return False
+        for index, (start, stop) in enumerate(self._layout.fragments):
+            self._put_unloaded(index, vector[start:stop], self._desk.steps, linger=None)
+        return True
+
+    def end_without_model(self, linger_s: float) -> None:
+        """End the loop with what it has handed over so far. See `hand_over_last`."""
+        self._raise_failure()
+        last = len(self._layout.fragments) - 1
+        for index in range(last + 1):
+            linger = round(linger_s * TICKS_IN_S) if index == last else None
+            self._put_unloaded(index, self._bases[index], self._handed_steps[index], linger)
+
+    def hand_over_last(self, linger_s: float, patience_s: float = 0) -> None:
+        """End the loop.
+
+        - linger_s: how long the thread shall wait for other loops
+        - patience_s: how long a fragment waits for its turn. After that all others follow at once
+        """
+        self._raise_failure()
+        self.is_interrupted = True
+        last = len(self._layout.fragments) - 1
+        for index in range(last + 1):
+            if index and not self._await_turn(patience_s):
+                patience_s = 0
+            linger = round(linger_s * TICKS_IN_S) if index == last else None
+            # Only the first may enter another team, since the earlier fragments would lack a base.
+            offers = self._new_offers() if index else self._offers()
+            self._hand_over(index, offers.get(index), linger=linger)
+            if not self._guard:
+                del self._bases[index]  # or the last round would need a further model
+
+    def _is_current(self, turn: Turn | None) -> bool:
+        """Whether the thread had seen the last hand-over when it gave this turn."""
+        return turn is not None and turn.team == self._team and turn.serial == self._serial
+
+    def _await_turn(self, patience_s: float) -> bool:
+        deadline = time.monotonic() + patience_s
+        while not self._is_current(self._desk.turn):
+            if time.monotonic() >= deadline or self._desk.failure is not None or self.is_hurried:
+                return False
+            time.sleep(NAP_S)
+        return True
+
+    def await_end(self) -> str:
+        """Returns what the last model lacks, or ''."""
+        self._desk.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
+        self._raise_failure()
+        return self._desk.missing or ""
+
+    def take_last(self) -> str:
+        """The same, but it loads that model."""
+        missing = self.await_end()
+        for index, offer in self._offers().items():
+            self._seen[index] = offer
+            if offer.serial == self._serials[index]:
+                self._bases[index] = offer.model
+                self._load(index, offer.model, exactly=True)
+        if self._desk.settled:
+            with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
+                self._model.load_carried(self._desk.settled)
+        return missing
+
+    def release(self) -> np.ndarray:
+        """The model's values as others may see them."""
+        if self._guard:
+            return self._guard.release(self._bases[0], self._desk.steps - self._handed_steps[0])
+        return self._model.read()
+
+    def _raise_failure(self) -> None:
+        if self._desk.failure is not None:
+            raise self._desk.failure
+
+    def _changing(self) -> contextlib.AbstractContextManager[None]:
+        return self._guard.changing() if self._guard else contextlib.nullcontext()
+
+    def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
+        start, _ = self._layout.fragments[index]
+        self.loads += 1
+        with self._changing():
+            return self._model.load(values, exactly, start)
+
+    # From the team.
+
+    def _offers(self) -> dict[int, Offer]:
+        """Enter a new team if there is one, and return `_new_offers`."""
+        offers = [*self._desk.offers]
+        if offers and offers[0].team != self._team:
+            self._enter(offers)
+        return self._new_offers()
+
+    def _new_offers(self) -> dict[int, Offer]:
+        """Those of its team by fragment, from the one after the last taken."""
+        offers = self._desk.offers
+        if not offers or offers[0].team != self._team:
+            return {}
+        first = self._last_taken + 1
+        order = [*range(first, len(offers)), *range(min(first, len(offers)))]
+        return {index: offers[index] for index in order if offers[index] is not self._seen[index]}
+
+    def _has_trained_unseen(self) -> bool:
+        """Whether it has changed the model in a team, and has handed over nothing there."""
+        if not self._team or self._serial or not self.unsent_steps:
+            return False
+        return not np.array_equal(self._model.read(self._layout.fragments[0]), self._bases[0])
+
+    def _enter(self, offers: list[Offer]) -> None:
+        if self._has_trained_unseen():
+            text = "the last %d steps are lost: another team has won before they were handed over"
+            LOG.warning(text, self.unsent_steps)
+        self._seen = [*offers]
+        self._desk.taken = [*offers]
+        self._team = offers[0].team
+        self._serial = 0
+        self._serials = [0] * len(offers)
+        self._handed_steps = [self._desk.steps] * len(offers)
+        for index, offer in enumerate(offers):
+            self._bases[index] = self._load(index, offer.model, exactly=True)
+        with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
+            self._model.load_carried(self._desk.carried)
+        if not self._desk.steps and self.progress >= LATE_STEPS:
+            self._model.ease_in()
+
+    def _take(self, index: int, offer: Offer) -> np.ndarray | None:
+        """Continue from an offer. Returns the fragment then, but with the buffers that it had."""
+        self._seen[index] = offer
+        if offer.serial != self._serials[index]:  # it has crossed a hand-over; another one follows
+            return None
+        self._desk.taken[index] = offer
+        trained = self._layout.trained_in(index)
+        own = self._model.read(self._layout.fragments[index])
+        wanted = own - self._bases[index]
+        wanted[:trained] += offer.model[:trained]
+        wanted[trained:] = offer.model[trained:]
+        stored = self._load(index, wanted)
+        self._bases[index] = offer.model
+        if stored is not wanted and not self._guard:  # rounding is no progress
+            self._bases[index] = offer.model + (stored - wanted)
+        return stored if trained == len(own) else np.concatenate((stored[:trained], own[trained:]))
+
+    # To the team.
+
+    def _hand_over(
+        self, index: int, offer: Offer | None, kept: float = 1.0, linger: int | None = None
+    ) -> None:
+        """offer: one to continue from before that."""
+        values = None if offer is None else self._take(index, offer)
+        if self._guard:
+            values = self.release()
+        elif values is None:
+            values = self._model.read(self._layout.fragments[index])
+        base = self._bases[index]
+        if self._diverges(values, base):
+            values = self._reset(index)
+        self._put(index, values, base, self._desk.steps, linger)
+        self._bases[index] = values
+        if kept < 1:
+            damped = values - base
+            damped *= np.float32(kept)
+            damped[self._layout.trained_in(index) :] = 0  # so it has the team's buffers
+            damped += base
+            self._bases[index] = self._load(index, damped)
+
+    def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
+        """Hand over these values as if the model had taken the last offer."""
+        base = self._bases[index]
+        values = own
+        offer = self._new_offers().get(index)
+        if offer is not None and offer.serial == self._serials[index]:
+            trained = self._layout.trained_in(index)
+            values = own - base
+            values += offer.model
+            values[trained:] = own[trained:]
+            values.flags.writeable = False
+            base = offer.model
+        self._put(index, values, base, step, linger)
+        self._bases[index] = own
+
+    def _put(
+        self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
+    ) -> None:
+        """See Handover."""
+        now_ns = time.thread_time_ns()
+        self._serial += 1
+        handover = Handover(
+            team=self._team,
+            serial=self._serial,
+            values=values,
+            base=base,
+            step=step,
+            steps=step - self._handed_steps[index],
+            cost=self._cost_ns // 1000,
+            work=(now_ns - self._handed_ns) // 1000,
+            linger=linger,
+            fragment=index,
+        )
+        self._serials[index] = self._serial
+        self._handed_steps[index] = step
+        if index == 0:
+            self._handed_ns = now_ns
+            self._cost_ns = 0
+        self._desk.handovers.put(handover)
+        self._wake()
+
+    def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:
+        with np.errstate(over="ignore", invalid="ignore"):
+            has_diverged = not is_finite(values) and is_finite(base)
+        if has_diverged and not self._has_diverged:
+            LOG.warning(
+                "this peer's model is not finite, so it is reset to the last average; "
+                "if the optimizer's state is not finite either, restart the peer"
+            )
+        self._has_diverged = has_diverged
+        return has_diverged
+
+    def _reset(self, index: int) -> np.ndarray:
+        """Undo the steps in all fragments, since any would spoil the others. Returns one of them."""
+        for other, base in self._bases.items():
+            if other != index:
+                self._load(other, base, exactly=True)
+        return self._load(index, self._bases[index], exactly=True)

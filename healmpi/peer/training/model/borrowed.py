@@ -1,0 +1,404 @@
+"""A network that the user's own loop trains, seen as one vector.
+
+The vector has the trainable parameters, then the averaged buffers (buffer_roles.py), as float32.
+Unlike models/flat.py, this leaves the tensors where they are, on any device and with any precision.
+A span of it is read or loaded block by block, at a cost that follows the span and not the model.
+All names are plain ones (plain_names.py).
+"""
+
+from __future__ import annotations
+
+import bisect
+import copy
+import logging
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from torch import distributed, nn
+from torch.overrides import TorchFunctionMode
+
+from healmpi.peer.protocol import records
+from healmpi.peer.training.model.blocks import Block, blocks
+from healmpi.peer.training.model.buffer_roles import roles_of
+from healmpi.peer.training.model.carried import Carried
+from healmpi.peer.training.model.own_weights import OwnWeights
+from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
+from healmpi.peer.training.model.ramp import Ramp
+from healmpi.peer.training.model.staging import Staging
+from healmpi.peer.training.model.unlisted import Unlisted
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+ROUNDING = 1e-6
+"""A buffer ignores relative changes up to this size. An average of constants may cause them."""
+
+SHARD_MARKS = ("device_mesh", "_fsdp_flattened", "ds_id")
+"""Attributes of the parameters that DTensor, FSDP and DeepSpeed's ZeRO 3 spread over processes."""
+
+LOOK_PERIOD_S = 0.5
+"""Time between two looks for tensors that the loop has added."""
+
+
+class _Part(NamedTuple):
+    """The values from `start` to `stop` of a tensor. Its value 0 would be at `offset` in the span."""
+
+    name: str
+    tensor: torch.Tensor
+    start: int
+    stop: int
+    offset: int
+
+    def blocks_in(self, span: np.ndarray) -> Iterator[tuple[Block, np.ndarray]]:
+        """Each block with its values in the span."""
+        for block in blocks(self.tensor.shape, self.start, self.stop):
+            yield block, span[self.offset + block.start : self.offset + block.stop]
+
+
+class BorrowedModel:
+    """Reads and changes the values of a module. Raises UsageError.
+
+    Only `description`, `frozen_digests`, `carried` and `carried_digests` may be called by another
+    thread while the loop runs.
+
+    - local: patterns for the names of tensors that are left out of the vector
+    - team: a description that decides on the roles of the buffers; by default their values do
+    - size: length of the vector
+    - buffers: number of its last values that are buffers
+    - places: for each name of a tensor in the vector: start, stop and shape
+    - most_carried: the numbered records in a result of `carried` never have more bytes
+    """
+
+    def __init__(
+        self, module: Any, local: Sequence[str] = (), team: Mapping[str, str] | None = None
+    ):
+        if not isinstance(module, nn.Module):
+            raise UsageError("model", type(module).__name__, "expected a torch.nn.Module")
+        self.module = module
+        names = PlainNames(module)
+        self._names = names
+        self._check_parameters()
+        self._local = names.check_patterns(local)
+        at_home = names.matching_ids(self._local)
+        parameters = distinct(names.parameters, but=at_home)
+        trained = {name: tensor for name, tensor in parameters.items() if tensor.requires_grad}
+        if not trained:
+            why = "expected patterns that leave a trained parameter to share"
+            raise UsageError("model.local", [*local], why)
+        frozen = {name: tensor for name, tensor in parameters.items() if name not in trained}
+        saved = distinct(names.saved_buffers(), but=at_home)
+        self.roles = roles_of(saved, team)
+        averaged = self.roles.averaged
+        extra_states = [name for name in names.extra_states if not names.matches(name, self._local)]
+        self.unlisted = Unlisted(names, [*saved, *extra_states], self.roles)
+
+        self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
+        self.size = 0
+        for name, tensor in (trained | averaged).items():
+            self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
+            self.size += tensor.numel()
+        self.buffers = sum(buffer.numel() for buffer in averaged.values())
+        self._order = [*self.places]
+        self._stops = [stop for _, stop, _ in self.places.values()]
+        self._averaged_buffers = {*averaged}
+        self._staging = Staging()
+        self._own_weights = OwnWeights(trained)
+        self._ramp: Ramp | None = None
+        self._frozen = [*frozen]
+        self._carried = Carried(self.roles.counters, frozen)
+        self.most_carried = self._carried.most_bytes
+        self._known = {*distinct(names.tensors, but=set()), *self.places}
+        self._next_look = 0.0
+        self._has_loaded = False
+
+    def _check_parameters(self) -> None:
+        parameters = self._names.parameters
+        for name, parameter in parameters.items():
+            if nn.parameter.is_lazy(parameter) or parameter.is_meta:
+                raise self._refusal(f"{name} has no values yet; pass a batch through it first")
+            if parameter.requires_grad and parameter.is_complex():
+                raise self._refusal(f"{name} is complex; expected real tensors")
+            if any(hasattr(parameter, mark) for mark in SHARD_MARKS):
+                raise self._refusal(f"{name} is sharded; expected the whole model in this process")
+        if not any(parameter.requires_grad for parameter in parameters.values()):
+            raise self._refusal("it has no parameter that is trained")
+
+    def _refusal(self, why: str) -> UsageError:
+        return UsageError("model", type(self.module).__name__, why)
+
+    def names(self) -> PlainNames:
+        """The present layers and tensors. Moving a module to a device replaces its buffers."""
+        if not self._names.is_current():
+            self._names = PlainNames(self.module)
+        return self._names
+
+    def _placed(self, names: PlainNames, name: str) -> torch.Tensor:
+        """A tensor of the vector."""
+        tensor = names.tensors.get(name)
+        _, _, shape = self.places[name]
+        if tensor is not None and tensor.shape != shape:
+            tensor = self.roles.stand_ins.get(name)
+        if tensor is None:
+            raise self._refusal(f"{name} has been removed or resized since the Peer was made")
+        return tensor
+
+    def _parts(self, names: PlainNames, start: int, stop: int) -> list[_Part]:
+        """What the tensors have of this span."""
+        assert 0 <= start <= stop <= self.size, (start, stop, self.size)
+        first = bisect.bisect_right(self._stops, start)
+        last = bisect.bisect_left(self._stops, stop)
+        parts = []
+        for name in self._order[first : last + 1]:
+            begin, end, _ = self.places[name]
+            own_start = max(start, begin) - begin
+            own_stop = min(stop, end) - begin
+            tensor = self._placed(names, name)
+            parts.append(_Part(name, tensor, own_start, own_stop, offset=begin - start))
+        return parts
+
+    def description(self) -> dict[str, str]:
+        """What must be the same in all models that are averaged, as texts by name."""
+        shapes = {
+            f"the shape of {name}": str([*shape]) for name, (*_, shape) in self.places.items()
+        }
+        return shapes | self._carried.description()
+
+    def frozen_digests(self) -> dict[str, str]:
+        """Texts by name for the frozen parameters that have not changed since the start."""
+        return self._carried.frozen_digests(PlainNames(self.module).tensors)
+
+    def carried(self) -> bytes:
+        """The state that a newcomer gets beside the vector (unlisted.py, carried.py)."""
+        return self.unlisted.pack() + self._carried.pack(PlainNames(self.module).tensors)
+
+    def load_carried(self, data: bytes) -> None:
+        """Take what `carried` has returned. Raises ValueError, and has changed nothing then."""
+        names = self.names()
+        named, numbered = records.split(data)
+        decoded = self.unlisted.decode(named, names)
+        self._carried.unpack(numbered, names.tensors)
+        self.unlisted.load(named, decoded, names)
+
+    def carried_digests(self) -> dict[str, str]:
+        """Digests by name of what may be carried, except for BatchNorm's counters."""
+        return self._carried.digests(PlainNames(self.module).tensors) | self.unlisted.digests()
+
+    def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
+        """A read-only float32 copy of the values, or of those from span's start to its stop.
+
+        With the last values it also notes the unlisted state, for `carried`.
+        """
+        start, stop = span or (0, self.size)
+        names = self.names()
+        for name in self._frozen:
+            if name in names.parameters and names.parameters[name].requires_grad:
+                why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
+                raise self._refusal(f"{name} {why}")
+        if stop == self.size:
+            self.unlisted.capture(names)
+        return self._values(self._parts(names, start, stop), stop - start)
+
+    def _values(self, parts: list[_Part], size: int) -> np.ndarray:
+        span = np.empty(size, np.float32)
+        for part in parts:
+            for block, values in part.blocks_in(span):
+                self._staging.fetch(block.of(part.tensor), values)
+        span.flags.writeable = False
+        return span
+
+    def load(self, vector: np.ndarray, exactly: bool = False, start: int = 0) -> np.ndarray:
+        """Set the values from `start` on, as many as `vector` has.
+
+        Returns what `read` of that span would give now: `vector` itself if that is the same.
+
+        - exactly: buffers take changes within ROUNDING too, as they do in the first call
+        """
+        parts = self._parts(self.names(), start, start + len(vector))
+        is_as_given = all(part.tensor.dtype == torch.float32 for part in parts)
+        ignores_rounding = self._has_loaded and not exactly
+        self._has_loaded = True
+        self._own_weights.before_load(exactly)
+        for part in parts:
+            if ignores_rounding and part.name in self._averaged_buffers:
+                present = self._values([part._replace(offset=-part.start)], part.stop - part.start)
+                given = vector[part.offset + part.start : part.offset + part.stop]
+                if _is_rounding(present, given):
+                    is_as_given = is_as_given and np.array_equal(present, given)
+                    continue
+            with self._own_weights.undoing.loading(part.name, part.tensor):
+                for block, values in part.blocks_in(vector):
+                    with self._own_weights.loading(part.name, part.tensor, block):
+                        self._staging.store(values, block.of(part.tensor))
+        return vector if is_as_given else self._values(parts, len(vector))
+
+    def _all_placed(self) -> dict[str, torch.Tensor]:
+        names = self.names()
+        return {name: self._placed(names, name) for name in self.places}
+
+    def ease_in(self) -> None:
+        """The model is already trained: let a fresh Adam begin with smaller steps (ramp.py)."""
+        if self._ramp is None:
+            self._ramp = Ramp(self._all_placed().values())
+
+    def wants_pause(self) -> bool:
+        """Whether loads should wait for a step, which then shows if the loop undoes them."""
+        return self._own_weights.undoing.wants_pause
+
+    def after_step(self) -> None:
+        """Call this after each step of the loop, before `read` and `load`."""
+        self._own_weights.after_step(self._all_placed)
+        if self._ramp is not None:
+            self._ramp.after_step()
+        if time.monotonic() >= self._next_look:
+            self._next_look = time.monotonic() + LOOK_PERIOD_S
+            self._warn_of_additions()
+
+    def close(self) -> None:
+        """Leave the loop as it was. `read`, `load` and `copy_with` still work."""
+        self._own_weights.close()
+        if self._ramp is not None:
+            self._ramp.close()
+        self._warn_of_additions()
+
+    def _warn_of_additions(self) -> None:
+        names = self.names()
+        known_ids = {id(names.tensors[name]) for name in self._known if name in names.tensors}
+        unknown = distinct(names.tensors, but=known_ids)
+        if not unknown:
+            return
+        saved = names.saved_buffers()
+        added = [
+            name
+            for name, tensor in distinct(unknown, but=names.matching_ids(self._local)).items()
+            if (name in saved and tensor.is_floating_point())
+            or (name in names.parameters and tensor.requires_grad)
+        ]
+        # A frozen parameter is looked at again, since the loop may thaw it.
+        self._known.update(added, unknown.keys() - names.parameters.keys())
+        if added:
+            LOG.warning(
+                "not averaged, since they were added to the model after the Peer was made: %s. "
+                "Make the Peer after the model is complete, and list in model.local what shall "
+                "stay with this peer",
+                listed(added),
+            )
+
+    def copy_with(self, vector: np.ndarray) -> nn.Module:
+        """A copy of the module with these values. It shares the frozen parameters.
+
+        A DistributedDataParallel that torch cannot copy is left out of it.
+        """
+        parameters = PlainNames(self.module).parameters
+        frozen = [parameters[name] for name in self._frozen if name in parameters]
+        copies: dict[int, Any] = {id(parameter): parameter for parameter in frozen}
+        with _DetachedCopies():
+            for wrapper in filter(_is_bound_to_its_group, self.module.modules()):
+                copies[id(wrapper)] = copy.deepcopy(wrapper.module, copies)
+            twin = copy.deepcopy(self.module, copies)
+        for handle in vars(twin).pop("autograd_grad_sample_hooks", ()):  # those of Opacus
+            handle.remove()
+        for layer in twin.modules():
+            vars(layer).pop("ft_compute_sample_grad", None)
+        for part in self._parts(PlainNames(twin), 0, self.size):
+            for block, values in part.blocks_in(vector):
+                self._staging.store(values, block.of(part.tensor))
+        return twin
+
+
+def _is_bound_to_its_group(layer: nn.Module) -> bool:
+    """torch copies a DistributedDataParallel only while it has the default process group."""
+    if not isinstance(layer, nn.parallel.DistributedDataParallel):
+        return False
+    return layer.process_group is not distributed.group.WORLD
+
+
+def _is_rounding(present: np.ndarray, new: np.ndarray) -> bool:
+    return bool(
+        np.isfinite(present).all() and (abs(new - present) <= ROUNDING * abs(present)).all()
+    )
+
+
+class Watch:
+    """Notices changes of a private model that have no noise. Raises UsageError.
+
+    - everything: watch all trained parameters and all buffers, not only the buffers of the vector
+    """
+
+    def __init__(self, model: BorrowedModel, everything: bool):
+        self._model = model
+        self._everything = everything
+        self._failure: UsageError | None = None
+        names = model.names()
+        shared_ids = {id(names.tensors[name]) for name in model.places}
+        for name, layer in names.layers.items():
+            keeps = getattr(layer, "track_running_stats", False)
+            if everything and (keeps or isinstance(layer, nn.modules.batchnorm._BatchNorm)):
+                raise self._refusal(f"{name} mixes samples; expected GroupNorm or LayerNorm")
+            if keeps and any(id(own) in shared_ids for own in layer.buffers(recurse=False)):
+                why = f"{name} keeps statistics of your data; add '{name}.*' to model.local"
+                raise self._refusal(f"{why}, or use GroupNorm")
+        self.note()
+
+    def _refusal(self, why: str) -> UsageError:
+        return UsageError("model", type(self._model.module).__name__, why)
+
+    def _tensors(self) -> dict[str, torch.Tensor]:
+        names = self._model.names()
+        if not self._everything:
+            return {
+                name: buffer for name, buffer in names.buffers.items() if name in self._model.places
+            }
+        trained = {
+            name: tensor for name, tensor in names.parameters.items() if tensor.requires_grad
+        }
+        return distinct(trained | names.buffers, but=set())
+
+    def note(self) -> None:
+        """Accept the present values."""
+        self._seen = {name: tensor.detach().clone() for name, tensor in self._tensors().items()}
+
+    def check(self) -> None:
+        """Raise if a value has changed since `note`, and ever after."""
+        for name, tensor in self._tensors().items():
+            if name not in self._seen or not _is_same(tensor.detach(), self._seen[name].to(tensor)):
+                allowed = (
+                    "only the optimizer that make_private returns may change the model"
+                    if self._everything
+                    else "a buffer that changes must be in model.local"
+                )
+                self._failure = self._refusal(f"{name} has changed without noise; {allowed}")
+        self.raise_failure()
+
+    def raise_failure(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+    def accepted(self, base: np.ndarray) -> np.ndarray:
+        """A copy of this vector with the values of the last `note`. Any thread may call it."""
+        vector = base.copy()
+        for name, tensor in self._seen.items():
+            if name in self._model.places:
+                start, stop, _ = self._model.places[name]
+                vector[start:stop] = tensor.to("cpu", torch.float32).flatten().numpy()
+        vector.flags.writeable = False
+        return vector
+
+
+def _is_same(tensor: torch.Tensor, other: torch.Tensor) -> bool:
+    if torch.equal(tensor, other):
+        return True
+    return tensor.shape == other.shape and torch.allclose(
+        tensor, other, rtol=0, atol=0, equal_nan=True
+    )
+
+
+class _DetachedCopies(TorchFunctionMode):
+    """Lets `deepcopy` pass the results of a forward pass that a module keeps. torch refuses them."""
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if func is torch.Tensor.__deepcopy__ and not args[0].is_leaf:
+            return args[0].detach().clone()
+        return func(*args, **kwargs or {})

@@ -1,0 +1,168 @@
+"""The state that a newcomer gets with the team's model, but that is never averaged.
+
+These are the integer and boolean buffers, and the frozen parameters that the loop has changed, such
+as a moving average. A record has the tensor's number among the sorted names, then its bytes.
+The named records of unlisted.py come before these.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import struct
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+
+from healmpi.peer.protocol.records import split
+
+NUMBER = struct.Struct("<I")
+
+SAMPLED = 4096
+"""About so many values of a frozen parameter are compared to see whether it has changed."""
+
+COUNTER = "num_batches_tracked"
+"""The buffer in which BatchNorm counts its steps. Peers differ in it, and no result does."""
+
+Tensors = Mapping[str, torch.Tensor]
+
+
+@dataclass(frozen=True, slots=True)
+class Form:
+    shape: torch.Size
+    dtype: torch.dtype
+
+    @property
+    def size_bytes(self) -> int:
+        return self.shape.numel() * self.dtype.itemsize
+
+
+class Carried:
+    """The carried tensors of one model. Each method takes the model's present tensors by name.
+
+    - most_bytes: no result of `pack` is longer
+    """
+
+    def __init__(self, buffers: Tensors, frozen: Tensors):
+        tensors = {**buffers, **frozen}
+        self._names = sorted(tensors)
+        self._forms = {name: Form(tensor.shape, tensor.dtype) for name, tensor in tensors.items()}
+        self._first_digests = {name: _digest(tensor) for name, tensor in frozen.items()}
+        self._first_samples = {name: sample_of(tensor) for name, tensor in frozen.items()}
+        self._changed = set(buffers)
+        self.most_bytes = sum(NUMBER.size + form.size_bytes for form in self._forms.values())
+
+    def description(self) -> dict[str, str]:
+        """What two models must have in common to understand each other's records."""
+        return {
+            f"the shape of {name}": f"{[*form.shape]} of {str(form.dtype).removeprefix('torch.')}"
+            for name, form in self._forms.items()
+        }
+
+    def _usable(self, tensors: Tensors) -> dict[str, torch.Tensor]:
+        """The carried tensors that the loop has neither removed nor resized."""
+        return {
+            name: tensors[name].detach()
+            for name, form in self._forms.items()
+            if name in tensors and tensors[name].shape == form.shape
+        }
+
+    def _has_changed(self, name: str, tensor: torch.Tensor) -> bool:
+        if name not in self._changed:
+            first = self._first_samples[name].to(tensor.dtype)  # a cast of the model is no change
+            if not np.array_equal(bytes_of(first), bytes_of(sample_of(tensor))):
+                self._changed.add(name)
+        return name in self._changed
+
+    def frozen_digests(self, tensors: Tensors) -> dict[str, str]:
+        """The digests of the frozen parameters that still have their first values."""
+        return {
+            f"the digest of the frozen {name}": self._first_digests[name]
+            for name, tensor in self._usable(tensors).items()
+            if not self._has_changed(name, tensor)
+        }
+
+    def digests(self, tensors: Tensors) -> dict[str, str]:
+        """The digests of the present values by name, without BatchNorm's counters."""
+        return {
+            name: _digest(tensor) if self._has_changed(name, tensor) else self._first_digests[name]
+            for name, tensor in self._usable(tensors).items()
+            if name.rpartition(".")[2] != COUNTER
+        }
+
+    def pack(self, tensors: Tensors) -> bytes:
+        """The records of the buffers, and of the frozen parameters that have changed."""
+        usable = self._usable(tensors)
+        parts: list[bytes] = []
+        for number, name in enumerate(self._names):
+            if name in usable and self._has_changed(name, usable[name]):
+                parts.append(NUMBER.pack(number))
+                parts.append(bytes_of(usable[name].to(self._forms[name].dtype)).tobytes())
+        return b"".join(parts)
+
+    def unpack(self, data: bytes, tensors: Tensors) -> None:
+        """Set the tensors that have a record. Raises ValueError, and has changed nothing then."""
+        records = self.records(data)
+        for name, tensor in self._usable(tensors).items():
+            if name in records:
+                self._changed.add(name)
+                tensor.copy_(records[name])
+
+    def records(self, data: bytes) -> dict[str, torch.Tensor]:
+        """The tensors in a result of `pack`, by name. Raises ValueError."""
+        records: dict[str, torch.Tensor] = {}
+        _, numbered = split(data)
+        rest = memoryview(numbered)
+        last_number = -1
+        while rest:
+            if len(rest) < NUMBER.size:
+                raise ValueError("the carried state ends within the number of a tensor")
+            (number,) = NUMBER.unpack_from(rest)
+            if not last_number < number < len(self._names):
+                raise ValueError(f"the carried state has the unexpected tensor number {number}")
+            name = self._names[number]
+            stop = NUMBER.size + self._forms[name].size_bytes
+            records[name] = tensor_of(rest[NUMBER.size : stop], self._forms[name], name)
+            rest = rest[stop:]
+            last_number = number
+        return records
+
+
+def can_be_carried(buffer: torch.Tensor) -> bool:
+    """Whether it is an ordinary tensor of integers or booleans."""
+    return is_dense(buffer) and not (buffer.is_floating_point() or buffer.is_complex())
+
+
+def is_dense(tensor: torch.Tensor) -> bool:
+    return tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_meta)
+
+
+def tensor_of(data: memoryview, form: Form, name: str) -> torch.Tensor:
+    if len(data) != form.size_bytes:
+        raise ValueError(f"the carried state ends within {name}")
+    octets = np.frombuffer(data, np.uint8)
+    if form.dtype == torch.bool and (octets > 1).any():
+        raise ValueError(f"the carried {name} has values that are neither true nor false")
+    tensor = torch.empty(form.shape, dtype=form.dtype, device="cpu")
+    tensor.view(-1).view(torch.uint8).numpy()[:] = octets
+    return tensor
+
+
+def bytes_of(tensor: torch.Tensor) -> np.ndarray:
+    values = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
+    if values.numel() <= SAMPLED:  # torch never resizes memory that numpy has seen
+        values = values.clone()
+    return values.as_strided([values.numel()], [1]).view(torch.uint8).numpy()
+
+
+def _digest(tensor: torch.Tensor) -> str:
+    return hashlib.sha256(bytes_of(tensor).data).hexdigest()[:12]
+
+
+def sample_of(tensor: torch.Tensor) -> torch.Tensor:
+    stride = max(1, tensor.numel() // SAMPLED)
+    while stride > 1 and math.gcd(stride, tensor.numel()) > 1:  # or it would miss whole columns
+        stride += 1
+    return tensor.detach().reshape(-1)[::stride].to("cpu", copy=True)

@@ -1,0 +1,516 @@
+"""Keeps a load from being undone by weights that the loop has outside its model.
+
+    the loop's own weights                      known by                      what a load does
+    in an optimizer's state                     state_weights.py              moves them too
+    masters that an optimizer trains            the model rounds from them    moves them too
+    masters of a 16-bit model, trained by hand  the same, in two steps        moves them too
+    any others                                  they undo the first load      is added after each step
+
+That a step goes back to the values before a load proves nothing by itself: when two peers pull in
+opposite directions, each plain step does so. A parameter that an optimizer trains is never repaired.
+Until a step has shown which case holds, the change by loads is kept (missed.py): at most one model.
+A loop that undoes its loads all the same gets a warning (undoing.py).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+
+import torch
+from torch.optim import Optimizer
+
+from healmpi.peer.training.model.blocks import Block
+from healmpi.peer.training.model.masters import (
+    Place,
+    Search,
+    is_ordinary,
+    living_tensors,
+    memory_of,
+)
+from healmpi.peer.training.model.missed import Missed
+from healmpi.peer.training.model.shard_parts import part_of
+from healmpi.peer.training.model.state_weights import StateWeights, distance
+from healmpi.peer.training.model.step_hook import STEP_HOOK, stepping_optimizers
+from healmpi.peer.training.model.undoing import Undoing
+
+LOG = logging.getLogger("healmpi.peer")
+
+TRIALS = 4
+"""A parameter has no master if none shows in so many steps that follow a load."""
+
+TRIALS_IF_OVERWRITTEN = 16
+"""The search for the master of an overwritten parameter ends after so many steps."""
+
+IDLE_STEPS = 16
+"""Loads that so many steps have left alone are kept only if the process may have a copy of the
+parameter. That is looked at once in so many steps."""
+
+IDLE_LOOKS = 3
+"""They stay if so many looks have seen what may be a copy."""
+
+MOST_SCANS = 8
+"""Largest number of searches among all tensors of the process."""
+
+UNDONE = 0.05
+"""A step has undone a load if it takes all of it back, give or take this share."""
+
+SHORT = 0.5
+"""What is left of such a step is shorter than this share of the load, and of the values' spread."""
+
+DOUBTS = 2
+"""After so many doubtful steps the user is told. Nothing is changed on a doubt."""
+
+TELLING_VALUES = 4
+"""A parameter with fewer values raises no doubt, since other tensors have them by chance."""
+
+OVERWRITTEN = (
+    "your loop overwrites %s from a copy that the Peer cannot find, so the team's changes are added "
+    "again in each peer.step(). The copy lacks them: weight decay on it is inexact, and a checkpoint "
+    "of it is not the team's model. Train the copy with a torch optimizer"
+)
+
+MAY_BE_OVERWRITTEN = (
+    "your loop seems to overwrite %s from a float32 copy that it makes anew in each step. If that "
+    "copy does not begin with the model's values, it undoes the team's averages: change it in place"
+)
+
+OVERWRITTEN_LATE = (
+    "your loop has overwritten %s from a copy that the Peer cannot find, after many steps that left "
+    "it alone. That has undone the team's model. Call peer.step() only after steps that train, or "
+    "train the copy with a torch optimizer"
+)
+
+KEEPS_UNDOING = (
+    "your loop keeps overwriting the team's averages in %s, so this peer learns nothing from the "
+    "others. It seems to compute the weights from a state of its own, as dual averaging and FTRL do. "
+    "Use an optimizer that adds its step to the model's present values"
+)
+
+Tensors = Mapping[str, torch.Tensor]
+
+
+@dataclass(frozen=True, slots=True)
+class _Sighting:
+    """A place of no optimizer that has looked like a master, and the sum of its values then."""
+
+    owner: weakref.ref[torch.Tensor]
+    start: int
+    total: float
+
+    @staticmethod
+    def of(place: Place) -> _Sighting:
+        return _Sighting(weakref.ref(place.owner), place.start, float(place.values.double().sum()))
+
+    def is_at(self, place: Place) -> bool:
+        """A long tensor may have each value of a small parameter somewhere, so the start counts."""
+        return self.owner() is place.owner and self.start == place.start
+
+
+@dataclass(slots=True, eq=False)
+class _Weight:
+    """What is known about one trained parameter.
+
+    - missed: the loads that a master, if there is one, has not had
+    - idle_steps: steps in a row that have left it alone since then
+    - trials: steps so far that have changed it after a load
+    - is_plain: it has no master
+    - is_overwritten: it has a master, but that has not been found
+    """
+
+    name: str
+    tensor: torch.Tensor
+    master: Place | None = None
+    missed: Missed | None = None
+    idle_steps: int = 0
+    trials: int = 0
+    is_plain: bool = False
+    is_overwritten: bool = False
+    sightings: list[_Sighting] = field(default_factory=list)
+
+    @property
+    def missed_change(self) -> torch.Tensor | None:
+        missed = self.missed  # `before_step` asks from any thread
+        return None if missed is None else missed.change
+
+    def follow(self, tensor: torch.Tensor) -> None:
+        """The loop may have replaced the parameter, or moved it to another device."""
+        self.tensor = tensor
+        if self.missed is not None:
+            self.missed.follow(tensor)
+
+    def forget_loads(self) -> None:
+        self.missed = None
+        self.idle_steps = 0
+
+    def take_as_master(self, places: list[Place]) -> None:
+        """Among equal places none is chosen yet. Equal layers differ after a few steps."""
+        if len(places) == 1:
+            self.master = places[0]
+        else:
+            self.is_overwritten = True
+
+    def awaits_load(self) -> bool:
+        """Whether it is still open what a step does to its loads, and it has none now."""
+        return self.missed is None and self.master is None and not self.is_plain
+
+    def has_gone_back(self) -> bool:
+        return self.missed is not None and self.missed.has_gone_back(self.tensor)
+
+
+class OwnWeights:
+    """Follows the trained parameters of one model, from its first load until `close`."""
+
+    def __init__(self, trained: Tensors):
+        self._weights = [
+            _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
+        ]
+        self._by_name = {weight.name: weight for weight in self._weights}
+        self.undoing = Undoing(self._by_name)
+        self._seen = weakref.WeakSet[Optimizer]()
+        # The optimizers that have made their first step, in any thread, with the thread's id.
+        self._arrivals = deque[tuple[weakref.ref[Optimizer], StateWeights, int]]()
+        self._optimizers = weakref.WeakKeyDictionary[Optimizer, StateWeights]()
+        self._has_started = False
+        self._steps = 0
+        self._is_in_first_load = False  # it may have many spans, and ends with the next step
+        self._has_jumped = False  # the first load has changed the model, and no step has since
+        self._has_warned = False
+        self._scans = 0
+        self._doubts = 0  # steps that went back to a new tensor: a master, or an interim result
+
+    def close(self) -> None:
+        STEP_HOOK.remove(self)
+        self.undoing.remove_hooks()
+        self._has_started = True
+        for weight in self._weights:
+            if weight.is_overwritten and weight.missed is not None:
+                self._warn(OVERWRITTEN, weight)
+
+    # Loads
+
+    def before_load(self, is_exact: bool) -> None:
+        """is_exact: the values are those of a team, and not this model's average with others."""
+        if not self._has_started:
+            self._has_started = True
+            self._is_in_first_load = is_exact or self._steps == 0
+            STEP_HOOK.add(self)
+        self._judge_states()
+
+    @contextlib.contextmanager
+    def loading(self, name: str, tensor: torch.Tensor, block: Block) -> Iterator[None]:
+        """Surrounds the load of a block, and gives the loop's own weights the same change."""
+        weight = self._by_name.get(name)
+        if weight is not None:
+            weight.follow(tensor)
+        if weight is None or (weight.is_plain and not self._has_state_weights()):
+            yield
+            return
+        loaded = block.of(tensor)
+        earlier = loaded.to(torch.float32, copy=True)
+        yield
+        change = earlier.neg_().add_(loaded)
+        if change.any():
+            self._pass_on(weight, block, change)
+
+    def _has_state_weights(self) -> bool:
+        return any(state.keys for state in self._optimizers.values())
+
+    def _pass_on(self, weight: _Weight, block: Block, change: torch.Tensor) -> None:
+        if weight.is_plain or weight.master is not None:
+            for kept in self._copies_of(weight):
+                _move(block.of(kept), change, instead=block.of(weight.tensor))
+            return
+        if weight.missed is None:
+            weight.missed = Missed(weight.tensor)
+        change.nan_to_num_(nan=0.0, posinf=0.0, neginf=0.0)
+        weight.missed.add(weight.tensor, block, change)
+        if self._is_in_first_load:
+            self._has_jumped = True
+
+    def _copies_of(self, weight: _Weight) -> list[torch.Tensor]:
+        """Views of the parameter's shape."""
+        place = weight.master or Place(weight.tensor, 0, weight.tensor.shape)
+        copies = {} if weight.master is None else {id(place.owner): place.owner}
+        for optimizer, state in self._optimizers.items():  # a wrapper may share its state
+            copies.update((id(kept), kept) for kept in state.of(optimizer, place.owner))
+        return [place.within(kept) for kept in copies.values()]
+
+    # Optimizers
+
+    def before_step(self, optimizer: Optimizer) -> None:
+        """Note an optimizer's first step. Any thread may call this, for any model's optimizer."""
+        self.undoing.before_step(optimizer)
+        if optimizer in self._seen:
+            return
+        for stepping in (optimizer, *stepping_optimizers()):
+            if stepping not in self._seen:
+                self._seen.add(stepping)
+                state = StateWeights()
+                self._catch_up(stepping, state)
+                self._arrivals.append((weakref.ref(stepping), state, threading.get_ident()))
+
+    def _catch_up(self, optimizer: Optimizer, state: StateWeights) -> None:
+        """Weights that were put into the state before a load get its change now."""
+        own_ids = {id(parameter) for parameter in _parameters_of(optimizer)}
+        behind = [
+            (weight.tensor, change)
+            for weight in self._weights
+            if id(weight.tensor) in own_ids and (change := weight.missed_change) is not None
+        ]
+        if not behind:
+            return
+        state.judge(optimizer, {id(tensor): missed for tensor, missed in behind})
+        for tensor, missed in behind:
+            for kept in state.of(optimizer, tensor):
+                if distance(kept, tensor.detach() - missed) < distance(kept, tensor):
+                    _move(Place(tensor, 0, tensor.shape).within(kept), missed, instead=tensor)
+
+    def _admit_optimizers(self) -> None:
+        own_ids = {id(weight.tensor) for weight in self._weights}
+        while self._arrivals:
+            reference, state, thread = self._arrivals.popleft()
+            optimizer = reference()
+            if optimizer is None:
+                continue
+            has_own = any(id(parameter) in own_ids for parameter in _parameters_of(optimizer))
+            if has_own or thread == threading.get_ident():
+                self._optimizers[optimizer] = state
+                for weight in self._weights:  # a new optimizer may have new masters
+                    weight.master = None
+                    weight.is_plain = False
+                    weight.trials = 0
+
+    def _judge_states(self) -> None:
+        for optimizer, state in self._optimizers.items():
+            state.judge(optimizer, {})
+
+    def _optimized(self) -> list[torch.Tensor]:
+        return [tensor for optimizer in self._optimizers for tensor in _parameters_of(optimizer)]
+
+    # Steps
+
+    def after_step(self, tensors: Callable[[], Tensors]) -> None:
+        """Repair what the step has undone. tensors: returns the model's present ones."""
+        self._repair_step(tensors)
+        self.undoing.after_step()
+        if self.undoing.is_proven:
+            self._warn(KEEPS_UNDOING, self._by_name[self.undoing.name])
+
+    def _repair_step(self, tensors: Callable[[], Tensors]) -> None:
+        self._steps += 1
+        self._is_in_first_load = False
+        is_new = bool(self._arrivals)
+        if is_new:
+            self._admit_optimizers()
+            self._judge_states()
+        if not is_new and all(weight.missed is None for weight in self._weights):
+            return
+        present = tensors()
+        optimized = {memory_of(tensor) for tensor in self._optimized()}
+        changed = []
+        idle = []
+        for weight in self._weights:
+            weight.follow(present[weight.name])
+            if memory_of(weight.tensor) in optimized:
+                _acquit(weight)
+            elif weight.missed is None:
+                continue
+            elif weight.missed.is_as_written(weight.tensor):
+                weight.idle_steps += 1
+                idle.append(weight)
+            else:
+                weight.idle_steps = 0
+                weight.trials += 1
+                changed.append(weight)
+        if self._steps % IDLE_STEPS == 0:
+            self._free_memory(idle)
+        if changed:
+            self._examine(changed)
+            for weight in changed:
+                self._repair(weight)
+        if changed or all(weight.missed is None for weight in self._weights):
+            self._has_jumped = False
+
+    def _free_memory(self, idle: list[_Weight]) -> None:
+        """A loop may never train a parameter, and then no step acquits it."""
+        due = [
+            weight
+            for weight in idle
+            if 1 <= weight.idle_steps // IDLE_STEPS <= IDLE_LOOKS
+            and weight.missed_change is not None
+            and not weight.is_overwritten
+        ]
+        if not due:
+            return
+        search = _search_among(self._living_tensors())
+        for weight in due:
+            if weight.missed is not None and not search.has_room_for(weight.tensor):
+                weight.missed.keep_sample_only()
+
+    def _living_tensors(self) -> list[torch.Tensor]:
+        padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
+        return [*living_tensors(padded_size)]
+
+    def _examine(self, changed: list[_Weight]) -> None:
+        """Look for masters. The parameters have the values that the loop has given them."""
+        sought = [weight for weight in changed if _is_due(weight.trials)]
+        if not sought:
+            return
+        search = _search_among(self._optimized())
+        unexplained = []
+        for weight in sought:
+            if places := search.places_of(weight.tensor):
+                weight.take_as_master(places)
+            else:
+                unexplained.append(weight)
+        self._scan([weight for weight in unexplained if _is_narrow(weight.tensor)])
+        if self._has_jumped:
+            for dtype in {weight.tensor.dtype for weight in unexplained}:
+                if _have_undone([weight for weight in unexplained if weight.tensor.dtype == dtype]):
+                    self._convict(dtype)
+
+    def _convict(self, dtype: torch.dtype) -> None:
+        """A loop treats its parameters of one type alike, also those that the load did not change."""
+        for weight in self._weights:
+            if weight.tensor.dtype == dtype and not weight.is_plain and weight.master is None:
+                weight.is_overwritten = True
+
+    def _scan(self, weights: list[_Weight]) -> None:
+        """Take as a master what has changed in place, and has rounded to a parameter both times."""
+        if not weights or self._scans >= MOST_SCANS:
+            return
+        self._scans += 1
+        search = _search_among(
+            [tensor for tensor in self._living_tensors() if not _is_narrow(tensor)]
+        )
+        # Scans are few, so each serves the parameters too whose spans have not been loaded now.
+        waiting = [
+            weight
+            for weight in self._weights
+            if weight in weights or (_is_narrow(weight.tensor) and weight.awaits_load())
+        ]
+        doubted = []
+        for weight in waiting:
+            places = search.places_of(weight.tensor)
+            # A copy that was taken from the model has no more digits than the model.
+            places = [place for place in places if distance(place.values, weight.tensor) > 0]
+            if self._compare_sightings(weight, places):
+                doubted.append(weight)
+        if doubted:
+            self._doubts += 1
+            if self._doubts == DOUBTS:
+                self._warn(MAY_BE_OVERWRITTEN, doubted[0])
+
+    def _compare_sightings(self, weight: _Weight, places: list[Place]) -> bool:
+        """Returns whether the step raises a doubt."""
+        earlier = weight.sightings
+        weight.sightings = [_Sighting.of(place) for place in places]
+        totals = {sighting.total for sighting in earlier}
+        changed = [place for place in places if _Sighting.of(place).total not in totals]
+        lasting = [place for place in changed if any(seen.is_at(place) for seen in earlier)]
+        is_telling = bool(earlier and changed) and weight.tensor.numel() >= TELLING_VALUES
+        if lasting:
+            weight.take_as_master(lasting)
+            return False
+        return is_telling and not weight.is_overwritten and weight.has_gone_back()
+
+    def _repair(self, weight: _Weight) -> None:
+        missed = weight.missed
+        assert missed is not None
+        parameter = weight.tensor.detach()
+        if missed.change is None:
+            if weight.is_overwritten and weight.has_gone_back():
+                self._warn(OVERWRITTEN_LATE, weight)
+            weight.forget_loads()
+        elif weight.master is not None:
+            if weight.has_gone_back():
+                for kept in self._copies_of(weight):
+                    _move(kept, missed.change, instead=parameter)
+                parameter.copy_(weight.master.values)
+            weight.is_overwritten = False
+            weight.forget_loads()
+        elif weight.is_overwritten and weight.has_gone_back():
+            parameter.copy_(parameter + missed.change)
+            missed.written = missed.sample_of(parameter)
+        elif weight.is_overwritten or weight.trials < TRIALS:
+            weight.forget_loads()
+        else:
+            _acquit(weight)
+        if weight.is_overwritten and weight.trials >= TRIALS_IF_OVERWRITTEN:
+            self._warn(OVERWRITTEN, weight)
+
+    def _warn(self, message: str, weight: _Weight) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            LOG.warning(message, weight.name)
+
+
+def _search_among(tensors: list[torch.Tensor]) -> Search:
+    """It leaves out the models of this process, their loads, and the masters of other parameters."""
+    models = [listener for listener in STEP_HOOK.listeners() if isinstance(listener, OwnWeights)]
+    weights = [weight for model in models for weight in model._weights]
+    known = {memory_of(weight.tensor) for weight in weights}
+    for missed in filter(None, [weight.missed for weight in weights]):
+        known.update(map(memory_of, missed.tensors()))
+    candidates = [
+        tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in known
+    ]
+    masters = [weight.master for weight in weights]
+    return Search(candidates, claimed=filter(None, masters))
+
+
+def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
+    groups = getattr(optimizer, "param_groups", ())
+    return [part_of(parameter) for group in groups for parameter in group["params"]]
+
+
+def _is_narrow(tensor: torch.Tensor) -> bool:
+    """Whether its values have fewer bits than those of a master."""
+    return tensor.itemsize < torch.float32.itemsize
+
+
+def _acquit(weight: _Weight) -> None:
+    weight.is_plain = True
+    weight.is_overwritten = False
+    weight.forget_loads()
+
+
+def _is_due(trials: int) -> bool:
+    """A search may read all masters for each parameter, so searches get rarer."""
+    return trials <= TRIALS or (trials <= TRIALS_IF_OVERWRITTEN and trials.bit_count() == 1)
+
+
+def _move(values: torch.Tensor, change: torch.Tensor, instead: torch.Tensor) -> None:
+    """Add the change. What is not finite then takes the model's values, so a peer can recover."""
+    moved = values + change.to(values.device)
+    values.copy_(torch.where(moved.isfinite(), moved, instead.detach().to(moved)))
+
+
+def _have_undone(weights: list[_Weight]) -> bool:
+    """Whether the first step has gone back to the values that the loop began with.
+
+    A loop that only pulls hard ends at its optimum, which knows nothing of these values.
+    """
+    along = 0.0
+    squared_load = 0.0
+    squared_step = 0.0
+    squared_spread = 0.0
+    for weight in weights:
+        missed = weight.missed
+        assert missed is not None
+        start = missed.written - missed.sampled
+        step = missed.sample_of(weight.tensor) - start
+        along += float((step * missed.sampled).sum())
+        squared_load += float(missed.sampled.square().sum())
+        squared_step += float(step.square().sum())
+        squared_spread += float((start - start.mean()).square().sum())
+    is_back = abs(along) < UNDONE * squared_load and squared_step < SHORT**2 * squared_load
+    if squared_spread == 0:  # values that are all equal have no pattern to recognize
+        return is_back and any(weight.sightings for weight in weights)
+    return is_back and squared_step < SHORT**2 * squared_spread

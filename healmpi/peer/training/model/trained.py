@@ -1,0 +1,92 @@
+"""Tells whether a model still has the weights that its loop trains.
+
+Between two steps a loop may put others into it, such as a moving average for a validation. A copy
+at each step would cost too much, so a sample of the trained tensors is compared.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import deque
+from typing import NamedTuple
+
+import numpy as np
+import torch
+
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.masters import is_ordinary
+
+SAMPLED_VALUES = 2048
+SAMPLED_TENSORS = 32
+"""The tensors are spread evenly from the first to the last. Each costs a step some microseconds."""
+
+RECENT_STEPS = 16
+LEEWAY = 2
+"""Weights count as trained within LEEWAY times the longest of the RECENT_STEPS.
+
+A loop may end after its optimizer's step and before the peer's, or clamp its weights after both.
+"""
+
+Sample = list[torch.Tensor]
+"""Its parts stay on their devices, so no step waits for a GPU."""
+
+
+class _Step(NamedTuple):
+    before: Sample
+    after: Sample
+
+
+class TrainedWeights:
+    """Any thread may call `are_present`."""
+
+    def __init__(self, model: BorrowedModel):
+        self._model = model
+        parameters = model.names().parameters
+        names = [name for name in model.places if is_ordinary(parameters.get(name))]
+        places = np.linspace(0, len(names) - 1, min(len(names), SAMPLED_TENSORS))
+        self._names = [names[round(place)] for place in places]
+        self._count = SAMPLED_VALUES // max(1, len(self._names))
+        self._steps = deque[_Step](maxlen=RECENT_STEPS)
+        self._last = self._sample()
+
+    def note_step(self) -> None:
+        """The loop has made a step."""
+        sample = self._sample()
+        self._steps.append(_Step(self._last, sample))
+        self._last = sample
+
+    def accept(self) -> None:
+        """The peer may have loaded an average."""
+        self._last = self._sample()
+
+    def are_present(self) -> bool:
+        lengths = [_distance(*step) for step in [*self._steps]]
+        longest = max(filter(math.isfinite, lengths), default=0.0)
+        # Values that are not finite pass, since the peer has its own cure for those.
+        distance = _distance(self._last, self._sample())
+        return distance <= LEEWAY * longest or not math.isfinite(distance)
+
+    def _sample(self) -> Sample:
+        parameters = self._model.names().parameters
+        with torch.no_grad():
+            columns = [self._column(parameters[name]) for name in self._names if name in parameters]
+            by_device = itertools.groupby(columns, key=lambda column: column.device)
+            return [torch.cat([*group]) for _, group in by_device]
+
+    def _column(self, tensor: torch.Tensor) -> torch.Tensor:
+        """A view. It is not flat, or masters.py could take a sample for the loop's own weights."""
+        size = tensor.numel()
+        stride = (size // self._count) | 1  # an even one meets few columns of a matrix
+        return tensor.as_strided((size // stride, 1), (stride, 1))
+
+
+def _distance(before: Sample, after: Sample) -> float:
+    if not (before and after):
+        return 0.0
+    earlier = torch.cat([part.cpu() for part in before])
+    later = torch.cat([part.cpu() for part in after])
+    if earlier.shape != later.shape:  # a tensor has been resized, which reading it reports
+        return math.nan
+    earlier = earlier.to(later.dtype)  # a cast of the model is no change
+    return float((later.double() - earlier.double()).norm())

@@ -1,0 +1,69 @@
+"""A tensor, or plain data with tensors in it, as bytes. Unlike a pickle, they can name no code.
+
+A line of JSON describes the value, and the bytes of its tensors follow in their order.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+from collections import OrderedDict
+from typing import Any
+
+import torch
+
+from healmpi.files.nesting import parse_json
+from healmpi.peer.training.model.carried import Form, bytes_of, is_dense, tensor_of
+from healmpi.peer.training.model.shard_parts import is_dtensor
+
+SCALARS = (type(None), bool, int, float, str)
+CONTAINERS = {kind.__name__: kind for kind in (list, tuple, dict, OrderedDict)}
+
+
+def encode(value: Any) -> bytes:
+    """Raises TypeError for any other type, with the type's name."""
+    parts: list[Any] = []
+    line = json.dumps(_described(value, parts), separators=(",", ":"))
+    return b"".join([line.encode(), b"\n", *parts])
+
+
+def _described(value: Any, parts: list[Any]) -> Any:
+    kind = type(value)
+    if kind in SCALARS:
+        return value
+    if kind is bytes:
+        return ["bytes", value.hex()]
+    if kind in CONTAINERS.values():
+        items = value.items() if isinstance(value, dict) else value
+        return [kind.__name__, [_described(item, parts) for item in items]]
+    if not isinstance(value, torch.Tensor):
+        raise TypeError(kind.__name__)
+    if not is_dense(value) or is_dtensor(value):
+        raise TypeError("a sparse, quantized or sharded tensor")
+    copy = value.detach().to("cpu", copy=True)  # so that the loop can still resize it
+    parts.append(bytes_of(copy).data)
+    return [str(value.dtype).removeprefix("torch."), [*value.shape]]
+
+
+def decode(data: bytes, name: str) -> Any:
+    """Read any bytes. Raises ValueError."""
+    stream = io.BytesIO(data)
+    try:
+        return _built(parse_json(stream.readline()), stream)
+    except (ValueError, TypeError, RuntimeError, OverflowError):
+        raise ValueError(f"the carried {name} is damaged, or this torch cannot hold it") from None
+
+
+def _built(description: Any, stream: io.BytesIO) -> Any:
+    if type(description) in SCALARS:
+        return description
+    kind, content = description
+    if kind == "bytes":
+        return bytes.fromhex(content)
+    if kind in CONTAINERS:
+        return CONTAINERS[kind](_built(item, stream) for item in content)
+    dtype = vars(torch).get(kind)
+    if not isinstance(dtype, torch.dtype) or kind.startswith(("qint", "quint")):
+        raise TypeError(kind)
+    form = Form(torch.Size(content), dtype)
+    return tensor_of(memoryview(stream.read(form.size_bytes)), form, kind).clone()

@@ -1,0 +1,1 @@
+"""Carries the messages of peers, over TCP or MPI."""

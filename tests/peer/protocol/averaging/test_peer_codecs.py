@@ -1,0 +1,116 @@
+"""With `rule.codec` peers send fewer bytes, each step counts once, and all end with the same bits."""
+
+import functools
+import random
+
+import numpy as np
+import pytest
+from marked_teams import MarkedTeam
+from peer_network import Network
+
+from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
+from healmpi.peer.protocol import messages
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("codec", ["bf16", "int8"])]
+
+PEERS = 4
+
+ROUNDING = 0.02
+"""A few roundings of a step with the weight 1/3. A step that counts twice is off by 1/4."""
+
+
+def settled_team(codec: str, fragments: int) -> MarkedTeam:
+    team = MarkedTeam({"rule": {"codec": codec}}, fragments=fragments)
+    for number in range(PEERS):
+        team.start(number)
+    team.run(5)
+    return team
+
+
+@functools.cache
+def bytes_in_average(codec: str) -> float:
+    team = Network({"rule": {"codec": codec}}, size=100_000, fragments=2)
+    for number in range(PEERS):
+        team.add(number, [0][:number])
+    team.run(4)
+    before = sum(post.bytes_sent for post in team.posts.values())
+    first_round = team.members[0].runner.round
+    team.run(4)
+    sent = sum(post.bytes_sent for post in team.posts.values()) - before
+    return sent / (team.members[0].runner.round - first_round)
+
+
+def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec):
+    share = {"bf16": 1 / 2, "int8": 1 / 4}[codec]
+    assert bytes_in_average(codec) / bytes_in_average("none") == pytest.approx(share, rel=0.1)
+
+
+@pytest.mark.parametrize("fragments", [1, 5])
+@pytest.mark.parametrize("loss", [0, 0.03])
+def test_each_step_has_its_share_and_all_end_with_the_same_bits(codec, fragments, loss):
+    team = settled_team(codec, fragments)
+    team.loss = loss
+    team.run(10)
+    team.loss = 0
+    team.run(8)
+    team.close_all()
+    team.assert_same_models()
+    np.testing.assert_allclose(team.weights(5, 15), 1 / PEERS, atol=ROUNDING if loss else 1e-4)
+
+
+@pytest.mark.parametrize("fragments", [1, 5])
+def test_after_the_death_of_a_hub_no_step_of_the_others_is_lost(codec, fragments):
+    team = settled_team(codec, fragments)
+    team.run(2)
+    hub = next(number for number, member in team.members.items() if member.runner.is_hub)
+    team.kill(hub)
+    team.run(20)
+    team.close_all()
+    team.assert_same_models()
+    for number in team.ended:
+        weights = team.weights(5, 22, peer=number)
+        assert weights.min() > 1 / 4 - ROUNDING and weights.max() < 1 / 3 + ROUNDING
+
+
+@pytest.mark.parametrize("fragments", [1, 5])
+def test_the_sides_of_a_partition_and_a_newcomer_end_with_the_same_bits(codec, fragments):
+    team = settled_team(codec, fragments)
+    team.apart = {0, 1}
+    team.run(20)
+    team.apart = set()
+    team.run(15)
+    team.start(PEERS)
+    team.run(10)
+    team.close_all()
+    team.assert_same_models()
+    assert len(team.ended) == PEERS + 1 and team.weights(15, 20).min() > 0.1
+
+
+def test_peers_outlive_faulty_packed_slices_and_end_with_the_same_bits(codec):
+    rng = random.Random(1)
+    team = settled_team(codec, fragments=1)
+    damaged = []
+
+    def damage(data: bytes) -> bytes:
+        letter = messages.decode(data)
+        message = letter.message
+        if letter.says != messages.NODE or rng.random() > 0.2:
+            return data
+        if team._plan.kinds[message.kind] not in (SLICE, GLOBAL_SLICE):
+            return data
+        words = message.payload.view(np.uint32).copy()
+        # The length or the checksum. No peer can tell a wrong value in a change from a right one.
+        place = rng.choice((0, -1)) if team._plan.kinds[message.kind] == GLOBAL_SLICE else 0
+        words[place] = rng.choice((0, 1, 2**31, 2**32 - 1))
+        payload = words[: rng.choice((1, 2, len(words) - 1, len(words)))].view(np.float32)
+        damaged.append(message.kind)
+        return messages.encode(letter._replace(message=message._replace(payload=payload)))
+
+    team.alter = damage
+    team.run(10)
+    team.alter = lambda data: data
+    team.run(10)
+    team.close_all()
+    team.assert_same_models()
+    assert len(damaged) > 10 and len({*damaged}) == 2
+    np.testing.assert_allclose(team.weights(5, 15), 1 / PEERS, atol=ROUNDING)

@@ -1,0 +1,69 @@
+"""What counts for the memory of a hub."""
+
+import numpy as np
+import pytest
+
+from healmpi.messages import Message
+from healmpi.peer.checkpoint.file_format import Snapshot
+from healmpi.peer.hub_limits import check_memory, room_for_carried
+from healmpi.peer.protocol.membership.download import PIECE, Download, piece_of
+from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
+from healmpi.peer.protocol.schema import Terms
+from healmpi.settings import UsageError
+
+SIZE = 25 * 10**6
+TERMS = Terms({}, {}, {"weight": [SIZE]}, {}, buffers=0, most_carried=0, fragments=32)
+
+
+def leave(monkeypatch, megabytes):
+    monkeypatch.setattr("healmpi.machine.memory.available_bytes", lambda: megabytes * 10**6)
+
+
+@pytest.mark.parametrize(
+    ("changes", "megabytes"),
+    [
+        ({}, 600),
+        ({"most_carried": 4 * 7 * 10**9}, 600),
+        ({"options": {"rule": {"outer": "nesterov"}}}, 1000),
+        ({"fragments": 1}, 1000),
+    ],
+)
+def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, changes, megabytes):
+    terms = TERMS._replace(**changes)
+    plan = plan_for(terms, SIZE)
+    leave(monkeypatch, megabytes)
+    check_memory(terms, plan)
+    assert 0 < room_for_carried(terms, plan, None) < 10**7
+    leave(monkeypatch, megabytes - 1)
+    with pytest.raises(UsageError, match=f"need {megabytes:,} MB .* has {megabytes - 1} MB"):
+        check_memory(terms, plan)
+
+
+def test_a_checkpoint_that_is_loaded_does_not_count_twice(monkeypatch):
+    saved = Snapshot(TERMS, 1, 1, [np.empty(SIZE, np.float32)], [], b"", {}, "")
+    plan = plan_for(TERMS, SIZE)
+    leave(monkeypatch, 200)
+    check_memory(TERMS, plan, saved)
+    leave(monkeypatch, 199)
+    with pytest.raises(UsageError, match="has 299 MB"):
+        check_memory(TERMS, plan, saved)
+
+
+@pytest.mark.parametrize("wants_values", [True, False])
+@pytest.mark.parametrize("fits", [True, False])
+def test_what_is_carried_is_fetched_only_if_it_fits(caplog, wants_values, fits):
+    model = [np.ones(PIECE + 1, np.float32)] * 2
+    carried = np.random.default_rng(0).bytes(4 * PIECE + 3)
+    room_bytes = len(carried) if fits else len(carried) - 1
+    download = Download(1, [PIECE + 1] * 2, 2**40, wants_values, room_bytes)
+    asked = [download.ask(sender=1)]
+    while asked:
+        number = asked.pop(0)
+        piece = piece_of(model, carried, number)
+        message = Message(0, 0, 0, 0, 0, payload=piece, number=len(carried))
+        asked += download.take(number, message)
+    assert download.is_complete == (fits or wants_values)
+    assert ("give it more memory" in caplog.text) != fits
+    fragments, fetched = download.result()
+    assert fetched == (carried if fits else b"")
+    assert np.array_equal(fragments, model) == wants_values

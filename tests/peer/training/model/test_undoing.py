@@ -1,0 +1,120 @@
+"""A loop that keeps overwriting the averages gets one warning, and no other loop does."""
+
+import contextlib
+import functools
+
+import pytest
+import torch
+from peers import Tally, Team
+from torch import optim
+
+from healmpi.peer.training.model.borrowed import BorrowedModel
+
+pytestmark = pytest.mark.slow
+
+WARNING = "keeps overwriting the team's averages in counts"
+
+
+class OwnSGD(optim.Optimizer):
+    def __init__(self, parameters, lr=0.02):
+        super().__init__(parameters, {})
+        (self.weight,) = self.param_groups[0]["params"]
+        self.lr = lr
+
+    def step(self):
+        self.weight.data -= self.lr * self.weight.grad
+
+
+class DualAveraging(OwnSGD):
+    def step(self):
+        state = self.state[self.weight]
+        state["sum"] = state.get("sum", 0) + self.weight.grad
+        state["step"] = state.get("step", 0) + 1
+        self.weight.data.copy_(-0.1 * state["sum"] / state["step"] ** 0.5)
+
+
+class PrivateCopy(OwnSGD):
+    copy = 0
+
+    def step(self):
+        self.copy = self.copy - self.lr * self.weight.grad
+        self.weight.data.copy_(self.copy)
+
+
+class Restoring:
+    """It puts its copy back before the step of an ordinary optimizer, as BinaryConnect does."""
+
+    def __init__(self, parameters):
+        (self.weight,) = parameters
+        self.inner = optim.SGD([self.weight], lr=0.02)
+        self.copy = self.weight.detach().clone()
+
+    def step(self):
+        self.weight.data.copy_(self.copy)
+        self.inner.step()
+        self.copy.copy_(self.weight.detach())
+
+
+def step(net, optimizer, target, noise):
+    net.counts.grad = net.counts.detach() - target + noise * torch.randn(net.counts.shape)
+    optimizer.step()
+
+
+def train_pair(make, period, pull, noise, size=50):
+    """Two loops with opposite targets are averaged after each `period` steps. Returns the pauses."""
+    torch.manual_seed(0)
+    pauses = 0
+    with contextlib.ExitStack() as stack:
+        nets = Tally(size), Tally(size)
+        models = [stack.enter_context(contextlib.closing(BorrowedModel(net))) for net in nets]
+        optimizers = [make(net.parameters()) for net in nets]
+        for count in range(300):
+            if any(model.wants_pause() for model in models):
+                pauses += 1
+            elif count % period == 0:
+                mean = (models[0].read() + models[1].read()) / 2
+                for model in models:
+                    model.load(mean)
+            for model, optimizer, target in zip(models, optimizers, (pull, -pull), strict=True):
+                step(model.module, optimizer, target, noise)
+                model.after_step()
+    return pauses
+
+
+@pytest.mark.parametrize("period", [1, 10])
+@pytest.mark.parametrize(("pull", "noise"), [(1, 0), (1, 1), (0, 1)])
+@pytest.mark.parametrize("make", [DualAveraging, PrivateCopy, Restoring])
+def test_each_loop_that_overwrites_gets_one_warning(make, period, pull, noise, caplog):
+    train_pair(make, period, pull, noise)
+    assert caplog.text.count(WARNING) == len(caplog.records) == 2
+
+
+@pytest.mark.parametrize("period", [1, 3])
+@pytest.mark.parametrize(("size", "noise"), [(50, 0), (50, 0.1), (1, 1)])
+@pytest.mark.parametrize(
+    "make",
+    [
+        OwnSGD,
+        functools.partial(OwnSGD, lr=0.7),
+        functools.partial(optim.SGD, lr=0.1, momentum=0.9),
+        functools.partial(optim.SGD, lr=1.0),  # each step ends at the optimum
+        functools.partial(optim.Adam, lr=0.1),
+    ],
+)
+def test_ordinary_loops_that_pull_against_each_other_get_none(make, period, size, noise, caplog):
+    assert train_pair(make, period, 1, noise, size) < 30
+    assert not caplog.records
+
+
+def test_a_peer_whose_loop_overwrites_is_told(tmp_path, caplog):
+    with Team(tmp_path, options={}) as team:
+        for number in range(2):
+            team.add(number, range(number))
+        optimizers = [DualAveraging(net.parameters()) for net in team.models.values()]
+
+        def trains_and_is_told():
+            for number, net in team.models.items():
+                step(net, optimizers[number], target=number, noise=1)
+            return caplog.text.count(WARNING) == 2
+
+        team.until(trains_and_is_told, learns=False)
