@@ -13,9 +13,9 @@ from healmpi.peer.event_log import figures_of
 from healmpi.peer.integrations.site import Site
 from healmpi.peer.integrations.sites.ranks import check_alone
 from healmpi.peer.options import Plan, plan_of
-from healmpi.peer.protocol.schema import OtherTerms
-from healmpi.peer.session import Arguments, Membership
-from healmpi.peer.shutdown import FAREWELL
+from healmpi.peer.protocol.schema import SchemaMismatch
+from healmpi.peer.session import Arguments, Session
+from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow
@@ -95,7 +95,7 @@ class Peer:
         )
         try:
             self._part = _part_of(model, options, process_group, given, team=None)
-        except OtherTerms as other:
+        except SchemaMismatch as other:
             # The ranks of a launcher can only begin together.
             if given.are_ranks or not can_follow(model, other.ours, other.theirs):
                 raise
@@ -120,7 +120,7 @@ class Peer:
         """
         if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        if not isinstance(self._part, Membership) or self._part.unit != SAMPLE:
+        if not isinstance(self._part, Session) or self._part.unit != SAMPLE:
             raise UsageError("privacy.unit", self._part.unit, "expected 'sample' for make_private")
         return self._part.make_private(optimizer, loader, loss_reduction)
 
@@ -155,11 +155,11 @@ class Peer:
         """
         if not self._part.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        FAREWELL.stay_first()
-        farewells = self._part.farewells
+        SHUTDOWN.stay_first()
+        shutdowns = self._part.shutdowns
         self._part.step(samples)
-        if self._part.farewells > farewells:
-            FAREWELL.hold()  # further steps would be lost
+        if self._part.shutdowns > shutdowns:
+            SHUTDOWN.hold()  # further steps would be lost
 
     def record(self, /, **figures: Any) -> None:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
@@ -229,18 +229,18 @@ class Peer:
             self.close()
         else:
             self._part.leave()
-            FAREWELL.hold()  # a signal may have caused the exception
+            SHUTDOWN.hold()  # a signal may have caused the exception
 
 
 def _part_of(
     model: nn.Module, options: Any, group: Any, given: Arguments, team: Mapping[str, str] | None
-) -> Membership | Site:
+) -> Session | Site:
     """team: see BorrowedModel."""
     if group is not None:
         return Site(model, group, lambda: _plan_of(options), given, team)
     plan = _plan_of(options)
     check_alone(model)
-    return Membership(BorrowedModel(model, plan.config.model.local, team), plan, given)
+    return Session(BorrowedModel(model, plan.config.model.local, team), plan, given)
 
 
 def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:

@@ -61,15 +61,15 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
 
     snapshot = read_latest(folder, "FOLDER")
-    terms = snapshot.terms
+    schema = snapshot.schema
     progress = snapshot.progress
     try:
         model = SavedTensors(
             fragments=snapshot.fragments,
-            places=terms.layout().parameters,
-            description=terms.description,
+            places=schema.layout().parameters,
+            description=schema.description,
             carried=snapshot.carried,
-            tied=terms.tied,
+            tied=schema.tied,
         )
     except ValueError as error:
         raise UsageError("FOLDER", str(folder), str(error)) from None
@@ -82,7 +82,7 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
         lines.append(f"absent, since they are frozen: {listed(model.absent)}")
     if unfit:
         lines.append(f"absent, since only a .pt file takes them: {listed(unfit)}")
-    if local := terms.options.get("model", {}).get("local"):
+    if local := schema.options.get("model", {}).get("local"):
         lines.append(f"absent, since each peer has its own: model.local = {local}")
     if model.absent or unfit or local:
         lines.append("load the file with strict=False into a model that has these tensors")

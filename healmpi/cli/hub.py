@@ -47,16 +47,16 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.protocol.training_history import fingerprint_of
     from healmpi.peer.serve import serve
     from healmpi.peer.signals import USUAL, further_endings
-    from healmpi.peer.transport.tcp import TcpPost
+    from healmpi.peer.transport.tcp import TcpTransport
 
     if options.max_values < 1:
         raise UsageError("--max-values", options.max_values, "expected at least 1")
     interval = interval_of("--checkpoint-every", options.checkpoint_every, options.checkpoint)
 
-    def open_post() -> TcpPost:
+    def open_transport() -> TcpTransport:
         join = ",".join(options.join or ())
         largest = largest_envelope(options.max_values)
-        return TcpPost(options.listen, join, options.key, largest, options.advertise)
+        return TcpTransport(options.listen, join, options.key, largest, options.advertise)
 
     with _logging(), contextlib.ExitStack() as undo:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # nothing is lost while it waits for a lock
@@ -67,7 +67,9 @@ def execute(options: argparse.Namespace) -> int:
         signals: list[int] = []
         for number in (*USUAL, *further_endings()):
             signal.signal(number, lambda number, _: signals.append(number))
-        has_saved = serve(open_post, folder, interval, options.max_values, lambda: bool(signals))
+        has_saved = serve(
+            open_transport, folder, interval, options.max_values, lambda: bool(signals)
+        )
     return VALID if has_saved else FAULT
 
 

@@ -13,7 +13,7 @@ the user's thread    session.py   joins and leaves; samples.py checks what a ste
 between the two      shared_state.py         what they leave for each other
 a second thread      member.py       stays in touch with a team, and passes messages on
                      admission.py    which team that is: the furthest of its training (training_history.py)
-                     progress_tracker.py     counts its steps into the roll of all members (progress_table.py)
+                     progress_tracker.py     counts its steps into the progress table of all members (progress_table.py)
                      runner.py       averages by the wall clock, in one of two ways:
                      exact.py          with hubs, so that each step counts once; it uses
                                        share.py, sync_schedule.py, durations.py and hub_election.py
@@ -33,7 +33,7 @@ one for checkpoints  writer.py       saves in a folder (folder.py, lock.py)
                      file_format.py     the format of one file; schema.py describes the model
 `healmpi hub`        serve.py      first hub_bootstrap.py, then dedicated_hub.py: a member without a loop
                      hub_limits.py     whether a model fits into its memory
-`healmpi status`     status.py       asks for the roll, and shows it
+`healmpi status`     status.py       asks for the progress table, and shows it
 
 Three packages work in the user's thread, and need torch:
 

@@ -90,7 +90,7 @@ def figures_of(given: Mapping[str, Any]) -> dict[bytes, float]:
     return figures
 
 
-class Diary:
+class EventLog:
     """The log of one life of a peer. Raises UsageError if the file cannot be its log.
 
     The member's thread tells what happens, and the user's thread calls `record` and `close`.

@@ -6,7 +6,7 @@ from healmpi.machine import memory
 from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.membership.download import WORD_BYTES
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.settings import UsageError
 
 COPIES = 3
@@ -27,39 +27,39 @@ LEAST_CARRIED_BYTES = 2**20
 """The reserve has room for this, so counters always travel."""
 
 
-def check_memory(terms: Terms, plan: Plan, loaded: Snapshot | None = None) -> None:
+def check_memory(schema: Schema, plan: Plan, loaded: Snapshot | None = None) -> None:
     """Raise UsageError unless the trained values fit. loaded: the hub's own checkpoint.
 
     A restart may use up the reserve, so that a model that has just fitted is accepted again.
     """
-    needed = _working_bytes(terms, plan)
+    needed = _working_bytes(schema, plan)
     if loaded is None:
-        needed += _reserve_bytes(terms)
+        needed += _reserve_bytes(schema)
     available = _available_bytes(loaded)
     if needed > available:
         raise UsageError(
-            f"the model's {terms.size:,} trained values need {needed / 1e6:,.0f} MB of memory, and "
+            f"the model's {schema.size:,} trained values need {needed / 1e6:,.0f} MB of memory, and "
             f"the hub has {available / 1e6:,.0f} MB; give it more, or train fewer values"
         )
 
 
-def room_for_carried(terms: Terms, plan: Plan, loaded: Snapshot | None) -> float:
+def room_for_carried(schema: Schema, plan: Plan, loaded: Snapshot | None) -> float:
     """The most bytes that a hub fetches beside the model (model/carried.py)."""
-    spare = _available_bytes(loaded) - _working_bytes(terms, plan) - _reserve_bytes(terms)
+    spare = _available_bytes(loaded) - _working_bytes(schema, plan) - _reserve_bytes(schema)
     return max(LEAST_CARRIED_BYTES, spare / COPIES_OF_CARRIED)
 
 
-def _working_bytes(terms: Terms, plan: Plan) -> int:
+def _working_bytes(schema: Schema, plan: Plan) -> int:
     copies = COPIES
     if plan.has_momentum:
         copies += COPIES_FOR_MOMENTUM
-    if terms.fragments == 1:
+    if schema.fragments == 1:
         copies += COPIES_WITHOUT_FRAGMENTS
-    return copies * WORD_BYTES * terms.size
+    return copies * WORD_BYTES * schema.size
 
 
-def _reserve_bytes(terms: Terms) -> int:
-    wanted = LEAST_RESERVE_BYTES + COPIES_IN_RESERVE * WORD_BYTES * terms.size
+def _reserve_bytes(schema: Schema) -> int:
+    wanted = LEAST_RESERVE_BYTES + COPIES_IN_RESERVE * WORD_BYTES * schema.size
     return min(wanted, MOST_RESERVE_BYTES)
 
 

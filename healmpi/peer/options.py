@@ -264,7 +264,7 @@ def has_protocol(description: Mapping[str, str]) -> bool:
     return description.get(PROTOCOL_NAME) == PROTOCOL
 
 
-def mark_of(description: Description) -> str:
+def schema_hash_of(description: Description) -> str:
     """A short text that is the same for equal descriptions. Their order counts."""
     return hashlib.sha256(json.dumps(description).encode()).hexdigest()[:16]
 

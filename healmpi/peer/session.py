@@ -19,23 +19,23 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.lock import LEASE_S
 from healmpi.peer.checkpoint.resume import start_of
-from healmpi.peer.checkpoint.writer import Keeper, interval_of
-from healmpi.peer.event_log import Diary, path_for
+from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
+from healmpi.peer.event_log import EventLog, path_for
 from healmpi.peer.options import Plan, require_exact
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.membership.download import largest_envelope
 from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.protocol.training_history import fingerprint_of
-from healmpi.peer.shutdown import FAREWELL
+from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
-from healmpi.peer.training.initial_state import belongings_of, steps_in
+from healmpi.peer.training.initial_state import model_info_of, steps_in
 from healmpi.peer.training.last_steps import Access, LastSteps
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of, needs_samples
-from healmpi.peer.transport.mpi import RankPost
-from healmpi.peer.transport.tcp import Post, TcpPost, is_reachable
+from healmpi.peer.transport.mpi import MpiTransport
+from healmpi.peer.transport.tcp import TcpTransport, Transport, is_reachable
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
@@ -83,7 +83,7 @@ class Arguments(NamedTuple):
 
 
 class Status(NamedTuple):
-    """See the properties of `Peer`. farewells: how many it has made in its steps."""
+    """See the properties of `Peer`. shutdowns: how many it has made in its steps."""
 
     round: int
     is_hub: bool
@@ -91,10 +91,10 @@ class Status(NamedTuple):
     epsilon: float
     has_budget: bool
     progress: int
-    farewells: int
+    shutdowns: int
 
 
-class Membership:
+class Session:
     """Making it joins or founds a team. Its methods do what those of `Peer` say.
 
     - access: that of a site
@@ -126,12 +126,14 @@ class Membership:
         if self._ranks is not None:
             self._ranks.before_finalize(self.leave)
         try:
-            if not self._steps.join(max(timeout, FOUNDER_S) if self._post.may_found else timeout):
+            if not self._steps.join(
+                max(timeout, FOUNDER_S) if self._transport.may_found else timeout
+            ):
                 raise UsageError("join", given.join, self._why_alone(timeout))
         except BaseException:
             self.leave()
             raise
-        FAREWELL.add(self)
+        SHUTDOWN.add(self)
 
     def _set_up(
         self, plan: Plan, given: Arguments, timeout: float, undo: contextlib.ExitStack
@@ -139,22 +141,22 @@ class Membership:
         config = plan.config
         steps = steps_in(given.progress)
         interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
-        own = belongings_of(self._model, plan)
+        own = model_info_of(self._model, plan)
         largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
         self._ranks = _ranks(given, timeout) if given.are_ranks else None
-        post = self._ranks or _post(given, plan, largest)
-        self._post = post
-        undo.callback(post.close)
-        log, spent, checkpoint = _paths(given, post.address)
+        transport = self._ranks or _tcp_transport(given, plan, largest)
+        self._transport = transport
+        undo.callback(transport.close)
+        log, spent, checkpoint = _paths(given, transport.address)
         self._folder = None
-        keeper = None
+        writer = None
         if checkpoint is not None:
             key = "" if given.are_ranks else fingerprint_of(given.key)
             lease_s = LEASE_S if given.timeout is None else timeout
             self._folder = Folder(checkpoint, key=key, lease_s=lease_s)
             undo.callback(self._folder.close)
-            keeper = Keeper(self._folder, interval)
-        start = start_of(self._model, own, steps or 0, keeper, _neighbours(given, checkpoint))
+            writer = CheckpointWriter(self._folder, interval)
+        start = start_of(self._model, own, steps or 0, writer, _neighbours(given, checkpoint))
         own = own._replace(
             is_counted=steps is not None or start.progress > 0,
             waiting=round(WAITING_SHARE * timeout * TICKS_IN_S),
@@ -162,10 +164,10 @@ class Membership:
         self._guard = None
         if self.unit != NONE:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
-        self._diary = None if log is None else Diary(log, post.address)
-        member = Member(plan, own, start, post, self._diary, keeper)
+        self._event_log = None if log is None else EventLog(log, transport.address)
+        member = Member(plan, own, start, transport, self._event_log, writer)
         self._member = member
-        self._loop = Loop(self._model, own.layout, member.desk, member.wake, self._guard)
+        self._loop = Loop(self._model, own.layout, member.shared, member.wake, self._guard)
 
     def _why_alone(self, timeout: float) -> str:
         seeds = self._member.alerts.seed_states()
@@ -182,13 +184,13 @@ class Membership:
         self._steps.step(count_of(samples, self.needs_samples))
 
     @property
-    def farewells(self) -> int:
-        return self._steps.farewells
+    def shutdowns(self) -> int:
+        return self._steps.shutdowns
 
-    def see_off(self, ends: bool) -> None:
+    def shut_down(self, ends: bool) -> None:
         """See shutdown.py."""
         try:
-            self._steps.see_off()
+            self._steps.shut_down()
         finally:
             if ends or not self.is_open:
                 self._stop()
@@ -196,8 +198,8 @@ class Membership:
     # What the user asks for.
 
     def record(self, figures: Mapping[bytes, float]) -> None:
-        if self._diary:
-            self._diary.record(figures, self._member.desk.steps)
+        if self._event_log:
+            self._event_log.record(figures, self._member.shared.steps)
 
     @property
     def _runner(self) -> Runner:
@@ -213,12 +215,12 @@ class Membership:
             epsilon=self._guard.budget.epsilon if self._guard else math.inf,
             has_budget=self._guard is None or self._guard.budget.left > 0,
             progress=self._loop.progress,
-            farewells=self.farewells,
+            shutdowns=self.shutdowns,
         )
 
     def team_status(self) -> TeamStatus:
         present = self._member.progress.present
-        return status_of(self._post.address, self.status.progress, self._runner.round, present)
+        return status_of(self._transport.address, self.status.progress, self._runner.round, present)
 
     @property
     def common(self) -> np.ndarray:
@@ -255,7 +257,7 @@ class Membership:
     def leave(self) -> None:
         if not self.is_open or os.getpid() != self._process:
             return
-        with FAREWELL.children.ignored():
+        with SHUTDOWN.children.ignored():
             try:
                 self._steps.break_off()
             finally:
@@ -270,15 +272,15 @@ class Membership:
             for part in self._guard, self._folder, self._model:
                 if part is not None:
                     undo.callback(part.close)
-            undo.callback(FAREWELL.remove, self)
+            undo.callback(SHUTDOWN.remove, self)
             undo.callback(self._stop)  # a handler may raise during the first wait for the disk
             self._stop()
 
     def _stop(self) -> None:
         """Say goodbye, and finish the files. Any thread may call this, also again."""
         self._member.stop()
-        if self._diary:
-            self._diary.close()
+        if self._event_log:
+            self._event_log.close()
 
 
 def _seconds(name: str, value: Any, usual: float) -> float:
@@ -316,7 +318,7 @@ def _neighbours(given: Arguments, own: Path | None) -> list[Path]:
     return sorted(folders - {own})
 
 
-def _ranks(given: Arguments, timeout_s: float) -> RankPost:
+def _ranks(given: Arguments, timeout_s: float) -> MpiTransport:
     if launchers.given_rank() is None or launchers.is_started_by_hand():
         why = "expected HOST:PORT at which other peers reach this one, or else `join`"
         raise UsageError(
@@ -325,10 +327,10 @@ def _ranks(given: Arguments, timeout_s: float) -> RankPost:
     if given.advertise is not None:
         raise UsageError("advertise", given.advertise, "expected it only together with `listen`")
     _, launched = launchers.launched_size() or ("", 1)
-    return RankPost(launched, timeout_s)
+    return MpiTransport(launched, timeout_s)
 
 
-def _post(given: Arguments, plan: Plan, largest: int) -> Post:
+def _tcp_transport(given: Arguments, plan: Plan, largest: int) -> Transport:
     if given.listen is None:
         require_exact(plan, "in a Peer without `listen`")
-    return TcpPost(given.listen, given.join, given.key, largest, given.advertise)
+    return TcpTransport(given.listen, given.join, given.key, largest, given.advertise)

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from healmpi.peer.signals import FURTHER, USUAL, further_endings
 
 NEXT_STEP_S = 1.0
-"""How long a farewell waits for the loop's next step, in which the model is known to be at rest."""
+"""How long a shutdown waits for the loop's next step, in which the model is known to be at rest."""
 
 NEEDED_STEP_S = 10.0
 """The same for sites, and for a model that has other weights at present."""
@@ -30,15 +30,15 @@ NAP_S = 0.005
 
 
 class Leaver(Protocol):
-    def see_off(self, ends: bool) -> None:
+    def shut_down(self, ends: bool) -> None:
         """Called by a thread of its own. ends: the process ends afterwards."""
 
 
 class _Handler:
     """Stands before another handler. A later one of the user may keep it, and call it."""
 
-    def __init__(self, farewell: Farewell, following: Any):
-        self._farewell = farewell
+    def __init__(self, shutdown: Shutdown, following: Any):
+        self._shutdown = shutdown
         self.following = following
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
@@ -46,8 +46,8 @@ class _Handler:
         if not is_installed:
             if callable(self.following):
                 self.following(number, frame)
-        elif self._farewell.lets_pass(number, ends=self.following == signal.SIG_DFL):
-            with self._farewell.children.resuming():
+        elif self._shutdown.lets_pass(number, ends=self.following == signal.SIG_DFL):
+            with self._shutdown.children.resuming():
                 self._pass_on(number, frame)
 
     def _pass_on(self, number: int, frame: FrameType | None) -> None:
@@ -102,7 +102,7 @@ class _Children:
             signal.raise_signal(signal.SIGCHLD)
 
 
-class Farewell:
+class Shutdown:
     """That of this process. Only its main thread can set a handler."""
 
     def __init__(self) -> None:
@@ -145,7 +145,7 @@ class Farewell:
                 signal.signal(number, present.following)
 
     def lets_pass(self, number: int, ends: bool) -> bool:
-        """Whether this signal shall take its course. Otherwise it comes again after the farewell."""
+        """Whether this signal shall take its course. Otherwise it comes again after the shutdown."""
         is_repeated = number in self._pending
         self._pending.add(number)
         is_impatient = is_repeated and number == signal.SIGINT
@@ -165,14 +165,14 @@ class Farewell:
     def _run(self, ends: bool) -> None:
         try:
             for leaver in [*self._leavers]:
-                leaver.see_off(ends)
+                leaver.shut_down(ends)
         finally:
             self._is_running = False
             for number in [*self._pending]:
                 signal.pthread_kill(threading.main_thread().ident or 0, number)
 
     def hold(self) -> None:
-        """Wait for a farewell that has begun. Each of its own waits has a deadline."""
+        """Wait for a shutdown that has begun. Each of its own waits has a deadline."""
         while (thread := self._thread) is not None and thread.is_alive():
             time.sleep(NAP_S)
 
@@ -189,5 +189,5 @@ def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-FAREWELL = Farewell()
-os.register_at_fork(after_in_child=FAREWELL.forget)
+SHUTDOWN = Shutdown()
+os.register_at_fork(after_in_child=SHUTDOWN.forget)

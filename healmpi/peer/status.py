@@ -14,10 +14,10 @@ from healmpi.peer.protocol.membership.progress_table import (
     HAS_NO_DATA,
     IS_HUB,
     LEADS,
-    Heard,
+    AgedRow,
 )
 from healmpi.peer.protocol.messages import ASK, BLANK, LONGEST_HEAD, ROLL, TEXT, Envelope
-from healmpi.peer.transport.tcp import SMALL, TcpPost, address_in, is_reachable
+from healmpi.peer.transport.tcp import SMALL, TcpTransport, address_in, is_reachable
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.links import State
 from healmpi.transport.wire import WireError
@@ -70,7 +70,7 @@ class TeamStatus(dict[str, Any]):
         return "\n".join([head, *(_line(row, widths) for row in rows), *saves])
 
 
-def status_of(address: str, progress: int, rounds: int, present: list[Heard]) -> TeamStatus:
+def status_of(address: str, progress: int, rounds: int, present: list[AgedRow]) -> TeamStatus:
     return TeamStatus(
         address=address,
         progress=progress,
@@ -80,7 +80,7 @@ def status_of(address: str, progress: int, rounds: int, present: list[Heard]) ->
     )
 
 
-def _member_of(heard: Heard) -> dict[str, Any]:
+def _member_of(heard: AgedRow) -> dict[str, Any]:
     row = heard.row
     since_average_ms = row.lived_ms - row.averaged_ms + heard.age_ms
     return {
@@ -141,7 +141,7 @@ def _line(cells: tuple[str, ...], widths: list[int]) -> str:
 
 
 def answer_to_question(head: Envelope, rows: str = "[0]") -> Envelope:
-    """head: what the member says of itself. rows: its roll."""
+    """head: what the member says of itself. rows: its progress table."""
     return head._replace(says=ROLL, description={**options.protocol(), TEXT: rows})
 
 
@@ -150,42 +150,42 @@ class Inquiry:
 
     def __init__(self, address: str, key: Any):
         self._address = str(address_in("ADDRESS", address))
-        self._post = TcpPost(listen=None, join=[address], key=key, largest=LONGEST_HEAD)
+        self._transport = TcpTransport(listen=None, join=[address], key=key, largest=LONGEST_HEAD)
         self._state: State | None = None
 
     def ask(self, timeout_s: float) -> TeamStatus:
         """Raises ConnectionError without an answer."""
         deadline = time.monotonic() + timeout_s
-        question = messages.encode(Envelope(ASK, self._post.address, BLANK))
-        while self._post.receive() is not None:  # late answers to earlier questions
+        question = messages.encode(Envelope(ASK, self._transport.address, BLANK))
+        while self._transport.receive() is not None:  # late answers to earlier questions
             pass
         again = 0.0
         while (now := time.monotonic()) < deadline:
             self._note_changes()
             if now >= again:
                 again = now + AGAIN_S
-                for seed in self._post.seeds:
-                    self._post.send(seed, question, SMALL)
-            self._post.wait(LOOK_S)
-            if (data := self._post.receive()) is not None:
+                for seed in self._transport.seeds:
+                    self._transport.send(seed, question, SMALL)
+            self._transport.wait(LOOK_S)
+            if (data := self._transport.receive()) is not None:
                 return self._status_in(data)
         why = self._why_silent()
         self._hang_up()
         raise ConnectionError(f"{self._address} has not answered within {timeout_s:g} s: {why}")
 
     def _note_changes(self) -> None:
-        for _, state in self._post.changes():
+        for _, state in self._transport.changes():
             if state is State.UP or self._state is not State.REFUSED:
                 self._state = state
 
     def _hang_up(self) -> None:
         """Otherwise the questions would pile up."""
         self._state = None
-        for seed in self._post.seeds:
-            self._post.forget(seed)
+        for seed in self._transport.seeds:
+            self._transport.forget(seed)
 
     def _why_silent(self) -> str:
-        if self._post.unknown:
+        if self._transport.unknown:
             return "this host is not known"
         if self._state is State.UP:
             return f"it is busy, or {options.OTHER_PROTOCOL}"
@@ -204,4 +204,4 @@ class Inquiry:
 
     def close(self) -> None:
         self._hang_up()
-        self._post.close()
+        self._transport.close()

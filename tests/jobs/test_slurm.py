@@ -18,7 +18,7 @@ from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start, start_f
 from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
-from healmpi.peer.protocol.membership.member import LONELY_REVIEWS, REVIEW
+from healmpi.peer.protocol.membership.member import ALONE_AFTER_REVIEWS, REVIEW_INTERVAL_TICKS
 from healmpi.transport.clock import TICKS_IN_S
 
 pytestmark = pytest.mark.slow
@@ -693,7 +693,7 @@ def train_first_shift(slurm, folder: Path, hub: str) -> str:
 def await_queue(slurm, number: str) -> None:
     slurm.until("the queue again", lambda: slurm.jobs(number)[0].state == "PENDING", 280)
     # Until the hub knows that it is alone, the peer keeps its share and halves the next one's steps.
-    time.sleep(2 * LONELY_REVIEWS * REVIEW / TICKS_IN_S)
+    time.sleep(2 * ALONE_AFTER_REVIEWS * REVIEW_INTERVAL_TICKS / TICKS_IN_S)
 
 
 @on_slurm

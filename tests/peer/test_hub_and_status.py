@@ -19,7 +19,7 @@ import healmpi
 from healmpi.cli.dispatch import main
 from healmpi.peer.checkpoint.folder import Folder, read_latest
 from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.transport.tcp.key import write_key
 
 pytestmark = pytest.mark.slow
@@ -98,8 +98,8 @@ def test_a_hub_continues_the_folder_of_a_peer_of_an_earlier_release(team, tmp_pa
     team.add(0, model=Tally(start=4.0), progress=40, checkpoint=tmp_path / "state").close()
     with contextlib.closing(Folder(tmp_path / "state")) as folder:
         saved = folder.load()
-        del saved.terms.description["rule.codec"]
-        saved.terms.description["the version of the protocol"] = "0"
+        del saved.schema.description["rule.codec"]
+        saved.schema.description["the version of the protocol"] = "0"
         folder.save(saved)
     start_hub(team, "--checkpoint", folder.path)
     assert team.add(1, [HUB], listen=None).progress == 40
@@ -172,9 +172,9 @@ def test_a_hub_runs_no_code_that_a_peer_names(option, tmp_path):
     code = tmp_path / "mine.py"
     code.write_text(f"open({str(tmp_path / 'ran')!r}, 'w').close()")
     title, name = option.split(".")
-    terms = Terms({}, {title: {name: f"{code}:Mine"}}, {"weight": [3]}, {}, 0, 0, 1)
+    schema = Schema({}, {title: {name: f"{code}:Mine"}}, {"weight": [3]}, {}, 0, 0, 1)
     with pytest.raises(healmpi.UsageError, match=option):
-        plan_for(terms, 3)
+        plan_for(schema, 3)
     assert not (tmp_path / "ran").exists()
 
 

@@ -6,13 +6,13 @@ import pytest
 from healmpi.messages import Message
 from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.hub_limits import check_memory, room_for_carried
-from healmpi.peer.protocol.membership.download import PIECE, Download, piece_of
+from healmpi.peer.protocol.membership.download import PIECE_VALUES, Download, piece_of
 from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.settings import UsageError
 
 SIZE = 25 * 10**6
-TERMS = Terms({}, {}, {"weight": [SIZE]}, {}, buffers=0, most_carried=0, fragments=32)
+TERMS = Schema({}, {}, {"weight": [SIZE]}, {}, buffers=0, most_carried=0, fragments=32)
 
 
 def leave(monkeypatch, megabytes):
@@ -29,14 +29,14 @@ def leave(monkeypatch, megabytes):
     ],
 )
 def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, changes, megabytes):
-    terms = TERMS._replace(**changes)
-    plan = plan_for(terms, SIZE)
+    schema = TERMS._replace(**changes)
+    plan = plan_for(schema, SIZE)
     leave(monkeypatch, megabytes)
-    check_memory(terms, plan)
-    assert 0 < room_for_carried(terms, plan, None) < 10**7
+    check_memory(schema, plan)
+    assert 0 < room_for_carried(schema, plan, None) < 10**7
     leave(monkeypatch, megabytes - 1)
     with pytest.raises(UsageError, match=f"need {megabytes:,} MB .* has {megabytes - 1} MB"):
-        check_memory(terms, plan)
+        check_memory(schema, plan)
 
 
 def test_a_checkpoint_that_is_loaded_does_not_count_twice(monkeypatch):
@@ -52,10 +52,10 @@ def test_a_checkpoint_that_is_loaded_does_not_count_twice(monkeypatch):
 @pytest.mark.parametrize("wants_values", [True, False])
 @pytest.mark.parametrize("fits", [True, False])
 def test_what_is_carried_is_fetched_only_if_it_fits(caplog, wants_values, fits):
-    model = [np.ones(PIECE + 1, np.float32)] * 2
-    carried = np.random.default_rng(0).bytes(4 * PIECE + 3)
+    model = [np.ones(PIECE_VALUES + 1, np.float32)] * 2
+    carried = np.random.default_rng(0).bytes(4 * PIECE_VALUES + 3)
     room_bytes = len(carried) if fits else len(carried) - 1
-    download = Download(1, [PIECE + 1] * 2, 2**40, wants_values, room_bytes)
+    download = Download(1, [PIECE_VALUES + 1] * 2, 2**40, wants_values, room_bytes)
     asked = [download.ask(sender=1)]
     while asked:
         number = asked.pop(0)

@@ -16,7 +16,7 @@ from peers import DEADLINE_S, Team
 
 import healmpi
 from healmpi.peer import event_log
-from healmpi.peer.event_log import Diary, path_for
+from healmpi.peer.event_log import EventLog, path_for
 from healmpi.results import info, peer_log, verify
 from healmpi.results.peer_log import CAME, DROPPED, JOINED, WENT
 
@@ -28,7 +28,7 @@ def team(tmp_path):
 
 
 def record(path, values):
-    with contextlib.closing(Diary(path, "10.0.0.1:7460")) as log:
+    with contextlib.closing(EventLog(path, "10.0.0.1:7460")) as log:
         for step, value in enumerate(values):
             log.record({b"loss": value}, step)
 
@@ -132,8 +132,8 @@ def test_a_log_grows_and_is_continued_with_all_its_rows(tmp_path):
 KILLED = """
 import os, sys, time
 from pathlib import Path
-from healmpi.peer.event_log import Diary
-log = Diary(Path("a.h5").absolute(), "10.0.0.1:7460")
+from healmpi.peer.event_log import EventLog
+log = EventLog(Path("a.h5").absolute(), "10.0.0.1:7460")
 if not os.fork():  # like a worker of a DataLoader
     time.sleep(600)
 for step in range(600_000):
@@ -168,7 +168,7 @@ def test_a_full_disk_costs_rows_but_neither_the_log_nor_memory(tmp_path, monkeyp
     monkeypatch.setattr(event_log, "WRITING_S", 0.01)
     path, limits = tmp_path / "a.h5", resource.getrlimit(resource.RLIMIT_FSIZE)
     record(path, [7.0])
-    with contextlib.closing(Diary(path, "10.0.0.1:7460")) as log:
+    with contextlib.closing(EventLog(path, "10.0.0.1:7460")) as log:
         resource.setrlimit(resource.RLIMIT_FSIZE, (2**20, limits[1]))
         try:
             for step in range(100_000):
@@ -183,7 +183,7 @@ def test_a_full_disk_costs_rows_but_neither_the_log_nor_memory(tmp_path, monkeyp
 
 
 def test_a_file_that_has_replaced_the_log_is_not_written(tmp_path, caplog):
-    with contextlib.closing(Diary(tmp_path / "a.h5", "10.0.0.1:7460")):
+    with contextlib.closing(EventLog(tmp_path / "a.h5", "10.0.0.1:7460")):
         (tmp_path / "b").write_text("notes" * 9999)
         (tmp_path / "b").replace(tmp_path / "a.h5")
     assert (tmp_path / "a.h5").read_text() == "notes" * 9999 and "has changed it" in caplog.text

@@ -15,14 +15,14 @@ from peers import DEADLINE_S, Tally, Team, free_address
 
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
-from healmpi.peer.shutdown import FAREWELL
+from healmpi.peer.shutdown import SHUTDOWN
 
 pytestmark = pytest.mark.slow
 
 FORK = multiprocessing.get_context("fork")
 
 NO_ROUNDS = {"learner.local_steps": 10**6}
-"""Only a farewell or the end hands steps over."""
+"""Only a shutdown or the end hands steps over."""
 
 
 def run(team, folder, loop, handler=signal.SIG_DFL):
@@ -146,7 +146,7 @@ def test_after_ctrl_c_a_loop_may_go_on_and_a_second_one_does_not_wait(team, tmp_
             signal.raise_signal(signal.SIGINT)
         for _ in range(20):
             step()
-        FAREWELL.hold()
+        SHUTDOWN.hold()
         train_on(step)
 
     assert run(team, tmp_path, loop) == -signal.SIGTERM

@@ -19,7 +19,7 @@ import numpy as np
 
 from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.checkpoint.folder import LOG, Folder, read_latest
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.training_history import SAVED, Training
 from healmpi.settings import UsageError
 
@@ -28,7 +28,7 @@ ODD_VALUES = (0, 2, -1, 2**48, 10**400, 0.5, None, True, "", "\ud800", [], {}, {
 
 def numbered(progress: int, size: int = 10) -> Snapshot:
     """A snapshot whose parts all follow from its progress. Odd ones have a momentum."""
-    terms = Terms(
+    schema = Schema(
         description={"the shape of count": "[] of int64"},
         options={"learner": {"local_steps": 4}},
         shapes={"weight": [2, 3], "mean": [size - 6]},
@@ -38,9 +38,9 @@ def numbered(progress: int, size: int = 10) -> Snapshot:
         fragments=3,
     )
     vector = np.arange(size, dtype=np.float32) + progress
-    fragments = [vector[start:stop] for start, stop in terms.layout().fragments]
+    fragments = [vector[start:stop] for start, stop in schema.layout().fragments]
     return Snapshot(
-        terms=terms,
+        schema=schema,
         progress=progress,
         round=progress // 2,
         fragments=fragments,
@@ -55,13 +55,13 @@ def numbered(progress: int, size: int = 10) -> Snapshot:
 
 def checked_progress(snapshot: Snapshot) -> int:
     """The progress of a snapshot. Fails unless all else is as `numbered` makes it."""
-    assert _comparable(snapshot) == _comparable(numbered(snapshot.progress, snapshot.terms.size))
+    assert _comparable(snapshot) == _comparable(numbered(snapshot.progress, snapshot.schema.size))
     return snapshot.progress
 
 
 def _comparable(snapshot: Snapshot) -> Snapshot:
     return snapshot._replace(
-        terms=snapshot.terms.as_json(),
+        schema=snapshot.schema.as_json(),
         folder=None,
         fragments=[fragment.tobytes() for fragment in snapshot.fragments],
         momentum=[fragment.tobytes() for fragment in snapshot.momentum],
@@ -131,7 +131,16 @@ def _wrong_contents(path: Path, rng: random.Random, count: int) -> None:
         folder.save(numbered(1))
     (file,) = saved_files(path)
     content = file.read_bytes()
-    names = ("format", "version", "progress", "round", "origin", "digests", "terms", *Terms._fields)
+    names = (
+        "format",
+        "version",
+        "progress",
+        "round",
+        "origin",
+        "digests",
+        "terms",
+        *Schema._fields,
+    )
     names += ("training", "history", "key")
     for _ in range(count):
         if rng.random() < 0.5:
@@ -141,7 +150,7 @@ def _wrong_contents(path: Path, rng: random.Random, count: int) -> None:
             rewrite_head(file, **{rng.choice(names): rng.choice(ODD_VALUES)})
         with contextlib.suppress(UsageError):
             snapshot = read_latest(path, "checkpoint")
-            lengths = [stop - start for start, stop in snapshot.terms.layout().fragments]
+            lengths = [stop - start for start, stop in snapshot.schema.layout().fragments]
             assert [*map(len, snapshot.fragments)] == lengths
             assert [*map(len, snapshot.momentum)] in ([], lengths)
 

@@ -31,7 +31,7 @@ from healmpi.peer.protocol.messages import (
     Envelope,
 )
 from healmpi.peer.protocol.origin import are_alike
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.status import status_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address
@@ -44,7 +44,7 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 
 def everything(seed: int) -> None:
-    for fuzz in (envelopes, pieces, contents, rolls, terms, folders, carried):
+    for fuzz in (envelopes, pieces, contents, rolls, schema, folders, carried):
         try:
             fuzz(random.Random(seed))
         except Exception as error:
@@ -150,8 +150,8 @@ def carried(rng: random.Random, count: int = 200) -> None:
 
 
 def rolls(rng: random.Random, count: int = 1000) -> None:
-    """A damaged roll is rejected with ValueError, or can be merged, passed on and shown."""
-    own = progress_table.Roll("a", 1, 0, 0)
+    """A damaged progress table is rejected with ValueError, or can be merged, passed on and shown."""
+    own = progress_table.ProgressTable("a", 1, 0, 0)
     for now_ms in range(count):
         text = json.dumps(
             _altered([7, [*progress_table.Row("b", rng.randrange(3), now_ms), 5]], rng)
@@ -170,15 +170,15 @@ def rolls(rng: random.Random, count: int = 1000) -> None:
         )
 
 
-def terms(rng: random.Random, count: int = 200) -> None:
+def schema(rng: random.Random, count: int = 200) -> None:
     """Damaged terms are rejected with ValueError, or describe a model within the hub's limit."""
     options = {"rule": {"codec": "int8", "average": "mean"}, "run": {"nodes": 8}}
-    whole = Terms(
+    whole = Schema(
         {"a": "b"}, options, {"weight": [10, 3], "mean": [3]}, {"tied": "weight"}, 3, 12, 2
     )
     for _ in range(count):
         try:
-            damaged = Terms.from_json(json.dumps(_altered(whole._asdict(), rng)))
+            damaged = Schema.from_json(json.dumps(_altered(whole._asdict(), rng)))
             plan_for(damaged, SIZE)
         except ValueError:
             continue

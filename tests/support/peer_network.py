@@ -20,10 +20,10 @@ from peers import Tally
 from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.options import plan_of
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.membership.dedicated_hub import HubMember
-from healmpi.peer.protocol.membership.hub_bootstrap import Lobby
+from healmpi.peer.protocol.membership.dedicated_hub import DedicatedHub
+from healmpi.peer.protocol.membership.hub_bootstrap import HubBootstrap
 from healmpi.peer.protocol.membership.member import Member
-from healmpi.peer.training.initial_state import belongings_of, state_of
+from healmpi.peer.training.initial_state import model_info_of, state_of
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.transport.tcp import SILENT_S
@@ -37,7 +37,7 @@ def ticks(seconds: float) -> int:
     return round(seconds * TICKS_IN_S)
 
 
-class Post:
+class Transport:
     """See healmpi/peer/transport/tcp.py. Bytes wait until they can be sent, or their connection is closed.
 
     - delay_s: of all that it sends or receives
@@ -109,7 +109,7 @@ class Post:
                 network.at(arrives, self._deliver, receiver, data)
         self.connections[target].clear()
 
-    def _deliver(self, receiver: Post, data: bytes) -> None:
+    def _deliver(self, receiver: Transport, data: bytes) -> None:
         if not self.is_killed:
             receiver.box.append(data)
             receiver.wake()
@@ -162,7 +162,7 @@ class Network:
         self.now = 0
         self.target = 1
         self.members: dict[int, Member] = {}
-        self.posts: dict[int, Post] = {}
+        self.posts: dict[int, Transport] = {}
         self.loops: dict[int, Loop] = {}
         self.models: dict[int, np.ndarray] = {}
         self.step_s: dict[int, float | None] = {}
@@ -193,13 +193,13 @@ class Network:
         saved: Snapshot | None = None,
     ) -> None:
         """saved: the checkpoint from which it continues."""
-        post = self.posts[number] = Post(self, number, through, listens)
+        transport = self.posts[number] = Transport(self, number, through, listens)
         module = Tally(self._size, float(start))
         model = BorrowedModel(module)
         model.close()  # there is no optimizer to watch
-        own = belongings_of(model, self._plan)._replace(layout=self._layout)
-        member = Member(self._plan, own, saved or state_of(model, own, progress), post)
-        self.loops[number] = Loop(model, self._layout, member.desk, member.wake, None)
+        own = model_info_of(model, self._plan)._replace(layout=self._layout)
+        member = Member(self._plan, own, saved or state_of(model, own, progress), transport)
+        self.loops[number] = Loop(model, self._layout, member.shared, member.wake, None)
         self.models[number] = module.counts.detach().numpy()
         self.step_s[number] = step_s
         self._start(number, member)
@@ -210,7 +210,7 @@ class Network:
         origin = self._origins[number] = self.now
         member._tick = lambda: self.now - origin
         member._effort = lambda: 0
-        member.directory._rng = self.rng
+        member.peer_table._rng = self.rng
         self._wakes.pop(number, None)
         self.wake(number, self.now)
 
@@ -218,20 +218,28 @@ class Network:
         self, number: int, through: Sequence[int] = (), saved: Snapshot | None = None
     ) -> None:
         """Without a checkpoint, it is in `members` only once it has learnt the terms."""
-        post = self.posts[number] = Post(self, number, through)
+        transport = self.posts[number] = Transport(self, number, through)
         if saved is None:
-            self.at(self.now, self._wait_for_terms, number, post, Lobby(post, self._size))
+            self.at(
+                self.now,
+                self._wait_for_terms,
+                number,
+                transport,
+                HubBootstrap(transport, self._size),
+            )
         else:
-            self._start(number, HubMember(self._plan, saved.terms, self._layout, saved, post, None))
+            self._start(
+                number, DedicatedHub(self._plan, saved.schema, self._layout, saved, transport, None)
+            )
 
-    def _wait_for_terms(self, number: int, post: Post, lobby: Lobby) -> None:
-        if post.is_killed:
+    def _wait_for_terms(self, number: int, transport: Transport, bootstrap: HubBootstrap) -> None:
+        if transport.is_killed:
             return
-        if accepted := lobby.turn(self.now):
-            terms, plan = accepted
-            self._start(number, HubMember(plan, terms, self._layout, None, post, None))
+        if accepted := bootstrap.turn(self.now):
+            schema, plan = accepted
+            self._start(number, DedicatedHub(plan, schema, self._layout, None, transport, None))
         else:
-            self.at(self.now + ticks(0.05), self._wait_for_terms, number, post, lobby)
+            self.at(self.now + ticks(0.05), self._wait_for_terms, number, transport, bootstrap)
 
     def saved(self, number: int) -> Snapshot:
         """What a checkpoint of a member would have now."""
@@ -252,7 +260,7 @@ class Network:
     def close(self, number: int, linger_s: float) -> None:
         """End a loop. The peer is in `ended` once it has left."""
         self._closing.add(number)
-        self.loops[number].hand_over_last(linger_s)
+        self.loops[number].submit_last(linger_s)
 
     # Events.
 
@@ -285,7 +293,7 @@ class Network:
             self.wake(number, self.now + ticks(0.1))
         elif member := self.members.get(number):
             self.wake(number, max(self.now + 100, self._origins[number] + member._turn()))
-            if member.desk.missing is not None:
+            if member.shared.missing is not None:
                 self.ended[number] = self.loops[number].take_last()
                 member._say_goodbye()
                 self._remove(number)
@@ -295,7 +303,7 @@ class Network:
             return
         loop, step_s = self.loops[number], self.step_s[number]
         if not loop._team:
-            if member.desk.has_joined.is_set():
+            if member.shared.has_joined.is_set():
                 loop.join(0)
         elif step_s is not None and number not in self.frozen:
             loop.step(self.learn(number) or 0)

@@ -18,7 +18,7 @@ from peers import DEADLINE_S, QUICK, Tally
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
 from healmpi.peer.transport import mpi
-from healmpi.peer.transport.mpi import RankPost
+from healmpi.peer.transport.mpi import MpiTransport
 from healmpi.peer.transport.tcp import LARGE
 
 scene = sys.argv[1]
@@ -100,13 +100,13 @@ def terminated():
 
 
 def last_mean(model):
-    post = RankPost(world.size, DEADLINE_S)
-    post.result = model
-    while not post.finish():
-        post.wait(0.01)
-        post.receive()
-    post.close()
-    return post.result
+    transport = MpiTransport(world.size, DEADLINE_S)
+    transport.result = model
+    while not transport.finish():
+        transport.wait(0.01)
+        transport.receive()
+    transport.close()
+    return transport.result
 
 
 def unequal():
@@ -130,13 +130,13 @@ def large():
 
 def parts():
     """Each rank sends the other a head and a vector of several pieces."""
-    post = RankPost(world.size, DEADLINE_S)
+    transport = MpiTransport(world.size, DEADLINE_S)
     vector = np.arange(30_000, dtype=np.float32)
     vector.flags.writeable = False
-    post.send(str(last - rank), (b"head", vector, b""), LARGE)
-    while (message := post.receive()) is None:  # the test has a deadline
-        post.wait(0.01)
-    post.close()
+    transport.send(str(last - rank), (b"head", vector, b""), LARGE)
+    while (message := transport.receive()) is None:  # the test has a deadline
+        transport.wait(0.01)
+    transport.close()
     return message == b"head" + vector.tobytes()
 
 

@@ -26,7 +26,7 @@ import numpy as np
 import peer_fuzz
 from peer_processes import PLACES, Kind, Processes
 
-from healmpi.peer.protocol.membership.peer_table import RECENT
+from healmpi.peer.protocol.membership.peer_table import RECENT_CONTACTS
 
 SURVIVORS = {0: Kind.LISTENER, 1: Kind.HUB, 2: Kind.CALLER}
 """Their places. They die only when all do."""
@@ -54,7 +54,7 @@ ALLOWED = {"MB": 5, "descriptors": 15}
 FEWEST_MIXINGS = 12
 """In each half, so a short soak takes some minutes."""
 
-FORMER_ADDRESSES = 4 * RECENT
+FORMER_ADDRESSES = 4 * RECENT_CONTACTS
 """Members keep calling these at random, with descriptors for each. Among few, more calls coincide."""
 
 SETTLING_S = 10

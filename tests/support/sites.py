@@ -279,7 +279,7 @@ def step_with_adam(place, kind, progress):
 
 
 def count_until_sigterm(place, kind, last_steps_s):
-    """No round begins, so only a farewell hands steps over. The handler is a collective, as
+    """No round begins, so only a shutdown hands steps over. The handler is a collective, as
     Lightning's is, so it must run at the same point on all ranks.
     """
     model = Counter(size=2)
@@ -437,7 +437,7 @@ def fail(place, how):
     with place.peer(Tally()) as peer:
         peer.step()
         if how == "thread" and place.rank == 0:
-            peer._part._first._member.desk.failure = OSError("no buffers")
+            peer._part._first._member.shared.failure = OSError("no buffers")
         if how == f"rank {place.rank}" or how == "all":
             raise ZeroDivisionError
         if how == "one step more" and place.rank == 0:

@@ -18,7 +18,7 @@ import numpy as np
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.messages import LARGEST
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.training_history import SAVED, SAVED_WITH_OTHER_KEY, Training, history_in
 
 FORMAT = "healmpi-team"
@@ -50,7 +50,7 @@ class Snapshot(NamedTuple):
     - folder: from which it was read
     """
 
-    terms: Terms
+    schema: Schema
     progress: int
     round: int
     fragments: Sequence[np.ndarray]
@@ -97,9 +97,9 @@ def write_snapshot(file: IO[bytes], snapshot: Snapshot) -> None:
     head = _head_of(snapshot)
     _parse_head(head)  # or a file that cannot be read would replace those that can
     members: dict[str, Iterable[Any]] = {HEAD: [head], CARRIED: [snapshot.carried]}
-    members[MODEL] = _vector_parts(snapshot.fragments, snapshot.terms)
+    members[MODEL] = _vector_parts(snapshot.fragments, snapshot.schema)
     if len(snapshot.momentum):
-        members[MOMENTUM] = _vector_parts(snapshot.momentum, snapshot.terms)
+        members[MOMENTUM] = _vector_parts(snapshot.momentum, snapshot.schema)
 
     summing = _Summing(file)
     with zipfile.ZipFile(summing, "w") as archive:
@@ -129,14 +129,14 @@ def _head_of(snapshot: Snapshot) -> bytes:
         "history": snapshot.training.history,
         "key": snapshot.key,
         "digests": dict(snapshot.digests),
-        "terms": json.loads(snapshot.terms.as_json()),
+        "terms": json.loads(snapshot.schema.as_json()),
     }
     return json.dumps(fields).encode()
 
 
-def _vector_parts(fragments: Sequence[np.ndarray], terms: Terms) -> Iterator[bytes | memoryview]:
-    yield _npy_header(terms.size)
-    for fragment, (start, stop) in zip(fragments, terms.layout().fragments, strict=True):
+def _vector_parts(fragments: Sequence[np.ndarray], schema: Schema) -> Iterator[bytes | memoryview]:
+    yield _npy_header(schema.size)
+    for fragment, (start, stop) in zip(fragments, schema.layout().fragments, strict=True):
         assert fragment.shape == (stop - start,), (fragment.shape, start, stop)
         yield np.ascontiguousarray(fragment, FLOAT).view(np.uint8).data
 
@@ -165,7 +165,7 @@ def read_snapshot(path: Path, keeps_values: bool = True) -> Snapshot:
             raise ValueError("it does not have the expected members")
         vectors: dict[str, list[np.ndarray]] = {MODEL: [], MOMENTUM: []}
         for name in vectors.keys() & names:
-            for fragment in _fragments(archive, name, head.terms):
+            for fragment in _fragments(archive, name, head.schema):
                 if keeps_values:
                     vectors[name].append(fragment)
         return head._replace(
@@ -235,7 +235,7 @@ def _parse_head(text: bytes) -> Snapshot:
     if not is_allowed:
         raise ValueError(f"{HEAD} has a value that is not allowed")
     return Snapshot(
-        terms=Terms.from_json(json.dumps(fields.get("terms"))),
+        schema=Schema.from_json(json.dumps(fields.get("terms"))),
         progress=fields["progress"],
         round=fields["round"],
         fragments=(),
@@ -261,14 +261,14 @@ def _is_count(value: Any) -> bool:
     return type(value) is int and 0 <= value <= LARGEST
 
 
-def _fragments(archive: zipfile.ZipFile, name: str, terms: Terms) -> Iterator[np.ndarray]:
+def _fragments(archive: zipfile.ZipFile, name: str, schema: Schema) -> Iterator[np.ndarray]:
     """Each is read-only and has its own memory, so that it can be freed alone."""
-    header = _npy_header(terms.size)
-    size_bytes = len(header) + terms.size * FLOAT.itemsize
+    header = _npy_header(schema.size)
+    size_bytes = len(header) + schema.size * FLOAT.itemsize
     with archive.open(name) as member:
         if archive.getinfo(name).file_size != size_bytes or member.read(len(header)) != header:
-            raise ValueError(f"{name} does not have {terms.size} values of float32")
-        for start, stop in terms.layout().fragments:
+            raise ValueError(f"{name} does not have {schema.size} values of float32")
+        for start, stop in schema.layout().fragments:
             yield np.frombuffer(member.read((stop - start) * FLOAT.itemsize), FLOAT)
 
 

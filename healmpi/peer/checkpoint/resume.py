@@ -13,9 +13,9 @@ from pathlib import Path
 
 from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
-from healmpi.peer.checkpoint.writer import Keeper
-from healmpi.peer.protocol.membership.admission import Belongings
-from healmpi.peer.protocol.schema import OtherTerms
+from healmpi.peer.checkpoint.writer import CheckpointWriter
+from healmpi.peer.protocol.membership.admission import ModelInfo
+from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.training.initial_state import adapted, misfit, state_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow
@@ -26,15 +26,15 @@ LOG = logging.getLogger("healmpi.peer")
 
 def start_of(
     model: BorrowedModel,
-    own: Belongings,
+    own: ModelInfo,
     steps: int,
-    keeper: Keeper | None,
+    writer: CheckpointWriter | None,
     neighbours: Sequence[Path] = (),
 ) -> Snapshot:
     """steps: those of the model. neighbours: the folders of other addresses. Raises UsageError."""
-    if keeper is None:
+    if writer is None:
         return state_of(model, own, steps)
-    folder = keeper.folder
+    folder = writer.folder
     saved = folder.load()
     _check_fit(saved, own)
     further = _further_beside(saved, _heads_in(neighbours, model, own))
@@ -57,16 +57,16 @@ def start_of(
             winner,
             start.progress,
             saved.progress,
-            keeper.give_up(saved),
+            writer.give_up(saved),
         )
     return start
 
 
-def _check_fit(saved: Snapshot | None, own: Belongings) -> None:
+def _check_fit(saved: Snapshot | None, own: ModelInfo) -> None:
     if saved is not None and (why := misfit(saved, own)):
         expected = "expected a new folder, or one of this model"
-        error = OtherTerms("checkpoint", str(saved.folder), f"{expected}, but {why}")
-        raise error.between(own.terms.of_model, saved.terms.of_model)
+        error = SchemaMismatch("checkpoint", str(saved.folder), f"{expected}, but {why}")
+        raise error.between(own.schema.of_model, saved.schema.of_model)
 
 
 def _further_beside(saved: Snapshot | None, heads: dict[Path, Snapshot]) -> Snapshot | None:
@@ -96,7 +96,7 @@ def _further_beside(saved: Snapshot | None, heads: dict[Path, Snapshot]) -> Snap
 
 
 def _heads_in(
-    neighbours: Sequence[Path], model: BorrowedModel, own: Belongings
+    neighbours: Sequence[Path], model: BorrowedModel, own: ModelInfo
 ) -> dict[Path, Snapshot]:
     """Those of the newest checkpoints of this model, by folder."""
     heads = {}
@@ -109,7 +109,7 @@ def _heads_in(
         if head is None:
             continue
         why = misfit(head, own)
-        if why and not can_follow(model.module, own.terms.of_model, head.terms.of_model):
+        if why and not can_follow(model.module, own.schema.of_model, head.schema.of_model):
             LOG.warning("the checkpoint in %s is not used, since %s", path, why)
         else:
             heads[path] = head

@@ -45,7 +45,7 @@ class Saved(NamedTuple):
     tick: int
 
 
-class Keeper:
+class CheckpointWriter:
     """For the member's thread. Times are ticks.
 
     - saved: its last good checkpoint

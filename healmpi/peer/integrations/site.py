@@ -1,6 +1,6 @@
 """A peer that consists of the ranks of a torch process group (docs/sites.md).
 
-Only the first rank has a Membership. It gives the others orders (peer/integrations/sites/orders.py), so all
+Only the first rank has a Session. It gives the others orders (peer/integrations/sites/orders.py), so all
 change their model in the same call. Each call ends with its Status, which all ranks then show.
 
 A step in which nothing is due costs one small broadcast. Waiting for the team may take longer than
@@ -27,8 +27,8 @@ from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.integrations.sites.rescue import ShardGiver, gather
 from healmpi.peer.integrations.sites.spread import spread_of
 from healmpi.peer.options import Plan
-from healmpi.peer.session import Arguments, Membership, Status
-from healmpi.peer.shutdown import FAREWELL, NAP_S, NEEDED_STEP_S, SAVING_S
+from healmpi.peer.session import Arguments, Session, Status
+from healmpi.peer.shutdown import NAP_S, NEEDED_STEP_S, SAVING_S, SHUTDOWN
 from healmpi.peer.status import TeamStatus
 from healmpi.peer.training.last_steps import Access
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -36,11 +36,11 @@ from healmpi.peer.training.samples import count_of, needs_samples
 from healmpi.settings import UsageError
 
 LATE_SIGNAL_S = 5.0
-"""How long a rank waits for its own signal after the first rank's farewell."""
+"""How long a rank waits for its own signal after the first rank's shutdown."""
 
 
 class Site:
-    """Has the methods of a Membership. Only the first rank's plan and arguments count.
+    """Has the methods of a Session. Only the first rank's plan and arguments count.
 
     All ranks call `step`, `close`, and `global_model` before that, together. Raises UsageError.
     """
@@ -55,16 +55,16 @@ class Site:
     ):
         self._ranks = Ranks(group)
         self._orders = Orders(self._ranks)
-        self._membership: Membership | None = None
+        self._session: Session | None = None
         self._giver: ShardGiver | None = None
         self._process = os.getpid()
         self._last_model: np.ndarray | None = None
         self.is_open = True
-        self.farewells = 0
+        self.shutdowns = 0
         self._steps = 0
         self._finished_steps = 0
         self._in_step = threading.Lock()
-        self._is_seen_off = threading.Event()
+        self._is_shut_down = threading.Event()
         terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
         self.unit: str = terms["unit"]
         self.needs_samples: bool = terms["needs_samples"]
@@ -76,9 +76,9 @@ class Site:
         except BaseException:
             self.leave()
             raise
-        FAREWELL.add(self)
-        if self._membership is not None:
-            FAREWELL.remove(self._membership)
+        SHUTDOWN.add(self)
+        if self._session is not None:
+            SHUTDOWN.remove(self._session)
         elif self.unit == NONE:  # whoever reaches the group's store can read the shards there
             self._offer_shard(terms["prefix"])
 
@@ -118,12 +118,12 @@ class Site:
         access = Access(
             spread.own, read, is_site=True, has_lost_rank=lambda: self._orders.has_lost_rank
         )
-        self._membership = Membership(cast(BorrowedModel, self._model), self._plan, given, access)
+        self._session = Session(cast(BorrowedModel, self._model), self._plan, given, access)
 
     @property
-    def _first(self) -> Membership:
-        assert self._membership is not None
-        return self._membership
+    def _first(self) -> Session:
+        assert self._session is not None
+        return self._session
 
     def _together(self, call: str, work: Callable[[], None], may_wait: bool = False) -> None:
         def with_status() -> Status:
@@ -136,26 +136,26 @@ class Site:
         self.status = status._replace(
             members=tuple(status.members), progress=status.progress + self._steps
         )
-        if status.farewells != self.farewells:
-            self.farewells = status.farewells
-            self._is_seen_off.set()
+        if status.shutdowns != self.shutdowns:
+            self.shutdowns = status.shutdowns
+            self._is_shut_down.set()
 
-    def see_off(self, ends: bool) -> None:
+    def shut_down(self, ends: bool) -> None:
         """See shutdown.py. If a step comes soon, the signal goes on at its end, on all ranks."""
-        if self._membership is None:
-            if not self._is_seen_off.wait(NEEDED_STEP_S) and self._giver:
+        if self._session is None:
+            if not self._is_shut_down.wait(NEEDED_STEP_S) and self._giver:
                 self._giver.give()
         else:
-            self._membership.see_off(ends)
+            self._session.shut_down(ends)
         # A handler may end the process or use the group, so it must not come between two orders.
         if self._in_step.acquire(timeout=SAVING_S):
             self._in_step.release()
-        self._is_seen_off.clear()
+        self._is_shut_down.clear()
 
     def team_status(self) -> TeamStatus:
-        if self._membership is None:
+        if self._session is None:
             raise UsageError("only the first rank of process_group knows the status of the team")
-        return self._membership.team_status()
+        return self._session.team_status()
 
     def step(self, samples: Any) -> None:
         total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
@@ -163,15 +163,15 @@ class Site:
         with self._in_step, self._giver.stepping() if self._giver else contextlib.nullcontext():
             self._together("step()", lambda: self._first.step(total))
             self._finished_steps += 1
-        if self._is_seen_off.is_set():
+        if self._is_shut_down.is_set():
             self._await_signal()
 
     def _await_signal(self) -> None:
         """The first rank's handler may be what sends it, as Lightning's is."""
         deadline = time.monotonic() + LATE_SIGNAL_S
-        while self._is_seen_off.is_set() and time.monotonic() < deadline:
+        while self._is_shut_down.is_set() and time.monotonic() < deadline:
             time.sleep(NAP_S)
-        self._is_seen_off.clear()
+        self._is_shut_down.clear()
 
     def _sum_of(self, samples: Any) -> int:
         """If one rank has no proper number, all raise."""
@@ -188,8 +188,8 @@ class Site:
         return int(total)
 
     def record(self, figures: Mapping[bytes, float]) -> None:
-        if self._membership is not None:
-            self._membership.record(figures)
+        if self._session is not None:
+            self._session.record(figures)
 
     def global_model(self) -> Any:
         if not isinstance(self._spread, Replicas):
@@ -201,8 +201,8 @@ class Site:
         if self.is_open:
             self._together("global_model()", lambda: None)
             return own.copy_with(self._common())
-        if self._membership is not None:
-            return own.copy_with(self._membership.common)
+        if self._session is not None:
+            return own.copy_with(self._session.common)
         if self._last_model is None:
             raise UsageError("this Peer has left after an error; only rank 0 has the last average")
         return own.copy_with(self._last_model)
@@ -243,12 +243,12 @@ class Site:
         self.is_open = False
         if self._giver and os.getpid() == self._process:
             atexit.unregister(self.leave)
-            with FAREWELL.children.ignored():
+            with SHUTDOWN.children.ignored():
                 self._giver.give()
                 self._giver.close()
-        if self._membership is None:
-            self._is_seen_off.set()
+        if self._session is None:
+            self._is_shut_down.set()
             self._spread.close()
         else:
-            self._membership.leave()
-        FAREWELL.remove(self)
+            self._session.leave()
+        SHUTDOWN.remove(self)

@@ -35,12 +35,12 @@ HELLO, ANSWER, JOIN, WELCOME, REFUSAL, BYE, NODE, WHO, HERE, ROLL, ASK, TERMS, I
 """
 
 FOR_NOTHING, FOR_ROLL, FOR_VERSIONS = range(3)
-"""What a ROLL asks for. The last is answered by a roll with VERSIONS."""
+"""What a ROLL asks for. The last is answered by a progress table with VERSIONS."""
 
 BLANK = ""
 
 TEXT = "text"
-"""In a description, the key of the JSON of a roll or of terms, or of why a hub refuses."""
+"""In a description, the key of the JSON of a progress table or of terms, or of why a hub refuses."""
 
 ORIGIN = "origin"
 """In a description, the key of the team's origin (origin.py)."""
@@ -68,7 +68,7 @@ class Envelope(NamedTuple):
 
     - says: one of SAYINGS
     - sender: its address
-    - mark: see options.py:mark_of
+    - mark: see options.py:schema_hash_of
     - team: when the team was founded, by its founder's clock; 0: the sender has none yet
     - age: how long ago that was
     - round, cycle: those of the sender

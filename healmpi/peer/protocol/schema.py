@@ -20,19 +20,19 @@ LARGEST = 2**48
 """Limit of all counts of values and bytes."""
 
 
-class OtherTerms(UsageError):
+class SchemaMismatch(UsageError):
     """A team or a checkpoint has another description. A peer may follow it (model/buffer_roles.py)."""
 
     ours: Mapping[str, str] = {}
     theirs: Mapping[str, str] = {}
 
-    def between(self, ours: Mapping[str, str], theirs: Mapping[str, str]) -> OtherTerms:
+    def between(self, ours: Mapping[str, str], theirs: Mapping[str, str]) -> SchemaMismatch:
         self.ours = ours
         self.theirs = theirs
         return self
 
 
-class Terms(NamedTuple):
+class Schema(NamedTuple):
     """Plain data, as JSON has it.
 
     - description: what all peers must have in common (options.py)
@@ -79,33 +79,33 @@ class Terms(NamedTuple):
         return json.dumps(self._asdict(), separators=(",", ":"), default=str)
 
     @staticmethod
-    def from_json(text: str) -> Terms:
+    def from_json(text: str) -> Schema:
         """Read any text. Raises ValueError."""
         fields = parse_json(text)
-        if type(fields) is not dict or fields.keys() != {*Terms._fields}:
+        if type(fields) is not dict or fields.keys() != {*Schema._fields}:
             raise ValueError("the terms of the team do not have the expected fields")
-        terms = Terms(**fields)
-        if not (_has_types(terms) and _is_consistent(terms)):
+        schema = Schema(**fields)
+        if not (_has_types(schema) and _is_consistent(schema)):
             raise ValueError("the terms of the team have a value that is not allowed")
-        return terms
+        return schema
 
 
-def _has_types(terms: Terms) -> bool:
+def _has_types(schema: Schema) -> bool:
     return (
-        _is_table_of(str, terms.description)
-        and _is_table_of(dict, terms.options)
-        and _is_table_of(list, terms.shapes)
-        and _is_table_of(str, terms.tied)
-        and all(map(_is_shape, terms.shapes.values()))
-        and all(map(_is_count, (terms.buffers, terms.most_carried, terms.fragments)))
+        _is_table_of(str, schema.description)
+        and _is_table_of(dict, schema.options)
+        and _is_table_of(list, schema.shapes)
+        and _is_table_of(str, schema.tied)
+        and all(map(_is_shape, schema.shapes.values()))
+        and all(map(_is_count, (schema.buffers, schema.most_carried, schema.fragments)))
     )
 
 
-def _is_consistent(terms: Terms) -> bool:
+def _is_consistent(schema: Schema) -> bool:
     return (
-        terms.buffers <= terms.size <= LARGEST
-        and 0 < terms.fragments <= min(terms.size, MOST_FRAGMENTS)
-        and all(name in terms.shapes for name in terms.tied.values())
+        schema.buffers <= schema.size <= LARGEST
+        and 0 < schema.fragments <= min(schema.size, MOST_FRAGMENTS)
+        and all(name in schema.shapes for name in schema.tied.values())
     )
 
 

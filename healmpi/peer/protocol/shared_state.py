@@ -1,7 +1,7 @@
 """What the user's loop and the second thread of a peer leave for each other.
 
 Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
-needs a lock. The loop numbers its hand-overs in a team from 1. A `serial` names the last one that the
+needs a lock. The loop numbers its updates in a team from 1. A `serial` names the last one that the
 thread has seen. `team` counts the teams that the peer has entered, so it is new if one is entered again.
 """
 
@@ -14,10 +14,10 @@ from typing import NamedTuple
 import numpy as np
 
 
-class Handover(NamedTuple):
+class Update(NamedTuple):
     """What the loop has learnt in one fragment. Vectors are float32.
 
-    - values, base: with and without its own steps since the fragment's last hand-over
+    - values, base: with and without its own steps since the fragment's last update
     - step, steps: the count of its steps, and how many of them that are
     - cost, work: the ticks of processor time that it has spent on the peer, and in all, since it
       last handed over the first fragment
@@ -44,14 +44,14 @@ class Handover(NamedTuple):
 
 
 class Offer(NamedTuple):
-    """A fragment of the team's model, plus what it lacks of its hand-overs up to `serial`."""
+    """A fragment of the team's model, plus what it lacks of its updates up to `serial`."""
 
     team: int
     serial: int
     model: np.ndarray
 
 
-class Turn(NamedTuple):
+class SyncRequest(NamedTuple):
     """The loop shall hand over these fragments when its count of steps has reached `step`.
 
     - kept: how much of that change its model keeps until the answer comes; see sync_schedule.py
@@ -65,18 +65,18 @@ class Turn(NamedTuple):
 
 
 class OtherSteps(NamedTuple):
-    """The steps of a team, without those that the loop has counted in `Desk.steps`."""
+    """The steps of a team, without those that the loop has counted in `SharedState.steps`."""
 
     team: int
     steps: int
 
 
-class Desk:
+class SharedState:
     """From the loop:
 
     - steps, samples: how many it has made and seen
-    - handovers: in their order
-    - flushed: an event for the thread to set once the hand-overs so far are delivered and saved
+    - updates: in their order
+    - flushed: an event for the thread to set once the updates so far are delivered and saved
     - taken: by fragment, the last offer that it has continued from
 
     From the thread:
@@ -96,13 +96,13 @@ class Desk:
     def __init__(self) -> None:
         self.steps = 0
         self.samples = 0
-        self.handovers = queue.SimpleQueue[Handover]()
+        self.updates = queue.SimpleQueue[Update]()
         self.flushed: threading.Event | None = None
         self.taken: list[Offer] = []
         self.offers: list[Offer] = []
         self.portion = 1
         self.pieces = 0
-        self.turn: Turn | None = None
+        self.sync_request: SyncRequest | None = None
         self.awaits_step = False
         self.carried = b""
         self.settled = b""

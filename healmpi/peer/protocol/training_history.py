@@ -25,7 +25,7 @@ UNKNOWN = 0
 NEW, SAVED, SAVED_WITH_OTHER_KEY = range(3)
 """Where a team has its state from. SAVED: a folder, or a hub that has outlived its peers."""
 
-YOUNG = 600 * TICKS_IN_S
+YOUNG_TRAINING_TICKS = 600 * TICKS_IN_S
 
 MOST_BRANCHES = 64
 """A history forgets earlier ones."""
@@ -96,7 +96,7 @@ def are_unrelated(theirs: Envelope, ours: Envelope) -> bool:
     if not all(side.progress and side.training != UNKNOWN for side in both):
         return False
     sources = {side.source for side in both}
-    may_have_returned = any(side.source == NEW and side.age < YOUNG for side in both)
+    may_have_returned = any(side.source == NEW and side.age < YOUNG_TRAINING_TICKS for side in both)
     return SAVED_WITH_OTHER_KEY in sources or (SAVED in sources and not may_have_returned)
 
 

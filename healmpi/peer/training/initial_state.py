@@ -13,9 +13,9 @@ from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.options import Plan, described, differences
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.layout import LARGEST_FRAGMENT, Layout
-from healmpi.peer.protocol.membership.admission import Belongings, frozen_differences
+from healmpi.peer.protocol.membership.admission import ModelInfo, frozen_differences
 from healmpi.peer.protocol.origin import origin_of
-from healmpi.peer.protocol.schema import LARGEST, Terms
+from healmpi.peer.protocol.schema import LARGEST, Schema
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.plain_names import listed
 from healmpi.settings import UsageError
@@ -37,14 +37,14 @@ def steps_in(progress: Any) -> int | None:
     return steps
 
 
-def belongings_of(model: BorrowedModel, plan: Plan) -> Belongings:
+def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
     """Raises UsageError."""
     count = None if plan.has_fragments else 1
     layout = Layout.of(model.size, model.buffers, model.places, count)
     if layout.longest > LARGEST_FRAGMENT:
         why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
         raise UsageError("model", type(model.module).__name__, f"{why} with these options")
-    terms = Terms(
+    schema = Schema(
         description=described(plan) | model.description(),
         options=dict(plan.table),
         shapes={name: [*shape] for name, (*_, shape) in model.places.items()},
@@ -53,7 +53,7 @@ def belongings_of(model: BorrowedModel, plan: Plan) -> Belongings:
         most_carried=model.most_carried,
         fragments=len(layout.fragments),
     )
-    own = Belongings(layout, terms, plan.has_momentum)
+    own = ModelInfo(layout, schema, plan.has_momentum)
     if plan.config.privacy.unit == NONE:
         return own._replace(
             frozen_digests=model.frozen_digests,
@@ -92,12 +92,12 @@ def _tied_names(model: BorrowedModel) -> dict[str, str]:
     }
 
 
-def state_of(model: BorrowedModel, own: Belongings, steps: int) -> Snapshot:
+def state_of(model: BorrowedModel, own: ModelInfo, steps: int) -> Snapshot:
     """The user's model, which has had so many steps."""
     fragments = [model.read(span) for span in own.layout.fragments]
     origin = origin_of(own.layout, fragments)
     return Snapshot(
-        terms=own.terms,
+        schema=own.schema,
         progress=steps,
         round=0,
         fragments=fragments,
@@ -108,26 +108,26 @@ def state_of(model: BorrowedModel, own: Belongings, steps: int) -> Snapshot:
     )
 
 
-def misfit(saved: Snapshot, own: Belongings) -> str:
+def misfit(saved: Snapshot, own: ModelInfo) -> str:
     """Why a checkpoint is not one of this model, or ''. It needs only the checkpoint's head."""
-    own_shapes = own.terms.of_model
-    saved_shapes = saved.terms.of_model
+    own_shapes = own.schema.of_model
+    saved_shapes = saved.schema.of_model
     if [*own_shapes.items()] != [*saved_shapes.items()]:
         return differences(own_shapes, saved_shapes)
     return frozen_differences(own.frozen_digests(), saved.digests)
 
 
-def adapted(saved: Snapshot, own: Belongings) -> Snapshot:
+def adapted(saved: Snapshot, own: ModelInfo) -> Snapshot:
     """The options may have changed since, and with them the fragments and the outer optimizer."""
     keeps_momentum = own.has_momentum and len(saved.momentum) > 0
     return saved._replace(
-        terms=own.terms,
+        schema=own.schema,
         fragments=own.layout.cut_anew(saved.fragments),
         momentum=own.layout.cut_anew(saved.momentum) if keeps_momentum else _no_momentum(own),
     )
 
 
-def _no_momentum(own: Belongings) -> list[np.ndarray]:
+def _no_momentum(own: ModelInfo) -> list[np.ndarray]:
     if not own.has_momentum:
         return []
     return [np.zeros(stop - start, np.float32) for start, stop in own.layout.fragments]

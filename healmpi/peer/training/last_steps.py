@@ -48,21 +48,21 @@ class Access(NamedTuple):
 class LastSteps:
     """Stands between the user's calls and the Loop. unit: that of the privacy.
 
-    - farewells: how many it has made in steps
+    - shutdowns: how many it has made in steps
     """
 
     def __init__(self, loop: Loop, member: Member, access: Access, unit: str):
         self._loop = loop
         self._member = member
-        self._desk = member.desk
+        self._shared = member.shared
         self._access = access
         self._unit = unit
         self._trained = TrainedWeights(access.own)
         self._in_loop = threading.RLock()  # held by the thread that uses the Loop
         self._is_training = False
-        self._farewell: threading.Event | None = None  # is set once a step has made it
+        self._shutdown: threading.Event | None = None  # is set once a step has made it
         self._reported_step = 0
-        self.farewells = 0
+        self.shutdowns = 0
 
     # The user's thread.
 
@@ -76,23 +76,23 @@ class LastSteps:
         with self._in_loop:
             loads = self._loop.loads
             self._loop.step(samples, self._trained.note_step)
-            if (farewell := self._farewell) is not None:
-                self._farewell = None
-                self.farewells += 1
+            if (shutdown := self._shutdown) is not None:
+                self._shutdown = None
+                self.shutdowns += 1
                 self._loop.flush()
             if self._loop.loads != loads or self._unit != NONE:  # a guard loads by itself
                 self._trained.accept()
-            if farewell is not None:
+            if shutdown is not None:
                 self._deliver_and_save()
-                farewell.set()
+                shutdown.set()
 
     def finish(self, linger_s: float, patience_s: float) -> bool:
-        """See Loop.hand_over_last. Returns whether the model has the trained weights."""
+        """See Loop.submit_last. Returns whether the model has the trained weights."""
         with self._in_loop:
             # With this unit the guard refuses any other change.
             is_trained = self._unit == SAMPLE or self._trained.are_present()
             if is_trained:
-                self._loop.hand_over_last(linger_s, patience_s)
+                self._loop.submit_last(linger_s, patience_s)
             else:
                 self._loop.end_without_model(linger_s)
                 self._report_loss(OTHER_WEIGHTS)
@@ -104,36 +104,36 @@ class LastSteps:
         with self._in_loop:
             if self._is_training:
                 self._is_training = False
-                self._report_loss(self._hand_over())
+                self._report_loss(self._submit())
                 self._deliver_and_save()
 
-    # The thread of a farewell.
+    # The thread of a shutdown.
 
-    def see_off(self) -> None:
+    def shut_down(self) -> None:
         """See shutdown.py. The loop's next step does the work, if it comes soon."""
-        farewell = threading.Event()
-        self._farewell = farewell
+        shutdown = threading.Event()
+        self._shutdown = shutdown
         self._loop.is_hurried = True
-        self._await_step(farewell)
+        self._await_step(shutdown)
         if not self._in_loop.acquire(timeout=SAVING_S):
             self._report_loss("peer.step() has not returned")
             return
         try:
-            self._farewell = None
-            if not farewell.is_set():
+            self._shutdown = None
+            if not shutdown.is_set():
                 if self._is_training:
-                    self._report_loss(self._hand_over())
+                    self._report_loss(self._submit())
                 self._deliver_and_save()
         finally:
             self._in_loop.release()
 
-    def _await_step(self, farewell: threading.Event) -> None:
-        if not self._is_training or farewell.wait(NEXT_STEP_S) or not self._needs_step():
+    def _await_step(self, shutdown: threading.Event) -> None:
+        if not self._is_training or shutdown.wait(NEXT_STEP_S) or not self._needs_step():
             return
         self._member.save_soon()  # a kill may come before the step
         deadline = time.monotonic() + NEEDED_STEP_S - NEXT_STEP_S
         while self._needs_step() and time.monotonic() < deadline:
-            if farewell.wait(LOOK_S):
+            if shutdown.wait(LOOK_S):
                 return
 
     def _needs_step(self) -> bool:
@@ -145,20 +145,20 @@ class LastSteps:
 
     # Both.
 
-    def _hand_over(self) -> str:
+    def _submit(self) -> str:
         """Hand over between two steps. Returns why that has failed, or ''."""
         if not self._loop.unsent_steps:
             return ""
-        if self._desk.failure is not None:
+        if self._shared.failure is not None:
             return "the peer has failed"
         if self._loop.is_interrupted and not self._access.has_lost_rank():
             return INTERRUPTED
         try:
-            return self._hand_over_copy()
+            return self._submit_copy()
         except (UsageError, RuntimeError, MemoryError) as error:  # such as that of a GPU
             return f"the model cannot be read ({error})"
 
-    def _hand_over_copy(self) -> str:
+    def _submit_copy(self) -> str:
         if not self._trained.are_present():
             return OTHER_WEIGHTS
         vector = self._access.read()
@@ -166,25 +166,25 @@ class LastSteps:
             return "another rank has not given its trained shard"
         if not self._trained.are_present():  # the loop has gone on meanwhile
             return OTHER_WEIGHTS
-        if not self._loop.hand_over_copy(vector):
+        if not self._loop.submit_copy(vector):
             return "the model is not finite"
         return ""
 
     def _report_loss(self, why: str) -> None:
         steps = self._loop.unsent_steps
-        if steps and self._reported_step != self._desk.steps:
-            self._reported_step = self._desk.steps
+        if steps and self._reported_step != self._shared.steps:
+            self._reported_step = self._shared.steps
             LOG.warning(
                 "the last %d steps have reached neither team nor checkpoint: %s", steps, why
             )
 
     def _deliver_and_save(self) -> None:
         flushed = threading.Event()
-        self._desk.flushed = flushed
+        self._shared.flushed = flushed
         self._member.wake()
         deadline = time.monotonic() + SAVING_S
         # A member that has ended saves when it stops.
-        while not (self._desk.has_ended.is_set() or flushed.wait(LOOK_S)):
+        while not (self._shared.has_ended.is_set() or flushed.wait(LOOK_S)):
             if time.monotonic() >= deadline:
                 LOG.warning(
                     "the state after %d steps is not saved yet, since the disk is slow",

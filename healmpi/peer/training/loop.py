@@ -16,7 +16,7 @@ import numpy as np
 from healmpi.algorithms.averaging import is_finite
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Desk, Handover, Offer, Turn
+from healmpi.peer.protocol.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -31,7 +31,7 @@ LATE_STEPS = 100
 class Loop:
     """Keeps the user's model and the team in touch. Its methods raise the failure of the thread.
 
-    - wake: makes the thread look at the desk
+    - wake: makes the thread look at the shared state
     - guard: of a private peer, which has only one fragment
     - loads: how often it has changed the model
     - is_interrupted: an exception has come while it changed the model or handed it over
@@ -42,13 +42,13 @@ class Loop:
         self,
         model: BorrowedModel,
         layout: Layout,
-        desk: Desk,
+        shared: SharedState,
         wake: Callable[[], None],
         guard: Guard | None,
     ):
         self._model = model
         self._layout = layout
-        self._desk = desk
+        self._shared = shared
         self._wake = wake
         self._guard = guard
         self.loads = 0
@@ -57,67 +57,69 @@ class Loop:
         self._team = 0
         self._serial = 0
         self._cost_ns = 0
-        self._handed_ns = time.thread_time_ns()
+        self._submitted_ns = time.thread_time_ns()
         self._has_diverged = False
         self._last_taken = 0
         self._other_steps = 0
         # By fragment:
         self._bases: dict[int, np.ndarray] = {}  # without the steps that are not handed over
         self._seen: list[Offer] = []  # the last offers that it has looked at
-        self._serials: list[int] = []  # of the last hand-overs
-        self._handed_steps: list[int] = []
+        self._serials: list[int] = []  # of the last updates
+        self._submitted_steps: list[int] = []
 
     @property
     def progress(self) -> int:
         """The steps of the team whose model the loop has. The thread may be in another one already."""
-        others = self._desk.progress
+        others = self._shared.progress
         if others.team == self._team:
             self._other_steps = others.steps
-        return self._other_steps + self._desk.steps
+        return self._other_steps + self._shared.steps
 
     @property
     def unsent_steps(self) -> int:
         """The steps that it has not handed over in all fragments."""
-        return self._desk.steps - min(self._handed_steps)
+        return self._shared.steps - min(self._submitted_steps)
 
     def join(self, timeout_s: float) -> bool:
         """Wait for the model of a team, as long as pieces of it arrive. Returns whether it has come."""
-        desk = self._desk
+        shared = self._shared
         pieces = -1
-        while pieces < desk.pieces and not desk.has_joined.is_set():
-            pieces = desk.pieces
-            desk.has_joined.wait(timeout_s)
+        while pieces < shared.pieces and not shared.has_joined.is_set():
+            pieces = shared.pieces
+            shared.has_joined.wait(timeout_s)
         self._raise_failure()
         self._offers()
         return bool(self._team)
 
     def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
         """note_step: called when the model has the result of the step, and no new average yet."""
-        desk = self._desk
+        shared = self._shared
         self._raise_failure()
         self._model.after_step()
         note_step()
         if self._guard:
             self._guard.step(self._bases[0])
-        desk.samples += samples
-        desk.steps += 1
-        if desk.awaits_step:
+        shared.samples += samples
+        shared.steps += 1
+        if shared.awaits_step:
             self._wake()
         offers = self._offers()
-        turn = desk.turn
-        if turn and (not self._is_current(turn) or desk.steps < turn.step):
-            turn = None
-        if not (offers or turn) or self._model.wants_pause():
+        sync_request = shared.sync_request
+        if sync_request and (
+            not self._is_current(sync_request) or shared.steps < sync_request.step
+        ):
+            sync_request = None
+        if not (offers or sync_request) or self._model.wants_pause():
             return
         begun_ns = time.thread_time_ns()
         self.is_interrupted = True
-        due = turn.fragments if turn else ()
+        due = sync_request.fragments if sync_request else ()
         not_due = [index for index in offers if index not in due]
-        for index in not_due[: desk.portion]:
+        for index in not_due[: shared.portion]:
             self._take(index, offers[index])
             self._last_taken = index
         for index in due:
-            self._hand_over(index, offers.get(index), turn.kept if turn else 1.0)
+            self._submit(index, offers.get(index), sync_request.kept if sync_request else 1.0)
         self.is_interrupted = False
         self._cost_ns += time.thread_time_ns() - begun_ns
 
@@ -125,10 +127,10 @@ class Loop:
         """Hand over all fragments out of turn."""
         self.is_interrupted = True
         for index in range(len(self._layout.fragments)):
-            self._hand_over(index, self._new_offers().get(index))
+            self._submit(index, self._new_offers().get(index))
         self.is_interrupted = False
 
-    def hand_over_copy(self, vector: np.ndarray) -> bool:
+    def submit_copy(self, vector: np.ndarray) -> bool:
         """The same with the model's values, and without touching it. False: they are not finite."""
         if self._guard:
             vector = self._guard.release_copy(self._bases[0], vector, self.unsent_steps)
@@ -136,18 +138,18 @@ class Loop:
             if not is_finite(vector):
                 return False
         for index, (start, stop) in enumerate(self._layout.fragments):
-            self._put_unloaded(index, vector[start:stop], self._desk.steps, linger=None)
+            self._put_unloaded(index, vector[start:stop], self._shared.steps, linger=None)
         return True
 
     def end_without_model(self, linger_s: float) -> None:
-        """End the loop with what it has handed over so far. See `hand_over_last`."""
+        """End the loop with what it has handed over so far. See `submit_last`."""
         self._raise_failure()
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
             linger = round(linger_s * TICKS_IN_S) if index == last else None
-            self._put_unloaded(index, self._bases[index], self._handed_steps[index], linger)
+            self._put_unloaded(index, self._bases[index], self._submitted_steps[index], linger)
 
-    def hand_over_last(self, linger_s: float, patience_s: float = 0) -> None:
+    def submit_last(self, linger_s: float, patience_s: float = 0) -> None:
         """End the loop.
 
         - linger_s: how long the thread shall wait for other loops
@@ -157,32 +159,36 @@ class Loop:
         self.is_interrupted = True
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
-            if index and not self._await_turn(patience_s):
+            if index and not self._await_sync_request(patience_s):
                 patience_s = 0
             linger = round(linger_s * TICKS_IN_S) if index == last else None
             # Only the first may enter another team, since the earlier fragments would lack a base.
             offers = self._new_offers() if index else self._offers()
-            self._hand_over(index, offers.get(index), linger=linger)
+            self._submit(index, offers.get(index), linger=linger)
             if not self._guard:
                 del self._bases[index]  # or the last round would need a further model
 
-    def _is_current(self, turn: Turn | None) -> bool:
-        """Whether the thread had seen the last hand-over when it gave this turn."""
-        return turn is not None and turn.team == self._team and turn.serial == self._serial
+    def _is_current(self, sync_request: SyncRequest | None) -> bool:
+        """Whether the thread had seen the last update when it gave this turn."""
+        return (
+            sync_request is not None
+            and sync_request.team == self._team
+            and sync_request.serial == self._serial
+        )
 
-    def _await_turn(self, patience_s: float) -> bool:
+    def _await_sync_request(self, patience_s: float) -> bool:
         deadline = time.monotonic() + patience_s
-        while not self._is_current(self._desk.turn):
-            if time.monotonic() >= deadline or self._desk.failure is not None or self.is_hurried:
+        while not self._is_current(self._shared.sync_request):
+            if time.monotonic() >= deadline or self._shared.failure is not None or self.is_hurried:
                 return False
             time.sleep(NAP_S)
         return True
 
     def await_end(self) -> str:
         """Returns what the last model lacks, or ''."""
-        self._desk.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
+        self._shared.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
         self._raise_failure()
-        return self._desk.missing or ""
+        return self._shared.missing or ""
 
     def take_last(self) -> str:
         """The same, but it loads that model."""
@@ -192,20 +198,22 @@ class Loop:
             if offer.serial == self._serials[index]:
                 self._bases[index] = offer.model
                 self._load(index, offer.model, exactly=True)
-        if self._desk.settled:
+        if self._shared.settled:
             with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
-                self._model.load_carried(self._desk.settled)
+                self._model.load_carried(self._shared.settled)
         return missing
 
     def release(self) -> np.ndarray:
         """The model's values as others may see them."""
         if self._guard:
-            return self._guard.release(self._bases[0], self._desk.steps - self._handed_steps[0])
+            return self._guard.release(
+                self._bases[0], self._shared.steps - self._submitted_steps[0]
+            )
         return self._model.read()
 
     def _raise_failure(self) -> None:
-        if self._desk.failure is not None:
-            raise self._desk.failure
+        if self._shared.failure is not None:
+            raise self._shared.failure
 
     def _changing(self) -> contextlib.AbstractContextManager[None]:
         return self._guard.changing() if self._guard else contextlib.nullcontext()
@@ -220,14 +228,14 @@ class Loop:
 
     def _offers(self) -> dict[int, Offer]:
         """Enter a new team if there is one, and return `_new_offers`."""
-        offers = [*self._desk.offers]
+        offers = [*self._shared.offers]
         if offers and offers[0].team != self._team:
             self._enter(offers)
         return self._new_offers()
 
     def _new_offers(self) -> dict[int, Offer]:
         """Those of its team by fragment, from the one after the last taken."""
-        offers = self._desk.offers
+        offers = self._shared.offers
         if not offers or offers[0].team != self._team:
             return {}
         first = self._last_taken + 1
@@ -245,24 +253,24 @@ class Loop:
             text = "the last %d steps are lost: another team has won before they were handed over"
             LOG.warning(text, self.unsent_steps)
         self._seen = [*offers]
-        self._desk.taken = [*offers]
+        self._shared.taken = [*offers]
         self._team = offers[0].team
         self._serial = 0
         self._serials = [0] * len(offers)
-        self._handed_steps = [self._desk.steps] * len(offers)
+        self._submitted_steps = [self._shared.steps] * len(offers)
         for index, offer in enumerate(offers):
             self._bases[index] = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
-            self._model.load_carried(self._desk.carried)
-        if not self._desk.steps and self.progress >= LATE_STEPS:
+            self._model.load_carried(self._shared.carried)
+        if not self._shared.steps and self.progress >= LATE_STEPS:
             self._model.ease_in()
 
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
         """Continue from an offer. Returns the fragment then, but with the buffers that it had."""
         self._seen[index] = offer
-        if offer.serial != self._serials[index]:  # it has crossed a hand-over; another one follows
+        if offer.serial != self._serials[index]:  # it has crossed an update; another one follows
             return None
-        self._desk.taken[index] = offer
+        self._shared.taken[index] = offer
         trained = self._layout.trained_in(index)
         own = self._model.read(self._layout.fragments[index])
         wanted = own - self._bases[index]
@@ -276,7 +284,7 @@ class Loop:
 
     # To the team.
 
-    def _hand_over(
+    def _submit(
         self, index: int, offer: Offer | None, kept: float = 1.0, linger: int | None = None
     ) -> None:
         """offer: one to continue from before that."""
@@ -288,7 +296,7 @@ class Loop:
         base = self._bases[index]
         if self._diverges(values, base):
             values = self._reset(index)
-        self._put(index, values, base, self._desk.steps, linger)
+        self._put(index, values, base, self._shared.steps, linger)
         self._bases[index] = values
         if kept < 1:
             damped = values - base
@@ -315,27 +323,27 @@ class Loop:
     def _put(
         self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
     ) -> None:
-        """See Handover."""
+        """See Update."""
         now_ns = time.thread_time_ns()
         self._serial += 1
-        handover = Handover(
+        update = Update(
             team=self._team,
             serial=self._serial,
             values=values,
             base=base,
             step=step,
-            steps=step - self._handed_steps[index],
+            steps=step - self._submitted_steps[index],
             cost=self._cost_ns // 1000,
-            work=(now_ns - self._handed_ns) // 1000,
+            work=(now_ns - self._submitted_ns) // 1000,
             linger=linger,
             fragment=index,
         )
         self._serials[index] = self._serial
-        self._handed_steps[index] = step
+        self._submitted_steps[index] = step
         if index == 0:
-            self._handed_ns = now_ns
+            self._submitted_ns = now_ns
             self._cost_ns = 0
-        self._desk.handovers.put(handover)
+        self._shared.updates.put(update)
         self._wake()
 
     def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:

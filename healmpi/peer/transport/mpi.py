@@ -1,4 +1,4 @@
-"""The post of peers that mpirun or srun has started. An address is the number of a rank.
+"""The transport of peers that mpirun or srun has started. An address is the number of a rank.
 
 Ranks know how many they are. So each goes on averaging until all have finished or left, and then
 the first rank that has finished sends the mean of their last models, so that all have the same bits.
@@ -35,8 +35,8 @@ CLOSING_S = 120.0
 LOOK_S = 0.05
 
 
-class RankPost:
-    """The post over MPI; see tcp.py:Post. The arguments are those of Mailbox. Raises UsageError.
+class MpiTransport:
+    """The transport over MPI; see tcp.py:Transport. The arguments are those of Mailbox. Raises UsageError.
 
     result: set it to this rank's last model before `close`, which overwrites it with the common
     one. A read-only array is replaced by a copy

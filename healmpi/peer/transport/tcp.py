@@ -27,7 +27,7 @@ LOG = logging.getLogger("healmpi.peer")
 
 SMALL = 0
 LARGE = 1
-"""The lanes of the post. Small messages must not wait behind models."""
+"""The lanes of the transport. Small messages must not wait behind models."""
 
 SILENT_S = 3.0
 """A connection without heartbeats ends after this time."""
@@ -64,7 +64,7 @@ def is_reachable(address: str) -> bool:
     return "~" not in address
 
 
-class Post(Protocol):
+class Transport(Protocol):
     """See transport/tcp/links.py:Links for most methods.
 
     - address: that of this peer
@@ -100,8 +100,8 @@ class Post(Protocol):
     def close(self) -> None: ...
 
 
-class TcpPost:
-    """The post over ZeroMQ. The arguments are those of Peer. Raises UsageError.
+class TcpTransport:
+    """The transport over ZeroMQ. The arguments are those of Peer. Raises UsageError.
 
     largest: the bytes of the largest envelope
     """

@@ -32,7 +32,7 @@ from healmpi.learning.models import files
 from healmpi.peer.checkpoint import lock
 from healmpi.peer.checkpoint.file_format import read_snapshot
 from healmpi.peer.checkpoint.folder import Folder, read_latest
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError
 
@@ -246,7 +246,7 @@ def test_a_folder_in_which_nothing_opens_is_refused_and_left_alone(folder):
 
 
 def test_a_later_version_is_refused_and_never_removed(folder):
-    rewrite_head(saved_files(folder.path)[-1], version=3, terms=None)
+    rewrite_head(saved_files(folder.path)[-1], version=3, schema=None)
     with pytest.raises(UsageError, match="has format 3, and this healmpi reads format 2"):
         folder.load()
     assert numbers(folder) == [1, 2]
@@ -366,7 +366,7 @@ def network() -> nn.Module:
 
 
 def save_model(folder: Folder, model: BorrowedModel, options: dict | None = None) -> None:
-    terms = Terms(
+    schema = Schema(
         description=model.description(),
         options=options or {},
         shapes={name: [*shape] for name, (*_, shape) in model.places.items()},
@@ -375,8 +375,8 @@ def save_model(folder: Folder, model: BorrowedModel, options: dict | None = None
         most_carried=model.most_carried,
         fragments=3,
     )
-    fragments = [model.read(span) for span in terms.layout().fragments]
-    folder.save(numbered(700)._replace(terms=terms, fragments=fragments, carried=model.carried()))
+    fragments = [model.read(span) for span in schema.layout().fragments]
+    folder.save(numbered(700)._replace(schema=schema, fragments=fragments, carried=model.carried()))
     model.close()
 
 

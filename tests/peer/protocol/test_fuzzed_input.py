@@ -21,7 +21,7 @@ def test_damaged_rolls_are_rejected_or_can_be_merged_and_shown():
 
 
 def test_damaged_terms_are_rejected_or_within_the_limit_of_a_hub():
-    peer_fuzz.terms(random.Random(0), 1000)
+    peer_fuzz.schema(random.Random(0), 1000)
 
 
 @pytest.mark.parametrize("seed", range(15))

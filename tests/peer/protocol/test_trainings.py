@@ -69,7 +69,7 @@ def test_a_training_that_has_never_restarted_is_protected_by(team, monkeypatch, 
         team.key.unlink()
         write_key(team.key)
     else:
-        monkeypatch.setattr(training_history, "YOUNG", 0)
+        monkeypatch.setattr(training_history, "YOUNG_TRAINING_TICKS", 0)
     new = team.add(0)
     team.until(lambda: new.global_model().counts[0] > 0)
     with pytest.raises(UsageError, match="unrelated"):

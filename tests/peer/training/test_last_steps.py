@@ -112,7 +112,7 @@ def test_a_copy_that_is_handed_over_keeps_the_steps_of_a_peer_that_has_gone():
     network.kill(1)
     network.run(12)
     network.models[0][0] = 5
-    network.loops[0].hand_over_copy(network.models[0].copy())
+    network.loops[0].submit_copy(network.models[0].copy())
     network.run(1)
     assert network.saved(0).fragments[0][:2] == pytest.approx([5, 1], abs=0.01)
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 from peers import free_address
 
-from healmpi.peer.transport.tcp import SMALL, TcpPost
+from healmpi.peer.transport.tcp import SMALL, TcpTransport
 from healmpi.transport.tcp.key import write_key
 
 
@@ -20,16 +20,16 @@ def test_only_a_name_that_hides_loopback_is_told(tmp_path, monkeypatch, caplog, 
     write_key(key := tmp_path / "team.key")
     named = free_address().replace("127.0.0.1", host)
     arguments = {"listen": free_address(), "join": None, argument: named}
-    with contextlib.closing(TcpPost(key=key, largest=100, **arguments)) as post:
+    with contextlib.closing(TcpTransport(key=key, largest=100, **arguments)) as transport:
         for _ in range(2):
-            assert not [*post.changes()]
+            assert not [*transport.changes()]
         assert len(caplog.messages) == (host == "alpha")
         for text in caplog.messages:
             assert all(part in text for part in (host, argument, "127.0.0.1", "network address"))
 
         advertised = free_address().replace("127.0.0.1", "beta")
-        post.send(advertised, b"", SMALL)
-        post._names._look_up(post._names._doubted)
-        post.send(advertised, b"", SMALL)
-        post.forget(advertised)
+        transport.send(advertised, b"", SMALL)
+        transport._names._look_up(transport._names._doubted)
+        transport.send(advertised, b"", SMALL)
+        transport.forget(advertised)
         assert "beta means the loopback address" in caplog.messages[-1]

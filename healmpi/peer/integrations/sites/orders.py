@@ -21,7 +21,7 @@ from torch import nn
 
 from healmpi.peer.integrations.sites.ranks import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
-from healmpi.peer.protocol.schema import OtherTerms
+from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.training.model.plain_names import PlainNames
 from healmpi.settings import UsageError
 
@@ -241,7 +241,7 @@ def _load_carried(spread: Replicas | Shards, data: bytes) -> None:
 
 def _report_of(error: Exception) -> bytes:
     report = {"is_usage": isinstance(error, UsageError), "kind": type(error).__name__}
-    if isinstance(error, OtherTerms):
+    if isinstance(error, SchemaMismatch):
         report["descriptions"] = [error.ours, error.theirs]
     return json.dumps(report | {"text": str(error)}).encode()
 
@@ -249,7 +249,7 @@ def _report_of(error: Exception) -> bytes:
 def _error_of(data: bytes) -> Exception:
     report = json.loads(data)
     if "descriptions" in report:
-        return OtherTerms(report["text"]).between(*report["descriptions"])
+        return SchemaMismatch(report["text"]).between(*report["descriptions"])
     if report["is_usage"]:
         return UsageError(report["text"])
     return RuntimeError(f"rank 0 of process_group has failed: {report['kind']}: {report['text']}")

@@ -28,9 +28,9 @@ from healmpi.node import (
 )
 from healmpi.node.pace import Pace
 from healmpi.peer.protocol.averaging.groups import Groups
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, Standing, Surroundings
+from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.shared_state import Handover
+from healmpi.peer.protocol.shared_state import Update
 
 LAST_ROUNDS = 2
 LAST_ROUNDS_WITHOUT_HUBS = 12
@@ -43,7 +43,7 @@ PATIENT_TRAININGS = 4
 class RuleRunner(Runner):
     """See Runner. node: None while the peer is alone."""
 
-    def __init__(self, around: Surroundings, standing: Standing, now: int):
+    def __init__(self, around: RunnerContext, standing: TeamPosition, now: int):
         super().__init__(around, standing, around.plan.cadence.period, now)
         self._chosen = around.plan.config.chosen
         self.node: Node | None = None
@@ -142,7 +142,7 @@ class RuleRunner(Runner):
         if now >= self._ends_at:
             self._ends_at = NEVER
             if not self.has_finished:
-                self._give_turn(self._last_step)
+                self._request_sync(self._last_step)
             elif node is not None and node.training:
                 self._end_training(self._held, 0, now)
         messages: Sequence[Message] = self._groups.take([message for _, message in arrivals])
@@ -158,15 +158,15 @@ class RuleRunner(Runner):
             if not self._own:
                 break
 
-    def trained(self, handover: Handover, now: int) -> None:
-        super().trained(handover, now)
+    def trained(self, update: Update, now: int) -> None:
+        super().trained(update, now)
         if self.node is None:
-            self._held = handover.values
+            self._held = update.values
             self._begin_training(now)
             return
-        change = handover.change(self._around.layout.trained_in(0))
+        change = update.change(self._around.layout.trained_in(0))
         if self.node.training:
-            self._end_training(self._moved(self._held, change), handover.steps, now)
+            self._end_training(self._moved(self._held, change), update.steps, now)
         else:  # the node of a newcomer waits for the global model, or the loop has ended early
             self._unsent = change if self._unsent is None else self._moved(self._unsent, change)
             self._begun = None
@@ -219,7 +219,7 @@ class RuleRunner(Runner):
 
     def _begin_training(self, now: int) -> None:
         self._begun = now
-        self._last_step = self._around.desk.steps + self._around.plan.cadence.steps
+        self._last_step = self._around.shared.steps + self._around.plan.cadence.steps
         self._ends_at = now + self._period
         self._trainings += 1
 

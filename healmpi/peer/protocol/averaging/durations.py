@@ -12,13 +12,13 @@ from healmpi.node.pace import Pace
 from healmpi.overlay.roster.leader import Roster
 from healmpi.transport.clock import TICKS_IN_S
 
-LONGEST_ROUND = 600 * TICKS_IN_S
+LONGEST_ROUND_TICKS = 600 * TICKS_IN_S
 """A round that is still open lengthens all waits, up to this time."""
 
-LEEWAY = TICKS_IN_S // 500
+WAKE_UP_TICKS = TICKS_IN_S // 500
 """For threads to wake up."""
 
-STREAMED = 3
+FRAGMENT_WAIT_FACTOR = 3
 """A fragment is waited for so many times longer than a whole model with the same lag.
 
 Its sender first needs the answer to an earlier one, and further fragments are in the queues.
@@ -29,7 +29,7 @@ class Durations(NamedTuple):
     """In ticks, and for a typical peer, so that a slow one holds up nobody.
 
     - hop: the time allowed for a small message to any peer
-    - work: until a peer's next hand-over
+    - work: until a peer's next update
     - latency: that a small message takes
     - lag: that a slice takes longer
     """
@@ -47,8 +47,8 @@ class Durations(NamedTuple):
         return Durations(
             hop=hop,
             work=statistics.median_low(works or [0]),
-            latency=LEEWAY + way_of(statistics.median_low(round_trips or [0])),
-            lag=min(LONGEST_ROUND, statistics.median_high(lags)),
+            latency=WAKE_UP_TICKS + way_of(statistics.median_low(round_trips or [0])),
+            lag=min(LONGEST_ROUND_TICKS, statistics.median_high(lags)),
         )
 
     @property
@@ -69,5 +69,5 @@ class Durations(NamedTuple):
         transfer = (self.lag or probed) if is_streamed else max(probed, self.lag)
         grace = transfer + 3 * self.work // 2 + 2 * self.latency
         if is_streamed:
-            grace *= STREAMED
+            grace *= FRAGMENT_WAIT_FACTOR
         return Waits(self.hop, grace, patience=2 * (grace + transfer + self.hop))

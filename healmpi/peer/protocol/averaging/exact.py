@@ -25,48 +25,48 @@ from healmpi.overlay.roster.follower import Follower
 from healmpi.overlay.roster.leader import DEDICATED, ELECTED, OUTDATED, UNREACHABLE, Roster
 from healmpi.overlay.roster.node import Claim, RosterNode
 from healmpi.peer.options import CALL
-from healmpi.peer.protocol.averaging.durations import LONGEST_ROUND, Durations
+from healmpi.peer.protocol.averaging.durations import LONGEST_ROUND_TICKS, Durations
 from healmpi.peer.protocol.averaging.fragment import Fragment
-from healmpi.peer.protocol.averaging.hub_election import Election
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, Standing, Surroundings
+from healmpi.peer.protocol.averaging.hub_election import HubElection
+from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
 from healmpi.peer.protocol.averaging.share import Share
-from healmpi.peer.protocol.averaging.sync_schedule import Turns
+from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.shared_state import Handover
+from healmpi.peer.protocol.shared_state import Update
 from healmpi.transport.clock import TICKS_IN_S
 
-LONGEST_CYCLE = TICKS_IN_S // 4
+LONGEST_CYCLE_TICKS = TICKS_IN_S // 4
 """Peers report to the leader at least this often, however long their rounds are."""
 
 TICKS_FOR_VALUE = 16
 """The time that a value is allowed until a link is measured: 2 Mbit/s."""
 
-INSISTING = 2 * TICKS_IN_S
+REFETCH_AFTER_TICKS = 2 * TICKS_IN_S
 """If the last models still differ after this time and `patience`, a peer fetches all of its own."""
 
-UNHEARD = 4 * LONGEST_CYCLE
+ISOLATED_AFTER_TICKS = 4 * LONGEST_CYCLE_TICKS
 """A hub that has heard nobody for this time averages only with itself, which is no round."""
 
-SAMPLED = 1024
+SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
 
 
 class ExactRunner(Runner):
     """See Runner. It has no fragments while it is alone; the first one runs the overlay."""
 
-    def __init__(self, around: Surroundings, standing: Standing, now: int):
+    def __init__(self, around: RunnerContext, standing: TeamPosition, now: int):
         cadence = around.plan.cadence
         exact = around.plan.exact
         assert exact is not None
-        super().__init__(around, standing, min(cadence.period or NEVER, LONGEST_CYCLE), now)
+        super().__init__(around, standing, min(cadence.period or NEVER, LONGEST_CYCLE_TICKS), now)
         self._exact = exact
         self._window = around.layout.window
         self._share = self._new_share(now)
-        self._turns = Turns(cadence, around.layout, now, around.desk.steps)
+        self._schedule = SyncSchedule(cadence, around.layout, now, around.shared.steps)
         self._has_trained_alone = False
         self._fragments: list[Fragment] = []
         self._overlay: RosterNode | None = None
-        self._election: Election | None = None
+        self._election: HubElection | None = None
         self._durations = Durations()
         self._claim: Claim | None = None  # of its leader
         self._contact_at = now  # when any other peer was last heard
@@ -75,11 +75,11 @@ class ExactRunner(Runner):
 
     def _new_share(self, now: int) -> Share:
         by_samples = self._exact.settings.weighting == BY_SAMPLES
-        return Share(self._around.desk, by_samples, len(self.common), now)
+        return Share(self._around.shared, by_samples, len(self.common), now)
 
     def _forget_rounds(self) -> None:
         self._open: set[Fragment] = set()  # those that wait for answers
-        self._effort: int | None = None  # see Surroundings; its value when the open round began
+        self._effort: int | None = None  # see RunnerContext; its value when the open round began
         self._has_average = False  # whether the open round has brought one
         self._answer_time = 0  # of the last fragment
         self._insists_at = NEVER
@@ -130,7 +130,7 @@ class ExactRunner(Runner):
         usual = self._fragments[0].exchange.waits.patience if self._fragments else 0
         moments = (fragment.opened_at or 0 for fragment in self._open)
         open_for = self._next_cycle - min(moments, default=self._next_cycle)
-        return max(usual, 2 * self._answer_time, min(open_for, LONGEST_ROUND))
+        return max(usual, 2 * self._answer_time, min(open_for, LONGEST_ROUND_TICKS))
 
     def work(self, now: int) -> int:
         cadence = self._around.plan.cadence
@@ -163,8 +163,12 @@ class ExactRunner(Runner):
     @property
     def wake(self) -> int:
         moments = [self._next_cycle, *(fragment.wake for fragment in self._fragments)]
-        turn = self._around.desk.turn
-        is_given = turn is not None and turn.serial == self._serial and turn.step == self._next_step
+        sync_request = self._around.shared.sync_request
+        is_given = (
+            sync_request is not None
+            and sync_request.serial == self._serial
+            and sync_request.step == self._next_step
+        )
         if not is_given and self._upcoming():
             moments.append(self._opens_at())
         if self._election is not None:
@@ -187,7 +191,7 @@ class ExactRunner(Runner):
         self._fragments[0].exchange.probes = self._probes()
         if exact.elevator is not None and duty != UNREACHABLE:
             electing = exact.elevator.open_overlay(self._start(known))
-            self._election = Election(self._around.node, electing, pace, self._send)
+            self._election = HubElection(self._around.node, electing, pace, self._send)
         self._share = self._new_share(now)
         self._next_cycle = now
         self.run(now, ())
@@ -226,20 +230,20 @@ class ExactRunner(Runner):
         self._fragments = []
         self._overlay = None
         self._election = None
-        self._around.desk.awaits_step = False
+        self._around.shared.awaits_step = False
         self._joins = False
         self._forget_rounds()
 
     # Events.
 
-    def trained(self, handover: Handover, now: int) -> None:
-        super().trained(handover, now)
-        index = handover.fragment
+    def trained(self, update: Update, now: int) -> None:
+        super().trained(update, now)
+        index = update.fragment
         trained = self._around.layout.trained_in(index)
-        change = handover.change(trained)
-        is_empty = not (change[:trained:SAMPLED].any() or change[:trained].any())
-        self._share.handed_over(now, index, is_empty)
-        calls = self._turns.handed_over(now, handover)
+        change = update.change(trained)
+        is_empty = not (change[:trained:SAMPLE_STRIDE].any() or change[:trained].any())
+        self._share.submitted(now, index, is_empty)
+        calls = self._schedule.submitted(now, update)
         if self.has_finished:
             self._share.finish()
         if not self._fragments:
@@ -247,18 +251,18 @@ class ExactRunner(Runner):
             return
         fragment = self._fragments[index]
         fragment.wake = now
-        fragment.handed_step = handover.step
-        fragment.position = self._turns.position
-        if not is_empty or (handover.steps and self._share.weight):
+        fragment.submitted_step = update.step
+        fragment.position = self._schedule.position
+        if not is_empty or (update.steps and self._share.weight):
             fragment.exchange.add(change)
             fragment.owes = True
             if calls and not self.has_finished:
                 self._call(now, {*self.view, *self.hubs, *self._relayed}, fragment.position)
         else:
             self._waiting_since = None
-        # An offer may have crossed this hand-over.
-        desk = self._around.desk
-        fragment.is_offered &= desk.offers[index] is desk.taken[index]
+        # An offer may have crossed this update.
+        shared = self._around.shared
+        fragment.is_offered &= shared.offers[index] is shared.taken[index]
 
     def _call(self, now: int, peers: Iterable[int], position: int) -> None:
         node = self._around.node
@@ -282,10 +286,10 @@ class ExactRunner(Runner):
             if begins_cycle:
                 self._follow_team(now)
             self._post()
-        self._around.desk.portion = self._portion
+        self._around.shared.portion = self._portion
         if now >= self._opens_at() and (upcoming := self._upcoming()):
-            kept = self._turns.kept if self._fragments else 1.0
-            self._give_turn(self._next_step, kept, upcoming)
+            kept = self._schedule.kept if self._fragments else 1.0
+            self._request_sync(self._next_step, kept, upcoming)
 
     def _elect(
         self, now: int, begins_cycle: bool, arrivals: Sequence[Arrival]
@@ -315,13 +319,13 @@ class ExactRunner(Runner):
         count = len(self._fragments)
         for position, message in arrivals:
             self._contact_at = now
-            self._turns.hear(position)
+            self._schedule.hear(position)
             if message.kind != CALL:
                 self._fragments[position % count].receive(now, message, position)
                 continue
             self._call(now, self._relayed - {message.source}, position)
-            if self._turns.is_new(position, is_open=bool(self._open)):
-                self._turns.call()
+            if self._schedule.is_new(position, is_open=bool(self._open)):
+                self._schedule.call()
 
     def _exchange(self, now: int) -> None:
         """Do what is due in all fragments."""
@@ -333,7 +337,7 @@ class ExactRunner(Runner):
         self._review_share(now)
         for fragment in self._fragments:
             has_sent = self._send_fragment(fragment, now)
-            fragment.hurry(now, self._turns.passed)
+            fragment.hurry(now, self._schedule.passed)
             if has_sent or fragment.wake <= now or fragment.is_answered:
                 self._settle(fragment, now)
                 fragment.review(now)  # sets deadlines for what has just been sent
@@ -382,16 +386,16 @@ class ExactRunner(Runner):
 
     @property
     def _portion(self) -> int:
-        return self._turns.portion(self._share.step_time, self._answer_time)
+        return self._schedule.portion(self._share.step_time, self._answer_time)
 
     def _upcoming(self) -> tuple[int, ...]:
         """The fragments that the loop may hand over next."""
         if self.has_finished:
             return ()
-        wanted = self._turns.upcoming(self._portion)
+        wanted = self._schedule.upcoming(self._portion)
         if not self._fragments:
             return tuple(wanted)
-        if not (self._turns.is_under_way or all(map(self._may_send, self._open))):
+        if not (self._schedule.is_under_way or all(map(self._may_send, self._open))):
             return ()
         held = self._open | {fragment for fragment in self._fragments if fragment.has_unsent}
         upcoming = []
@@ -404,14 +408,14 @@ class ExactRunner(Runner):
 
     def _opens_at(self) -> int:
         """A peer that has nobody to average with, or nothing to add, hands over less often."""
-        if self._turns.is_under_way:
+        if self._schedule.is_under_way:
             return 0
         is_averaging = self._fragments and (self._share.weight or not self._serial)
-        return self._turns.opens_at if is_averaging else self._turns.opens_when_idle
+        return self._schedule.opens_at if is_averaging else self._schedule.opens_when_idle
 
     @property
     def _next_step(self) -> int:
-        return 0 if self._turns.is_under_way else self._turns.step
+        return 0 if self._schedule.is_under_way else self._schedule.step
 
     # A round.
 
@@ -425,7 +429,9 @@ class ExactRunner(Runner):
             return True
         step_time = self._share.step_time
         is_fast = self._durations.latency + self._durations.lag < step_time // 2
-        return is_fast and exchange.outbox.uncounted < 2 and self._turns.takes_each_step(step_time)
+        return (
+            is_fast and exchange.outbox.uncounted < 2 and self._schedule.takes_each_step(step_time)
+        )
 
     def _send_fragment(self, fragment: Fragment, now: int) -> bool:
         """Returns whether it has sent anything."""
@@ -460,24 +466,26 @@ class ExactRunner(Runner):
             self._offer(fragment.exchange.expected(), index)
         if fragment.is_answered:
             self._answer_time = now - (fragment.opened_at or 0)
-            self._turns.note_lateness(self._around.desk.steps - fragment.handed_step)
+            self._schedule.note_lateness(self._around.shared.steps - fragment.submitted_step)
             self._open.remove(fragment)
             fragment.opened_at = None
             if self._window < len(self._fragments):
                 fragment.exchange.outbox.pack_counted()
             if not self.has_finished:
-                self._compare(self._around.desk.offers[index].model, index)
+                self._compare(self._around.shared.offers[index].model, index)
 
     def _end_round(self, now: int) -> None:
         if all(fragment.has_average for fragment in self._fragments):
-            if now < self._contact_at + UNHEARD + 2 * self._durations.hop:
+            if now < self._contact_at + ISOLATED_AFTER_TICKS + 2 * self._durations.hop:
                 self._count_average(now)
                 self._has_average = True
             for fragment in self._fragments:
                 fragment.has_average = False
-        if self._effort is None or self._open or self._turns.is_under_way:
+        if self._effort is None or self._open or self._schedule.is_under_way:
             return
-        self._turns.answered(now, self._around.desk.steps, self._around.effort() - self._effort)
+        self._schedule.answered(
+            now, self._around.shared.steps, self._around.effort() - self._effort
+        )
         self._effort = None
         if not self.has_finished:
             self._record(self._has_average)
@@ -536,7 +544,7 @@ class ExactRunner(Runner):
         digest = f"{zlib.crc32(repr(digests).encode()):08x}"
         if digest != self._digest or self._insists_at == NEVER:
             passing = self.patience * len(self.common) // self._window
-            self._insists_at = now + INSISTING + passing
+            self._insists_at = now + REFETCH_AFTER_TICKS + passing
         self._digest = digest
         return digest
 

@@ -23,8 +23,8 @@ from healmpi.peer.options import PING, PONG
 from healmpi.peer.protocol.averaging.repair import EMPTY, Repair
 from healmpi.transport.clock import TICKS_IN_S
 
-FIRST_PAUSE = 2 * TICKS_IN_S
-LONGEST_PAUSE = 8 * TICKS_IN_S
+FIRST_RETRY_TICKS = 2 * TICKS_IN_S
+LONGEST_RETRY_TICKS = 8 * TICKS_IN_S
 """After its pause a request counts as lost, unless its PONG has come. The pause then doubles."""
 
 AFTER_REQUEST = -1
@@ -40,7 +40,7 @@ class Fragment:
     """Times are ticks. joins: the peer is a newcomer. exact.py says when a fragment is sent.
 
     - opened_at: when it was sent; None: no answer is awaited
-    - handed_step, position: the loop's count of steps at its last hand-over, and the position of that
+    - submitted_step, position: the loop's count of steps at its last update, and the position of that
     - heard_at, asked_at: when its global values last changed, and when it last asked for that
     - is_offered: whether the loop has been offered these values
     - has_average: all its slices have a new average. The owner clears it
@@ -55,7 +55,7 @@ class Fragment:
         self._repair = Repair(node, exchange)
         self._joins = joins
         self.opened_at: int | None = None
-        self.handed_step = 0
+        self.submitted_step = 0
         self.position = index
         self._served = 0  # the latest position of which it may have had a slice as a hub
         self.heard_at = now
@@ -178,7 +178,7 @@ class Fragment:
         for hub in hubs:
             if hub != self._node:
                 last = self._requests.get(hub)
-                pause = min(2 * last.pause, LONGEST_PAUSE) if last else FIRST_PAUSE
+                pause = min(2 * last.pause, LONGEST_RETRY_TICKS) if last else FIRST_RETRY_TICKS
                 self._requests[hub] = Request(now + pause, pause)
                 ping = Message(
                     PING, self._node, hub, cycle=0, tick=now, payload=EMPTY, number=AFTER_REQUEST

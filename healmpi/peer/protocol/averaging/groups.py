@@ -17,7 +17,7 @@ from healmpi.transport.realtime_groups import RealTimeGroups
 BYTES_IN_TICK = 50
 """The speed of a link that is assumed at first: 400 Mbit/s."""
 
-SLOWEST = 64.0
+LARGEST_BACKOFF = 64.0
 """Each abandoned group doubles the time for models, up to so many times the first one."""
 
 RECOVERY = 0.95
@@ -80,6 +80,6 @@ class Groups:
         events: list[Event] = [event for _, event in self._open.outcomes(now)]
         for event in events:
             factor = 2 if type(event) is GroupAbandoned else RECOVERY
-            self._slowness = max(1.0, min(SLOWEST, factor * self._slowness))
+            self._slowness = max(1.0, min(LARGEST_BACKOFF, factor * self._slowness))
         self._open.end_cycle(now)
         return events

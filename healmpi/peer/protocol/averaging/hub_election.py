@@ -12,7 +12,7 @@ STEADY_CYCLES = 4
 """A role counts once it has lasted so long. Each change of hubs costs the round that is open."""
 
 
-class Election:
+class HubElection:
     """The overlay of one peer, without a rule. send: takes a message for another peer.
 
     - is_elected: whether the peer is a hub

@@ -21,45 +21,45 @@ from healmpi.node import Overlay, Setup
 from healmpi.node.lineage import Lineage
 from healmpi.node.pace import Pace
 from healmpi.overlay.topology import Start
-from healmpi.peer.event_log import Diary
+from healmpi.peer.event_log import EventLog
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.shared_state import Desk, Handover, Offer, Turn
+from healmpi.peer.protocol.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-AWAY = 2 * TICKS_IN_S
+FROZEN_AFTER_TICKS = 2 * TICKS_IN_S
 """A peer that is this late for a cycle was frozen. Its node is told of the cycles that it missed."""
 
-LONG = 60 * TICKS_IN_S
+WARN_AFTER_TICKS = 60 * TICKS_IN_S
 """After this time without an average, a peer that trains warns. The time then doubles."""
 
 SEED_BITS = 31
 """Peers share no seed, so each draws its own from the system."""
 
 
-class Surroundings(NamedTuple):
+class RunnerContext(NamedTuple):
     """What a runner needs of its peer.
 
     - node: its id
     - send: takes a message for another peer, and the `part` of its envelope
-    - effort: returns the ticks of processor time that the thread and the post have used so far
+    - effort: returns the ticks of processor time that the thread and the transport have used so far
     - duty: see overlay/roster/leader.py
     """
 
     plan: Plan
     layout: Layout
     node: int
-    desk: Desk
+    shared: SharedState
     send: Callable[[Message, int], None]
     effort: Callable[[], int]
-    diary: Diary | None
+    event_log: EventLog | None
     duty: int
 
 
-class Standing(NamedTuple):
+class TeamPosition(NamedTuple):
     """Where a team stands when a peer enters it. A founder begins in cycle 0. team: see shared_state.py."""
 
     team: int
@@ -82,10 +82,10 @@ class Runner:
     - averaged_at: when it has last had one
     - callers: the ids of the live peers that only dial out. The member sets them
     - heard_round, heard_cycle: the largest ones of other peers
-    - has_finished: whether the loop has made its last hand-over
+    - has_finished: whether the loop has made its last update
     """
 
-    def __init__(self, around: Surroundings, standing: Standing, period: int, now: int):
+    def __init__(self, around: RunnerContext, standing: TeamPosition, period: int, now: int):
         self._around = around
         self._team = standing.team
         self.common = [*standing.fragments]
@@ -102,9 +102,9 @@ class Runner:
         self._next_cycle = now
         self._serial = 0
         self._serials = [0] * len(self.common)  # by fragment
-        self._waiting_since: int | None = None  # of the first hand-over after the last average
-        self._long = LONG
-        around.desk.offers = [Offer(self._team, 0, values) for values in self.common]
+        self._waiting_since: int | None = None  # of the first update after the last average
+        self._long = WARN_AFTER_TICKS
+        around.shared.offers = [Offer(self._team, 0, values) for values in self.common]
 
     # For the member. The user's thread may read `common`, `is_hub` and `round`.
 
@@ -169,20 +169,20 @@ class Runner:
         """Begin a cycle if it is time, and handle messages and deadlines."""
         raise NotImplementedError
 
-    def trained(self, handover: Handover, now: int) -> None:
+    def trained(self, update: Update, now: int) -> None:
         """Take the loop's steps. Subclasses call this first."""
-        index = handover.fragment
-        self._serial = handover.serial
-        self._serials[index] = handover.serial
-        self.has_finished = handover.linger is not None
+        index = update.fragment
+        self._serial = update.serial
+        self._serials[index] = update.serial
+        self.has_finished = update.linger is not None
         if self._waiting_since is None:
             self._waiting_since = now
-        if diary := self._around.diary:
-            steps = handover.steps if index == 0 else 0  # they count once for all fragments
-            diary.trained(handover.values, steps, index)
+        if event_log := self._around.event_log:
+            steps = update.steps if index == 0 else 0  # they count once for all fragments
+            event_log.trained(update.values, steps, index)
         if not self.has_company:
-            self.common[index] = handover.values
-            self._compare(handover.values, index)
+            self.common[index] = update.values
+            self._compare(update.values, index)
             if index == len(self.common) - 1:
                 self._record(is_average=False)
 
@@ -207,7 +207,7 @@ class Runner:
 
     @property
     def has_delivered(self) -> bool:
-        """Whether the common model is known to contain all hand-overs."""
+        """Whether the common model is known to contain all updates."""
         raise NotImplementedError
 
     @property
@@ -228,11 +228,11 @@ class Runner:
         raise NotImplementedError
 
     def last_values(self) -> list[np.ndarray]:
-        """The common model, with the hand-overs that it is known to lack."""
+        """The common model, with the updates that it is known to lack."""
         return [*self.common]
 
     def offer_last(self) -> None:
-        """Leave the model with which the loop ends on the desk."""
+        """Leave the model with which the loop ends on the shared state."""
 
     # For subclasses.
 
@@ -250,7 +250,7 @@ class Runner:
         late = now - self._next_cycle
         if late < 0:
             return False
-        missed = max(1, late // self._period) if late > AWAY else 0
+        missed = max(1, late // self._period) if late > FROZEN_AFTER_TICKS else 0
         self.cycle += 1 + missed
         made_up = late if late < self._period / 2 else 0
         self._next_cycle = now + self._period - made_up
@@ -287,23 +287,27 @@ class Runner:
         self._around.send(message, 0)
 
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
-        self._around.desk.offers[index] = Offer(self._team, self._serials[index], values)
+        self._around.shared.offers[index] = Offer(self._team, self._serials[index], values)
 
-    def _give_turn(self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)) -> None:
-        self._around.desk.turn = Turn(self._team, self._serial, step, kept, fragments)
+    def _request_sync(
+        self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)
+    ) -> None:
+        self._around.shared.sync_request = SyncRequest(
+            self._team, self._serial, step, kept, fragments
+        )
 
     def _count_average(self, now: int) -> None:
         self.averaged_at = now
         self.round = max(self.round + 1, self.heard_round)
         self._waiting_since = None
-        self._long = LONG
+        self._long = WARN_AFTER_TICKS
 
     def _compare(self, values: np.ndarray, index: int = 0) -> None:
         """Note for the log with which values a fragment goes on after its round."""
-        if diary := self._around.diary:
-            diary.offered(values, index)
+        if event_log := self._around.event_log:
+            event_log.offered(values, index)
 
     def _record(self, is_average: bool) -> None:
         """End a round in the log."""
-        if diary := self._around.diary:
-            diary.ended(self.round, is_average, self.is_hub)
+        if event_log := self._around.event_log:
+            event_log.ended(self.round, is_average, self.is_hub)

@@ -12,10 +12,10 @@ import collections
 import statistics
 from typing import NamedTuple
 
-from healmpi.peer.protocol.shared_state import Desk
+from healmpi.peer.protocol.shared_state import SharedState
 from healmpi.transport.clock import TICKS_IN_S
 
-PAUSE = 10 * TICKS_IN_S
+PAUSE_TICKS = 10 * TICKS_IN_S
 PAUSE_STEPS = 10
 """A peer whose model has not changed for this time, and that of so many steps, only watches."""
 
@@ -55,17 +55,17 @@ class Share:
     - weight: what the peer reports; 0: it does not train
     """
 
-    def __init__(self, desk: Desk, by_samples: bool, fragments: int, now: int):
-        self._desk = desk
+    def __init__(self, shared: SharedState, by_samples: bool, fragments: int, now: int):
+        self._shared = shared
         self._by_samples = by_samples
         self.weight = 0
         self._unconfirmed: Unconfirmed | None = None
-        self._steps = desk.steps
+        self._steps = shared.steps
         self._stepped_at: int | None = None
         self._durations = collections.deque[int](maxlen=MEASURED_STEPS)
         self._active_at: int | None = None  # when the loop last seemed to learn
-        self._has_changed = False  # whether any hand-over has changed the model
-        self._changing = {*range(fragments)}  # all but those whose last hand-over has not
+        self._has_changed = False  # whether any update has changed the model
+        self._changing = {*range(fragments)}  # all but those whose last update has not
         self._has_finished = False
         self._reviewed_at = now
         self._total = 0
@@ -80,7 +80,7 @@ class Share:
         """How long a step takes; 0: unknown."""
         return statistics.median_low(self._durations) if self._durations else 0
 
-    def handed_over(self, now: int, fragment: int, is_empty: bool) -> None:
+    def submitted(self, now: int, fragment: int, is_empty: bool) -> None:
         self._count_steps(now)
         if is_empty:
             self._changing.discard(fragment)
@@ -97,7 +97,7 @@ class Share:
         self._changing = set()
 
     def _count_steps(self, now: int) -> None:
-        steps = self._desk.steps
+        steps = self._shared.steps
         if steps == self._steps:
             return
         if self._stepped_at is not None:
@@ -122,7 +122,7 @@ class Share:
             self._time += now - self._reviewed_at
             self._sum += self._current * (now - self._reviewed_at)
         self._reviewed_at = now
-        longest = max(PAUSE, PAUSE_STEPS * max(self._durations, default=0))
+        longest = max(PAUSE_TICKS, PAUSE_STEPS * max(self._durations, default=0))
         trains = owes or (self._active_at is not None and now < self._active_at + longest)
         before = self.weight
         self.weight = self._weight_in_training() if trains else 0
@@ -136,12 +136,12 @@ class Share:
         is_confirmed = self.weight and self._unconfirmed is None
         is_known = is_confirmed and self._total >= self.weight * (1 - 2 * TOLERANCE)
         self._current = self.weight / max(self.weight, self._total) if is_known else 0.0
-        self._desk.awaits_step = bool(self._changing) and not is_confirmed
+        self._shared.awaits_step = bool(self._changing) and not is_confirmed
 
     def _weight_in_training(self) -> int:
         if not self._by_samples:
             return 1
-        mean = self._desk.samples / max(1, self._desk.steps)
+        mean = self._shared.samples / max(1, self._shared.steps)
         is_near = self.weight and abs(mean - self.weight) <= TOLERANCE * self.weight
         return self.weight if is_near else max(1, round(mean))
 

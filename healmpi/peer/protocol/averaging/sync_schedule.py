@@ -1,4 +1,4 @@
-"""When the loop of a peer makes its next hand-over.
+"""When the loop of a peer makes its next update.
 
 The next round begins when the last one has ended, so a slow link lengthens it. By default a peer
 also pauses, so that averaging takes a small share of its time. The first peer whose steps and pause
@@ -18,19 +18,19 @@ import math
 
 from healmpi.peer.options import Cadence
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Handover
+from healmpi.peer.protocol.shared_state import Update
 from healmpi.transport.clock import TICKS_IN_S
 
-AFFORDABLE = 0.08
+LOOP_TIME_SHARE = 0.08
 """The share of the loop's time that averaging may take from it."""
 
-BESIDE = 0.4
+IDLE_CORE_SHARE = 0.4
 """The share of a core that averaging may take beside a loop that mostly waits, as for a GPU."""
 
-KEPT = 0.65
+LEAST_KEPT_SHARE = 0.65
 PROMPT_STEPS = 2
 HALVING_STEPS = 3
-"""A loop keeps all of its change if answers come within PROMPT_STEPS, and else down to KEPT of it.
+"""A loop keeps all of its change if answers come within PROMPT_STEPS, and else down to LEAST_KEPT_SHARE of it.
 
 With 14 steps in a round and as many until its answer, a small transformer ends at a loss of 2.34
 with this, and at 2.40 without. With answers after 2 steps, keeping a half is worse: 2.34 for 2.26.
@@ -39,8 +39,8 @@ with this, and at 2.40 without. With answers after 2 steps, keeping a half is wo
 SMOOTHING = 0.3
 """The weight of the last round in the estimate of what a round costs."""
 
-IDLE = TICKS_IN_S // 4
-"""Least time between hand-overs that begin no round, unless the user has set one."""
+IDLE_INTERVAL_TICKS = TICKS_IN_S // 4
+"""Least time between updates that begin no round, unless the user has set one."""
 
 UNCALLED_STEPS = 2
 """Peers with at most so many steps in a round stay in step without calls."""
@@ -50,11 +50,11 @@ LAST_POSITION = 2**50
 USUAL_PORTION = 1 / 8
 """The share of the fragments that a step may handle."""
 
-UNNOTICED = 0.02
+NEGLIGIBLE_STEP_SHARE = 0.02
 """It may handle more, if they take only this share of its time."""
 
 
-class Turns:
+class SyncSchedule:
     """Times are ticks. step: the count of the loop's steps.
 
     - position: that of the last fragment handed over. It stays 0 if the model is one fragment
@@ -75,28 +75,30 @@ class Turns:
         self._late_steps = 0  # that it made until the last answer came
         self._is_called = False
 
-    def handed_over(self, now: int, handover: Handover) -> bool:
+    def submitted(self, now: int, update: Update) -> bool:
         """Returns whether the peer should call the others."""
-        self._next = (handover.fragment + 1) % self._count
+        self._next = (update.fragment + 1) % self._count
         lap = self.position // self._count
-        if self._count > 1 and not handover.fragment:
+        if self._count > 1 and not update.fragment:
             lap = max(lap + 1, self._front // self._count)
-        self.position = lap * self._count + handover.fragment
+        self.position = lap * self._count + update.fragment
         self.hear(self.position)
-        if handover.fragment:
+        if update.fragment:
             return False
-        calls = not self._is_called and handover.steps > UNCALLED_STEPS
-        self._loop_cost = handover.cost
-        self._load = min(1.0, 2 * max(0, handover.work) / max(1, now - self._since))
+        calls = not self._is_called and update.steps > UNCALLED_STEPS
+        self._loop_cost = update.cost
+        self._load = min(1.0, 2 * max(0, update.work) / max(1, now - self._since))
         self._since = now
-        self._step = handover.step
+        self._step = update.step
         self._is_called = False
         return calls and not self._cadence.is_fixed
 
     def answered(self, now: int, step: int, cost: int) -> None:
         """The round has ended. cost: the processor time that it has taken beside the loop."""
         if self._cadence.pauses:
-            pause = max((self._loop_cost + self._load * cost) / AFFORDABLE, cost / BESIDE)
+            pause = max(
+                (self._loop_cost + self._load * cost) / LOOP_TIME_SHARE, cost / IDLE_CORE_SHARE
+            )
             self._pause += SMOOTHING * (pause - self._pause) if self._pause else pause
         if self._cadence.is_fixed:
             self._since = now
@@ -133,7 +135,7 @@ class Turns:
     def portion(self, step_time: int, answer_time: int) -> int:
         """How many fragments a step handles: as many as are answered in its time, up to a limit."""
         answered = math.ceil(self._window * step_time / max(1, answer_time))
-        unnoticed = UNNOTICED * step_time * self._count / (self._loop_cost or math.inf)
+        unnoticed = NEGLIGIBLE_STEP_SHARE * step_time * self._count / (self._loop_cost or math.inf)
         most = max(USUAL_PORTION * self._count, unnoticed)
         return max(1, min(self._window, answered, int(most)))
 
@@ -147,15 +149,17 @@ class Turns:
 
     @property
     def opens_when_idle(self) -> int:
-        """The same for a peer whose hand-overs begin no round."""
-        pause = max(self._cadence.period or IDLE, round(self._loop_cost / AFFORDABLE))
+        """The same for a peer whose updates begin no round."""
+        pause = max(
+            self._cadence.period or IDLE_INTERVAL_TICKS, round(self._loop_cost / LOOP_TIME_SHARE)
+        )
         return self.opens_at if self._cadence.is_fixed else self._since + pause
 
     @property
     def kept(self) -> float:
         """How much of its next change the loop keeps until the answer."""
         halvings = max(0, self._late_steps - PROMPT_STEPS) / HALVING_STEPS
-        return 1 - (1 - KEPT) * (1 - 0.5**halvings)
+        return 1 - (1 - LEAST_KEPT_SHARE) * (1 - 0.5**halvings)
 
     def takes_each_step(self, step_time: int) -> bool:
         """Whether the peer may hand over at each step, and can afford it."""

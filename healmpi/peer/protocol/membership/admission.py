@@ -23,7 +23,7 @@ from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership import download, progress_table
 from healmpi.peer.protocol.membership.download import Download
-from healmpi.peer.protocol.membership.peer_table import CONNECTING, Contact, Directory
+from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
 from healmpi.peer.protocol.messages import (
     BLANK,
     BYE,
@@ -38,8 +38,8 @@ from healmpi.peer.protocol.messages import (
     Envelope,
 )
 from healmpi.peer.protocol.origin import are_alike
-from healmpi.peer.protocol.schema import OtherTerms, Terms
-from healmpi.peer.protocol.shared_state import Desk
+from healmpi.peer.protocol.schema import Schema, SchemaMismatch
+from healmpi.peer.protocol.shared_state import SharedState
 from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training, are_unrelated
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
@@ -47,28 +47,28 @@ from healmpi.transport.tcp.links import State
 
 LOG = logging.getLogger("healmpi.peer")
 
-FOUNDING = 2 * TICKS_IN_S
+FOUND_AFTER_TICKS = 2 * TICKS_IN_S
 """How long a member that may found a team waits for an answer."""
 
-CLEARLY_OLDER = 5 * TICKS_IN_S
+AGE_TOLERANCE_TICKS = 5 * TICKS_IN_S
 """Between teams whose ages differ by less, the clocks of the founders decide."""
 
-LEVEL_S = 3
+TIE_S = 3
 """Teams are level if they differ by the steps of so many seconds, which a member may not know of yet."""
 
-LEVEL_SHARE = 0.1
-LEVEL_STEPS = 100
+TIE_SHARE = 0.1
+TIE_STEPS = 100
 """That difference is at most this share of their steps, or else so many."""
 
-ASKING = 2 * TICKS_IN_S
-LONGEST_ASKING = 600 * TICKS_IN_S
-"""After ASKING without a piece of the model, a member asks again. The time then doubles.
+PIECE_TIMEOUT_TICKS = 2 * TICKS_IN_S
+LONGEST_PIECE_TIMEOUT_TICKS = 600 * TICKS_IN_S
+"""After PIECE_TIMEOUT_TICKS without a piece of the model, a member asks again. The time then doubles.
 
 The first answer is lost if it takes the connection to a process that had this address before.
 """
 
 
-class Belongings(NamedTuple):
+class ModelInfo(NamedTuple):
     """What the thread may ask of the user's model. See BorrowedModel for the functions.
 
     - has_momentum: whether an outer momentum goes with the model
@@ -78,10 +78,10 @@ class Belongings(NamedTuple):
     """
 
     layout: Layout
-    terms: Terms
+    schema: Schema
     has_momentum: bool
     is_counted: bool = True
-    waiting: int = FOUNDING
+    waiting: int = FOUND_AFTER_TICKS
     room_bytes: float = math.inf
     frozen_digests: Callable[[], Mapping[str, str]] = dict
     carried: Callable[[], bytes] = bytes
@@ -91,19 +91,19 @@ class Belongings(NamedTuple):
         lengths = [stop - start for start, stop in self.layout.fragments]
         if self.has_momentum:
             lengths = [*lengths, *lengths]
-        return Download(team, lengths, self.terms.longest_carried, wants_values, self.room_bytes)
+        return Download(team, lengths, self.schema.longest_carried, wants_values, self.room_bytes)
 
 
 class Entry(NamedTuple):
     """A team that a member enters. See Envelope.
 
     - welcome: the last one; None: the member founds the team
-    - rows: of the roll whose total is the progress of `state`
+    - rows: of the progress table whose total is the progress of `state`
     """
 
     team: int
     state: Snapshot
-    rows: list[progress_table.Heard]
+    rows: list[progress_table.AgedRow]
     welcome: Envelope | None = None
 
 
@@ -125,9 +125,9 @@ def outranks(theirs: Envelope, ours: Envelope) -> bool:
     """Whether the sender of `ours` should join the team of the other one."""
     if theirs.team in (0, ours.team):
         return False
-    most = max(LEVEL_STEPS, LEVEL_SHARE * max(theirs.progress, ours.progress))
+    most = max(TIE_STEPS, TIE_SHARE * max(theirs.progress, ours.progress))
     lead = theirs.progress - ours.progress
-    if abs(lead) > min(most, LEVEL_S * (theirs.speed + ours.speed)):
+    if abs(lead) > min(most, TIE_S * (theirs.speed + ours.speed)):
         return lead > 0
     return _is_older(theirs, ours)
 
@@ -136,7 +136,7 @@ def _is_older(theirs: Envelope, ours: Envelope) -> bool:
     if not (theirs.team and ours.team):
         return bool(theirs.team)
     older_by = theirs.age - ours.age
-    return older_by > 0 if abs(older_by) > CLEARLY_OLDER else theirs.team < ours.team
+    return older_by > 0 if abs(older_by) > AGE_TOLERANCE_TICKS else theirs.team < ours.team
 
 
 def digests_in(welcome: Envelope) -> dict[str, str]:
@@ -165,15 +165,15 @@ class Admission:
 
     def __init__(
         self,
-        own: Belongings,
+        own: ModelInfo,
         start: Snapshot | None,
-        directory: Directory,
-        desk: Desk,
+        peer_table: PeerTable,
+        shared: SharedState,
         say: Callable[..., None],
     ):
         self._own = own
-        self._directory = directory
-        self._desk = desk
+        self._peer_table = peer_table
+        self._shared = shared
         self._say = say
         self.start = start
         self.origin = start.origin if start else ""
@@ -183,7 +183,7 @@ class Admission:
         self.stays = False
         self.served_at = 0
         self._asked: _Asked | None = None
-        self._asking = ASKING
+        self._asking = PIECE_TIMEOUT_TICKS
         self._outranked_until = 0
         self._source: Contact | None = None  # of the last piece, while it is connected
         self._download: Download | None = None
@@ -196,7 +196,7 @@ class Admission:
         if self._source and self._source.opened is None:
             self._source = None
         # Until then it is kept, since the lead can change hands faster than a large model travels.
-        if self._asked is None and now > self._outranked_until + LONGEST_ASKING:
+        if self._asked is None and now > self._outranked_until + LONGEST_PIECE_TIMEOUT_TICKS:
             self._download = None
             self._source = None
 
@@ -208,10 +208,10 @@ class Admission:
         """The member's own team, if it is time to found it."""
         if self.start is None or self.is_fetching(now):
             return None
-        has_waited = now >= FOUNDING or not has_join
+        has_waited = now >= FOUND_AFTER_TICKS or not has_join
         if self.is_awaited or (may_found and has_waited):
             return new_team(self.start)
-        is_refused = any(seed.state is State.REFUSED for seed in self._directory.seeds)
+        is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
         if may_found or is_refused or not self.start.progress or now < self._own.waiting:
             return None
         LOG.warning(
@@ -268,9 +268,9 @@ class Admission:
                 self._source = None
             if self._asked and self._asked.contact is sender:
                 self._asked = None
-                self._asking = ASKING
+                self._asking = PIECE_TIMEOUT_TICKS
             return None
-        self._outranked_until = now + CONNECTING
+        self._outranked_until = now + CONNECT_TIMEOUT_TICKS
         begun = self._download
         if begun and begun.sender == sender.id and begun.team != letter.team:
             self._asked = None  # the sender has changed its team
@@ -282,7 +282,11 @@ class Admission:
                 begun = self._own.download(letter.team)
                 self._download = begun
             is_first = begun.sender is None
-            self._asking = ASKING if is_first else min(2 * self._asking, LONGEST_ASKING)
+            self._asking = (
+                PIECE_TIMEOUT_TICKS
+                if is_first
+                else min(2 * self._asking, LONGEST_PIECE_TIMEOUT_TICKS)
+            )
             self._asked = _Asked(sender, deadline=now + self._asking)
             self._say(sender, JOIN, part=begun.ask(sender.id))
         return None
@@ -300,7 +304,7 @@ class Admission:
         self._source = sender
         for number in begun.take(letter.part, letter.message):
             self._say(sender, JOIN, part=number)
-        self._desk.pieces = max(self._desk.pieces, begun.arrived)
+        self._shared.pieces = max(self._shared.pieces, begun.arrived)
         return self._entry(begun, letter) if begun.is_complete else None
 
     def _entry(self, complete: Download, welcome: Envelope) -> Entry:
@@ -312,7 +316,7 @@ class Admission:
         vectors, carried = complete.result()
         count = len(self._own.layout.fragments)
         state = Snapshot(
-            terms=self._own.terms,
+            schema=self._own.schema,
             progress=progress,
             round=welcome.round,
             fragments=vectors[:count],
@@ -327,7 +331,7 @@ class Admission:
     # As a member.
 
     def welcome(self, newcomer: Contact, number: int, runner: Runner, rows: str, now: int) -> None:
-        """Send a piece of the model. rows: the roll."""
+        """Send a piece of the model. rows: the progress table."""
         newcomer.is_welcomed = True
         self.served_at = now
         if newcomer.carried is None:
@@ -344,7 +348,7 @@ class Admission:
         self._say(
             newcomer,
             WELCOME,
-            addresses=self._directory.addresses(runner.view),
+            addresses=self._peer_table.addresses(runner.view),
             description={**digests, TEXT: rows, ORIGIN: self.origin, HISTORY: history},
             part=number,
             message=Message(
@@ -381,18 +385,18 @@ class Admission:
     def meet_stranger(self, letter: Envelope, sender: Contact, ours: Envelope) -> None:
         """Handle a member with another model or other options, or a hub that has none yet."""
         sender.is_live = False
-        terms = self._own.terms
+        schema = self._own.schema
         if letter.mark == BLANK and options.has_protocol(letter.description):
-            self._say(sender, TERMS, description={TEXT: terms.as_json()})
+            self._say(sender, TERMS, description={TEXT: schema.as_json()})
         elif letter.says == HELLO and ours.team:
             # Earlier releases cannot read a head with these fields.
             later = {"progress": 0, "speed": 0, "training": 0, "source": 0}
-            self._say(sender, REFUSAL, description=terms.description, **later)
+            self._say(sender, REFUSAL, description=schema.description, **later)
         elif letter.says == REFUSAL and letter.mark == BLANK and TEXT in letter.description:
             why = options.printable(letter.description[TEXT])
             self._give_way(sender, f"is a hub that refuses: {why}", is_newcomer=not ours.team)
         elif letter.says == REFUSAL:
-            differences = options.differences(terms.description, dict(letter.description))
+            differences = options.differences(schema.description, dict(letter.description))
             self._give_way(
                 sender, _other_terms(differences), _is_older(letter, ours), letter.description
             )
@@ -402,10 +406,10 @@ class Admission:
     ) -> None:
         """Of two members that differ, the newcomer gives way. theirs: the other's description."""
         text = f"the peer at {sender.address} {why}"
-        if is_newcomer and not (self.stays or self._directory.live()):
+        if is_newcomer and not (self.stays or self._peer_table.live()):
             if theirs is None:
                 raise UsageError(text)
-            raise OtherTerms(text).between(self._own.terms.description, theirs)
+            raise SchemaMismatch(text).between(self._own.schema.description, theirs)
         if sender.id not in self._warned:
             self._warned.add(sender.id)
             LOG.warning("%s; it is left out", text)

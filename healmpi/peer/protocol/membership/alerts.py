@@ -7,15 +7,15 @@ from collections import Counter
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.averaging.runner import Runner
-from healmpi.peer.protocol.membership.peer_table import Directory
-from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, Heard
-from healmpi.peer.transport.tcp import Post, TcpPost, is_reachable
+from healmpi.peer.protocol.membership.peer_table import PeerTable
+from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, AgedRow
+from healmpi.peer.transport.tcp import TcpTransport, Transport, is_reachable
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
 LOG = logging.getLogger("healmpi.peer")
 
-LONELY = 10 * TICKS_IN_S
+WARN_ALONE_AFTER_TICKS = 10 * TICKS_IN_S
 """After this time without anybody, a member that has `join` says so."""
 
 REFUSED_REVIEWS = 4
@@ -28,9 +28,9 @@ class Alerts:
     - has_seen_hub: its team has had a `healmpi hub`, on which the user may rely to keep the model
     """
 
-    def __init__(self, post: Post, directory: Directory):
-        self._post = post
-        self._directory = directory
+    def __init__(self, transport: Transport, peer_table: PeerTable):
+        self._transport = transport
+        self._peer_table = peer_table
         self.has_seen_hub = False
         self._has_met = False
         self._has_told_of_loneliness = False
@@ -44,12 +44,12 @@ class Alerts:
     def note_company(self) -> None:
         self._has_met = True
 
-    def review(self, now: int, present: Sequence[Heard]) -> None:
+    def review(self, now: int, present: Sequence[AgedRow]) -> None:
         """For a member that is in a team."""
         self._warn_of_refusals()
-        if now >= LONELY:
+        if now >= WARN_ALONE_AFTER_TICKS:
             self.warn_if_lonely()
-        others = [row for row, _ in present if row.name != self._post.address]
+        others = [row for row, _ in present if row.name != self._transport.address]
         self.has_seen_hub |= any(row.flags & HAS_NO_DATA for row in others)
         errors = {(row.name, row.error) for row in others if row.error}
         for name, error in sorted(errors - self._errors):
@@ -57,7 +57,7 @@ class Alerts:
         self._errors = errors
 
     def _warn_of_refusals(self) -> None:
-        for seed in self._directory.seeds:
+        for seed in self._peer_table.seeds:
             if seed.is_live:
                 del self._refusals[seed.id]
             if seed.state is not State.REFUSED:
@@ -67,13 +67,13 @@ class Alerts:
                 LOG.warning("%s in `join` refuses this member: %s", seed.address, seed.state.value)
 
     def warn_if_lonely(self) -> None:
-        if self._post.has_join and not (self._has_met or self._has_told_of_loneliness):
+        if self._transport.has_join and not (self._has_met or self._has_told_of_loneliness):
             self._has_told_of_loneliness = True
             LOG.warning("this member is alone although `join` was given (%s)", self.seed_states())
 
     def seed_states(self) -> str:
         """What has become of the calls to the addresses in `join`."""
-        if is_reachable(self._post.address):
+        if is_reachable(self._transport.address):
             obstacle = "cannot reach the address in `listen`"
         else:
             obstacle = "has an older healmpi; install the same version"
@@ -83,15 +83,15 @@ class Alerts:
             State.UP: f"it has not sent the model, or {obstacle}",
             State.REFUSED: State.REFUSED.value,
         }
-        causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._directory.seeds]
-        if isinstance(self._post, TcpPost):
-            causes += [f"{name}: this host is not known" for name in self._post.unknown]
+        causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._peer_table.seeds]
+        if isinstance(self._transport, TcpTransport):
+            causes += [f"{name}: this host is not known" for name in self._transport.unknown]
         return "; ".join(causes)
 
     # Steps that only this process has. step: the last one that the loop has handed over.
 
     def note_delivery(self, runner: Runner, step: int) -> None:
-        if not (runner.has_company and self._directory.live()):
+        if not (runner.has_company and self._peer_table.live()):
             return
         if runner.has_delivered:
             self._shared_step = step
@@ -104,7 +104,7 @@ class Alerts:
         self._shared_step = step
 
     def warn_of_unshared(self, step: int) -> None:
-        if step > self._shared_step and (self._has_met or self._post.has_join):
+        if step > self._shared_step and (self._has_met or self._transport.has_join):
             LOG.warning(
                 "up to %d steps of this peer may not have reached the others",
                 step - self._shared_step,

@@ -10,7 +10,7 @@ from healmpi.peer.protocol.membership.peer_table import Contact
 LOG = logging.getLogger("healmpi.peer")
 
 
-class Attendance:
+class ArrivalLog:
     """lost: address -> the tick in which a peer was lost that had not finished."""
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""When a member saves: now and then, in a farewell, and when it leaves. Times are ticks."""
+"""When a member saves: now and then, in a shutdown, and when it leaves. Times are ticks."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
 from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.checkpoint.writer import Keeper
+from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.membership.replica_versions import Copies
+from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-BEFORE_SAVING = TICKS_IN_S
-"""How long a farewell waits for the last average before it saves without it."""
+SAVE_AFTER_TICKS = TICKS_IN_S
+"""How long a shutdown waits for the last average before it saves without it."""
 
-NEXT_ANSWER = 3 * TICKS_IN_S
+ANSWER_TIMEOUT_TICKS = 3 * TICKS_IN_S
 """How long it waits for each next answer of the hubs."""
 
-DELIVERING = 10 * TICKS_IN_S
+DELIVERY_TIMEOUT_TICKS = 10 * TICKS_IN_S
 """How long it waits for all of them."""
 
 
-class Saving:
-    """Without a keeper it does nothing.
+class CheckpointSchedule:
+    """Without a checkpoint writer it does nothing.
 
     - state: returns the team's; if told that it is the last, with the steps that are under way
     - version: returns what changes with that state; None while there is nothing to keep
@@ -37,73 +37,79 @@ class Saving:
 
     def __init__(
         self,
-        keeper: Keeper | None,
+        writer: CheckpointWriter | None,
         state: Callable[[bool], Snapshot],
         version: Callable[[], Hashable],
         first_progress: int,
     ):
         self._first_progress = first_progress
         self._reported_progress: int | None = None
-        self._keeper = keeper
+        self._writer = writer
         self._state = state
         self._version = version
 
     @property
     def is_busy(self) -> bool:
-        return self._keeper is not None and self._keeper.is_busy
+        return self._writer is not None and self._writer.is_busy
 
     def begin(self, now: int, is_last: bool) -> None:
-        if self._keeper:
+        if self._writer:
             version = self._version()
             named = None if version is None else (version, is_last)
-            self._keeper.save(now, named, lambda: self._state(is_last))
+            self._writer.save(now, named, lambda: self._state(is_last))
 
     def review(self, now: int) -> None:
-        if self._keeper and self._keeper.is_due(now):
+        if self._writer and self._writer.is_due(now):
             self.begin(now, is_last=False)
 
     def finish(self, now: int, is_flushed: bool) -> None:
-        """is_flushed: a farewell has saved the member's last step, or has tried to."""
-        if keeper := self._keeper:
-            keeper.wait()
-            if keeper.error or keeper.has_given_up or not is_flushed:
+        """is_flushed: a shutdown has saved the member's last step, or has tried to."""
+        if writer := self._writer:
+            writer.wait()
+            if writer.error or writer.has_given_up or not is_flushed:
                 self.begin(now, is_last=True)
-                keeper.wait()
+                writer.wait()
 
     def report_failure(self, progress: int) -> None:
         """Count what the folder lacks after a save that may be the last."""
-        keeper = self._keeper
-        if keeper is None or not keeper.error or progress == self._reported_progress:
+        writer = self._writer
+        if writer is None or not writer.error or progress == self._reported_progress:
             return
         self._reported_progress = progress
-        saved = keeper.saved.progress if keeper.saved else self._first_progress
+        saved = writer.saved.progress if writer.saved else self._first_progress
         LOG.error(
             "the last save has failed (%s): %s lacks the last %d steps of %d",
-            keeper.error,
-            keeper.folder.path,
+            writer.error,
+            writer.folder.path,
             max(0, progress - saved),
             progress,
         )
 
     def figures(self, now: int) -> dict[str, Any]:
         """Its fields of the member's Row."""
-        if self._keeper is None:
+        if self._writer is None:
             return {}
-        figures: dict[str, Any] = {"error": progress_table.fitted(self._keeper.error)}
-        if saved := self._keeper.saved:
+        figures: dict[str, Any] = {"error": progress_table.fitted(self._writer.error)}
+        if saved := self._writer.saved:
             figures["saved_progress"] = saved.progress
             figures["since_save_ms"] = 1000 * (now - saved.tick) // TICKS_IN_S
         return figures
 
 
 class Flush:
-    """A member's part in one farewell. On a slow link it saves while its last steps travel.
+    """A member's part in one shutdown. On a slow link it saves while its last steps travel.
 
-    - flushed: see Desk
+    - flushed: see SharedState
     - is_confirmed: other members have said that they have these steps
     """
 
-    def __init__(self, saving: Saving, flushed: threading.Event, copies: Copies, now: int):
+    def __init__(
+        self,
+        saving: CheckpointSchedule,
+        flushed: threading.Event,
+        copies: ReplicaVersions,
+        now: int,
+    ):
         self._saving = saving
         self.flushed = flushed
         self.is_confirmed = False
@@ -120,11 +126,14 @@ class Flush:
             self._copies.ask(live, now)
             self.is_confirmed = self._copies.have(self._versions, live)
         is_under_way = runner.has_company and not runner.has_delivered
-        if self._saving.is_busy or (is_under_way and now < self._begun + BEFORE_SAVING):
+        if self._saving.is_busy or (is_under_way and now < self._begun + SAVE_AFTER_TICKS):
             return False
         if not self._has_saved:
             self._has_saved = True
             self._saving.begin(now, is_last=True)
             return False
-        deadline = min(max(self._begun, runner.heard_at) + NEXT_ANSWER, self._begun + DELIVERING)
+        deadline = min(
+            max(self._begun, runner.heard_at) + ANSWER_TIMEOUT_TICKS,
+            self._begun + DELIVERY_TIMEOUT_TICKS,
+        )
         return self.is_confirmed or not (live or is_under_way) or now >= deadline

@@ -14,55 +14,55 @@ from typing import ClassVar
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED
 from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.checkpoint.writer import Keeper
+from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.hub_limits import room_for_carried
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership import proposals
 from healmpi.peer.protocol.membership.admission import (
-    FOUNDING,
-    Belongings,
+    FOUND_AFTER_TICKS,
     Entry,
+    ModelInfo,
     digests_in,
     new_team,
 )
 from healmpi.peer.protocol.membership.download import Download
-from healmpi.peer.protocol.membership.final_agreement import MODEL, vouched
-from healmpi.peer.protocol.membership.member import REVIEW, Member
+from healmpi.peer.protocol.membership.final_agreement import MODEL_DIGEST, vouched
+from healmpi.peer.protocol.membership.member import REVIEW_INTERVAL_TICKS, Member
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.messages import BYE, HELLO, INVITATION, JOIN, WELCOME, Envelope
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.training_history import SAVED
-from healmpi.peer.transport.tcp import Post
+from healmpi.peer.transport.tcp import Transport
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-INVITING = 3 * TICKS_IN_S
+INVITE_INTERVAL_TICKS = 3 * TICKS_IN_S
 """Time between two invitations."""
 
-DESERTED = 5 * TICKS_IN_S
+TEAM_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """After this time without a peer, the team is over."""
 
-GIVING_UP = 10 * TICKS_IN_S
+MODEL_TIMEOUT_TICKS = 10 * TICKS_IN_S
 """A hub that has terms but no model forgets them after this time without a peer."""
 
-RENEWING = 2 * TICKS_IN_S
+REFRESH_INTERVAL_TICKS = 2 * TICKS_IN_S
 TICKS_FOR_BYTE = 10
 """How often it fetches what is carried beside the model: at most with 100 kB/s."""
 
-STALLED = 60 * TICKS_IN_S
+REFRESH_TIMEOUT_TICKS = 60 * TICKS_IN_S
 """After this time without a piece, it asks anew for what is carried."""
 
-HOLDING = 2 * TICKS_IN_S
+HOLD_LEAVER_TICKS = 2 * TICKS_IN_S
 """The longest that a peer which leaves is held up for that."""
 
-CATCHING_UP = 3 * TICKS_IN_S
+CATCH_UP_TIMEOUT_TICKS = 3 * TICKS_IN_S
 """Longest wait of a hub that is stopped for the versions that its peers have."""
 
 
-class HubMember(Member):
+class DedicatedHub(Member):
     """See Member. start: its checkpoint, if it has one."""
 
     _duty: ClassVar[int] = DEDICATED
@@ -70,21 +70,21 @@ class HubMember(Member):
     def __init__(
         self,
         plan: Plan,
-        terms: Terms,
+        schema: Schema,
         layout: Layout,
         start: Snapshot | None,
-        post: Post,
-        keeper: Keeper | None,
+        transport: Transport,
+        writer: CheckpointWriter | None,
     ):
-        own = Belongings(
+        own = ModelInfo(
             layout,
-            terms,
+            schema,
             plan.has_momentum,
-            room_bytes=room_for_carried(terms, plan, start),
+            room_bytes=room_for_carried(schema, plan, start),
             frozen_digests=lambda: self._digests,
-            carried=lambda: self.desk.carried,
+            carried=lambda: self.shared.carried,
         )
-        super().__init__(plan, own, start, post, keeper=keeper)
+        super().__init__(plan, own, start, transport, writer=writer)
         self._digests: Mapping[str, str] = start.digests if start else {}
         self._last_digest = ""
         self._last_texts: dict[str, str] = {}  # the greatest that peers have shown at their end
@@ -92,17 +92,17 @@ class HubMember(Member):
         self._attended_at: int | None = None  # when one of them has last been live
         self._applicants: dict[int, Contact] = {}  # peers without a team, since the last review
         self._applied_at = 0
-        self._next_invitation = FOUNDING if post.has_join else REVIEW
+        self._next_invitation = FOUND_AFTER_TICKS if transport.has_join else REVIEW_INTERVAL_TICKS
         self._renewal: Download | None = None
         self._next_renewal = 0
-        self._holds_until = -HOLDING
+        self._holds_until = -HOLD_LEAVER_TICKS
         self._stops_at = 0
 
     @property
     def is_in_vain(self) -> bool:
         """Whether the peer that has told the terms is gone before it has sent a model."""
         is_empty = self.runner is None and self._admission.start is None
-        return is_empty and self._now > self._applied_at + GIVING_UP
+        return is_empty and self._now > self._applied_at + MODEL_TIMEOUT_TICKS
 
     @property
     def _has_finished(self) -> bool:
@@ -110,22 +110,22 @@ class HubMember(Member):
 
     @property
     def _shown(self) -> Mapping[str, str]:
-        return {**self._last_texts, MODEL: self._last_digest} if self._last_digest else {}
+        return {**self._last_texts, MODEL_DIGEST: self._last_digest} if self._last_digest else {}
 
     def _may_stop(self) -> bool:
         if self.runner is None:
             return True
         if self._copies is None:
-            self._stops_at = self._now + CATCHING_UP
+            self._stops_at = self._now + CATCH_UP_TIMEOUT_TICKS
         copies = self._copies or self._new_copies()
-        live = self.directory.live()
+        live = self.peer_table.live()
         copies.ask(live, self._now)
         return copies.are_within(self.runner.versions, live) or self._now >= self._stops_at
 
     def _turn(self) -> int:
         self._now = self._tick()
         # It comes first, since a hub that was frozen must not answer with its old model.
-        if self.runner and self._attended_at and self._now > self._attended_at + DESERTED:
+        if self.runner and self._attended_at and self._now > self._attended_at + TEAM_TIMEOUT_TICKS:
             LOG.info("all peers are gone; the hub keeps their model")
             self.runner.part(self._now)
             self._enter(new_team(self._state()))
@@ -163,7 +163,7 @@ class HubMember(Member):
         if self.runner is None:
             self._invite()
         self._applicants = {}
-        peers = [contact for contact in self.directory.live() if contact.id in self._peers]
+        peers = [contact for contact in self.peer_table.live() if contact.id in self._peers]
         if self._peers and not peers:
             self._admission.training = self._admission.training.told(self._team, SAVED)
             self.save_soon()
@@ -176,12 +176,12 @@ class HubMember(Member):
         """Several hubs mostly choose the same peer."""
         is_empty = self._admission.start is None and not self._admission.is_fetching(self._now)
         if is_empty and self._applicants and self._now >= self._next_invitation:
-            self._next_invitation = self._now + INVITING
+            self._next_invitation = self._now + INVITE_INTERVAL_TICKS
             self._say(self._applicants[min(self._applicants)], INVITATION)
 
     def _review_end(self, runner: Runner) -> None:
         """Help peers to end with the same model (final_agreement.py), and stay."""
-        live = self.directory.live()
+        live = self.peer_table.live()
         have_finished = all(contact.has_finished for contact in live)
         if have_finished:
             for contact in live:
@@ -202,7 +202,7 @@ class HubMember(Member):
         texts = proposals.greatest([self._last_texts, shown], prefix="")
         if texts != self._last_texts:
             self._last_texts = texts
-            self.desk.carried = proposals.for_hub(texts, self.desk.carried)
+            self.shared.carried = proposals.for_hub(texts, self.shared.carried)
 
     def _renew_carried(self, peers: list[Contact]) -> None:
         is_orphan = self._renewal is not None and self._renewal.sender not in self._peers
@@ -210,7 +210,7 @@ class HubMember(Member):
             self._fetch_carried(peers[0])
 
     def _fetch_carried(self, source: Contact) -> None:
-        self._next_renewal = self._now + STALLED
+        self._next_renewal = self._now + REFRESH_TIMEOUT_TICKS
         self._renewal = self._own.download(self._team, wants_values=False)
         self._say(source, JOIN, part=self._renewal.ask(source.id))
 
@@ -218,8 +218,8 @@ class HubMember(Member):
         """It first fetches what is carried, since the peer may be its last."""
         if leaver.id not in self._peers:
             return True
-        if self._now >= self._holds_until + HOLDING:
-            self._holds_until = self._now + HOLDING
+        if self._now >= self._holds_until + HOLD_LEAVER_TICKS:
+            self._holds_until = self._now + HOLD_LEAVER_TICKS
             self._fetch_carried(leaver)
         return self._renewal is None or self._now >= self._holds_until
 
@@ -229,12 +229,16 @@ class HubMember(Member):
             return
         if not letter.part:
             self._digests = digests_in(letter)
-        self._next_renewal = self._now + STALLED
+        self._next_renewal = self._now + REFRESH_TIMEOUT_TICKS
         for number in renewal.take(letter.part, letter.message):
             self._say(sender, JOIN, part=number)
         if renewal.is_complete:
             _, carried = renewal.result()
-            self.desk.carried = proposals.for_hub(self._last_texts, carried)
+            self.shared.carried = proposals.for_hub(self._last_texts, carried)
             self._renewal = None
-            period = RENEWING if carried or self._own.terms.most_carried else STALLED
+            period = (
+                REFRESH_INTERVAL_TICKS
+                if carried or self._own.schema.most_carried
+                else REFRESH_TIMEOUT_TICKS
+            )
             self._next_renewal = self._now + period + TICKS_FOR_BYTE * renewal.arrived_bytes

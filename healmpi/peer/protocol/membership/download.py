@@ -23,20 +23,20 @@ from healmpi.peer.protocol.messages import LONGEST_HEAD
 
 LOG = logging.getLogger("healmpi.peer")
 
-PIECE = 2**16
+PIECE_VALUES = 2**16
 """Values in a piece."""
 
-AHEAD = 16
+WINDOW_PIECES = 16
 """Pieces that may be under way."""
 
-UNDER_WAY = PIECE * AHEAD
+WINDOW_VALUES = PIECE_VALUES * WINDOW_PIECES
 
 WORD_BYTES = 4
 
 
 def largest_envelope(values: int) -> int:
     """The bytes of one with a piece, or with so many values."""
-    return WORD_BYTES * max(values, PIECE) + LONGEST_HEAD
+    return WORD_BYTES * max(values, PIECE_VALUES) + LONGEST_HEAD
 
 
 def piece_of(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> np.ndarray | None:
@@ -45,26 +45,26 @@ def piece_of(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> np
     if number < counted:
         piece = _view(fragments, number)
         return piece.copy() if piece.flags.writeable else piece
-    start = (number - counted) * PIECE * WORD_BYTES
-    data = carried[start : start + PIECE * WORD_BYTES]
+    start = (number - counted) * PIECE_VALUES * WORD_BYTES
+    data = carried[start : start + PIECE_VALUES * WORD_BYTES]
     return np.frombuffer(data + bytes(-len(data) % WORD_BYTES), np.float32) if data else None
 
 
 def is_last(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> bool:
-    return number + 1 == _count(fragments) + math.ceil(len(carried) / (PIECE * WORD_BYTES))
+    return number + 1 == _count(fragments) + math.ceil(len(carried) / (PIECE_VALUES * WORD_BYTES))
 
 
 def _count(vectors: Sequence[np.ndarray]) -> int:
     """No piece reaches into the next vector."""
-    return sum(math.ceil(len(vector) / PIECE) for vector in vectors)
+    return sum(math.ceil(len(vector) / PIECE_VALUES) for vector in vectors)
 
 
 def _view(vectors: Sequence[np.ndarray], number: int) -> np.ndarray:
     for vector in vectors:
-        if number * PIECE < len(vector):
+        if number * PIECE_VALUES < len(vector):
             break
         number -= _count([vector])
-    return vector[number * PIECE : (number + 1) * PIECE]
+    return vector[number * PIECE_VALUES : (number + 1) * PIECE_VALUES]
 
 
 class Download:
@@ -88,7 +88,7 @@ class Download:
     ):
         self.team = team
         # The first piece always comes, since it tells how much is carried.
-        kept = lengths if wants_values else [min(lengths[0], PIECE)]
+        kept = lengths if wants_values else [min(lengths[0], PIECE_VALUES)]
         self._fragments = [np.empty(length, np.float32) for length in kept]
         self._wants_values = wants_values
         self._room_bytes = room_bytes
@@ -96,7 +96,7 @@ class Download:
         self.arrived = 0
         self.arrived_bytes = 0
         self._most_carried = most_carried
-        self._count = sum(math.ceil(length / PIECE) for length in lengths)
+        self._count = sum(math.ceil(length / PIECE_VALUES) for length in lengths)
         self._unasked = [*range(self._count if wants_values else 1)]
         self._asked: list[int] = []  # in the order in which they must arrive
         self._carried = np.empty(0, np.float32)
@@ -130,7 +130,7 @@ class Download:
         place = self._asked.index(number)
         self._unasked[:0] = self._asked[:place]
         del self._asked[: place + 1]
-        wanted = self._unasked[: AHEAD - len(self._asked)]
+        wanted = self._unasked[: WINDOW_PIECES - len(self._asked)]
         del self._unasked[: len(wanted)]
         self._asked += wanted
         return wanted

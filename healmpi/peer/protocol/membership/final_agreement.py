@@ -17,26 +17,26 @@ from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.membership.proposals import VALUE_OF, greatest
 from healmpi.transport.clock import TICKS_IN_S
 
-MODEL = ""
+MODEL_DIGEST = ""
 """The name of the model's digest among those of tensors."""
 
-LAST_TRANSFERS = 30 * TICKS_IN_S
+AVERAGE_TIMEOUT_TICKS = 30 * TICKS_IN_S
 """After `linger`, the wait for each next average, with twice the patience of the runner."""
 
-MOST_TRANSFERS = 10
+MOST_EXTENSIONS = 10
 """A peer leaves after so many of these waits, even if averages still arrive."""
 
-RETURNING = 5 * TICKS_IN_S
+RECONNECT_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """How long a peer that is alone waits for a lost one."""
 
-RECENTLY = 30 * TICKS_IN_S
+RECENT_LOSS_TICKS = 30 * TICKS_IN_S
 """How old a loss may be that it reports."""
 
 MOST_NAMED = 5
 """Largest number of names in a remark."""
 
 
-class Ending:
+class FinalAgreement:
     """Times are ticks. carried: the digests of the tensors that are not averaged, by name.
 
     - proposals: its own at first, and then the best that it has seen (proposals.py)
@@ -66,7 +66,7 @@ class Ending:
         """None: the peer must stay. Otherwise what its model lacks, or ''.
 
         - lost: address -> when a peer was lost that had not finished
-        - may_be_all: false if the post knows of further peers that have not finished
+        - may_be_all: false if the transport knows of further peers that have not finished
         - unseen: such peers that this one cannot connect to
         """
         training = [contact.address for contact in live if not contact.has_finished]
@@ -76,25 +76,29 @@ class Ending:
         digest = vouched(runner.conclude(now), live) if have_finished and live else ""
         shown = [contact.shown for contact in live]
         self.proposals = greatest([self.proposals, self.proof, *shown])
-        self.shown = {**self._carried, **self.proposals, MODEL: digest} if digest else {}
+        self.shown = {**self._carried, **self.proposals, MODEL_DIGEST: digest} if digest else {}
         self.is_agreed = bool(digest) and self._all_show(digest, runner, live)
         if self.proof and not self.is_agreed:
-            self.is_agreed = self.proof.get(MODEL) == runner.conclude(now)
+            self.is_agreed = self.proof.get(MODEL_DIGEST) == runner.conclude(now)
         is_late = now >= self._begun + self._linger
-        awaits_lost = any(now < moment + RETURNING for moment in lost.values()) and not is_late
+        awaits_lost = (
+            any(now < moment + RECONNECT_TIMEOUT_TICKS for moment in lost.values()) and not is_late
+        )
         if self.is_agreed or (have_finished and not live and not awaits_lost):
             return "; ".join(self._remarks(live, lost))
         is_under_way = have_finished or not runner.has_delivered
-        extension = LAST_TRANSFERS + 2 * runner.patience if self._linger and is_under_way else 0
+        extension = (
+            AVERAGE_TIMEOUT_TICKS + 2 * runner.patience if self._linger and is_under_way else 0
+        )
         end = self._begun + self._linger
-        if now < min(max(end, runner.heard_at) + extension, end + MOST_TRANSFERS * extension):
+        if now < min(max(end, runner.heard_at) + extension, end + MOST_EXTENSIONS * extension):
             return None
         return "; ".join([*self._causes(runner, training, may_be_all), *self._remarks((), lost)])
 
     @staticmethod
     def _all_show(digest: str, runner: Runner, live: Sequence[Contact]) -> bool:
         has_hubs = {contact.id for contact in live} >= {*runner.hubs}
-        return has_hubs and all(contact.shown.get(MODEL) == digest for contact in live)
+        return has_hubs and all(contact.shown.get(MODEL_DIGEST) == digest for contact in live)
 
     def _causes(self, runner: Runner, training: list[str], may_be_all: bool) -> list[str]:
         causes = []
@@ -110,7 +114,7 @@ class Ending:
 
     def _remarks(self, live: Sequence[Contact], lost: Mapping[str, int]) -> list[str]:
         remarks = []
-        if gone := [address for address in lost if lost[address] > self._begun - RECENTLY]:
+        if gone := [address for address in lost if lost[address] > self._begun - RECENT_LOSS_TICKS]:
             remarks.append(f"it lacks the last steps of {_listed(gone)}, lost before finishing")
         others = [shown for shown in (self.proof, *(contact.shown for contact in live)) if shown]
         differing = [
@@ -131,7 +135,7 @@ class Ending:
 def vouched(digest: str, live: Sequence[Contact]) -> str:
     """The digest if all live peers that only dial out show it, and otherwise ''."""
     callers = (contact for contact in live if not contact.is_reachable)
-    return digest if all(caller.shown.get(MODEL) == digest for caller in callers) else ""
+    return digest if all(caller.shown.get(MODEL_DIGEST) == digest for caller in callers) else ""
 
 
 def _listed(names: list[str]) -> str:

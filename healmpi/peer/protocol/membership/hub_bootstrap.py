@@ -14,8 +14,8 @@ from healmpi.peer import algorithms, options
 from healmpi.peer.hub_limits import check_memory
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import LARGEST_FRAGMENT
-from healmpi.peer.protocol.membership.member import REVIEW
-from healmpi.peer.protocol.membership.peer_table import Contact, Directory
+from healmpi.peer.protocol.membership.member import REVIEW_INTERVAL_TICKS
+from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.messages import (
     ASK,
     BLANK,
@@ -27,10 +27,10 @@ from healmpi.peer.protocol.messages import (
     WHO,
     Envelope,
 )
-from healmpi.peer.protocol.schema import Terms
+from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.status import answer_to_question
-from healmpi.peer.transport.serializer import Courier
-from healmpi.peer.transport.tcp import Post
+from healmpi.peer.transport.serializer import Serializer
+from healmpi.peer.transport.tcp import Transport
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -49,16 +49,16 @@ BUILT_IN: dict[str, Any] = {
 """The options that can name code, and the values that do not."""
 
 
-def plan_for(terms: Terms, most_values: int) -> Plan:
+def plan_for(schema: Schema, most_values: int) -> Plan:
     """What a hub does under these terms. It imports nothing that they name. Raises UsageError."""
-    if terms.size > most_values:
+    if schema.size > most_values:
         raise UsageError(
-            f"the model has {terms.size:,} values that are not frozen, and the hub's --max-values is "
+            f"the model has {schema.size:,} values that are not frozen, and the hub's --max-values is "
             f"{most_values:,}"
         )
-    if terms.layout().longest > LARGEST_FRAGMENT:
+    if schema.layout().longest > LARGEST_FRAGMENT:
         raise UsageError(f"a fragment of the model has more than {LARGEST_FRAGMENT:,} values")
-    table = {title: section for title, section in terms.options.items() if title not in OF_LOOPS}
+    table = {title: section for title, section in schema.options.items() if title not in OF_LOOPS}
     for title, section in table.items():
         for name, value in section.items():
             _check_option(title, name, value)
@@ -75,38 +75,38 @@ def _check_option(title: str, name: str, value: Any) -> None:
         raise UsageError(option, value, "expected a built-in one, since a hub runs no other code")
 
 
-class Lobby:
+class HubBootstrap:
     """Times are ticks."""
 
-    def __init__(self, post: Post, most_values: int):
+    def __init__(self, transport: Transport, most_values: int):
         self._most_values = most_values
-        self._directory = Directory(post)
-        self._courier = Courier(post, self._directory)
-        self._head = Envelope(HELLO, post.address, BLANK)
+        self._peer_table = PeerTable(transport)
+        self._serializer = Serializer(transport, self._peer_table)
+        self._head = Envelope(HELLO, transport.address, BLANK)
         self._now = 0
         self._next_review = 0
         self._usual = options.described(options.plan_of({}, None))  # 0.2.0 names what differs
         self._warning = ""
 
-    def turn(self, now: int) -> tuple[Terms, Plan] | None:
+    def turn(self, now: int) -> tuple[Schema, Plan] | None:
         """Do all that is due. Returns the first terms that it accepts."""
         self._now = now
-        for letter in self._courier.letters():
+        for letter in self._serializer.letters():
             if accepted := self._open(letter):
-                self._directory.drop_all()
+                self._peer_table.drop_all()
                 return accepted
         if now >= self._next_review:
-            self._next_review = now + REVIEW
-            self._directory.review(now)
-            for seed in self._directory.seeds:
+            self._next_review = now + REVIEW_INTERVAL_TICKS
+            self._peer_table.review(now)
+            for seed in self._peer_table.seeds:
                 self._send(seed, self._head._replace(description=options.protocol()))
         return None
 
-    def _open(self, letter: Envelope) -> tuple[Terms, Plan] | None:
+    def _open(self, letter: Envelope) -> tuple[Schema, Plan] | None:
         if letter.says == ASK:
-            self._courier.answer(letter.sender, answer_to_question(self._head))
+            self._serializer.answer(letter.sender, answer_to_question(self._head))
             return None
-        sender = self._directory.add(letter.sender, self._now)
+        sender = self._peer_table.add(letter.sender, self._now)
         if sender is None:
             return None
         if letter.says == TERMS:
@@ -119,12 +119,12 @@ class Lobby:
             self._warn(sender, options.OTHER_PROTOCOL)
         return None
 
-    def _judge(self, letter: Envelope, sender: Contact) -> tuple[Terms, Plan] | None:
+    def _judge(self, letter: Envelope, sender: Contact) -> tuple[Schema, Plan] | None:
         try:
-            terms = Terms.from_json(letter.description.get(TEXT, ""))
-            plan = plan_for(terms, self._most_values)
-            check_memory(terms, plan)
-            return terms, plan
+            schema = Schema.from_json(letter.description.get(TEXT, ""))
+            plan = plan_for(schema, self._most_values)
+            check_memory(schema, plan)
+            return schema, plan
         except ValueError as error:
             why = options.printable(str(error))
             self._warn(sender, why)
@@ -142,4 +142,4 @@ class Lobby:
         self._send(receiver, self._head._replace(says=REFUSAL, team=1, description=description))
 
     def _send(self, receiver: Contact, letter: Envelope) -> None:
-        self._courier.send(receiver, letter, self._now)
+        self._serializer.send(receiver, letter, self._now)

@@ -16,20 +16,20 @@ from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
 from healmpi.peer import options
 from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.checkpoint.writer import Keeper
-from healmpi.peer.event_log import Diary
+from healmpi.peer.checkpoint.writer import CheckpointWriter
+from healmpi.peer.event_log import EventLog
 from healmpi.peer.protocol.averaging.exact import ExactRunner
 from healmpi.peer.protocol.averaging.payload_checks import is_sound
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, Standing, Surroundings
+from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
 from healmpi.peer.protocol.membership import download, progress_table, proposals
-from healmpi.peer.protocol.membership.admission import Admission, Belongings, Entry
+from healmpi.peer.protocol.membership.admission import Admission, Entry, ModelInfo
 from healmpi.peer.protocol.membership.alerts import Alerts
-from healmpi.peer.protocol.membership.arrivals import Attendance
-from healmpi.peer.protocol.membership.checkpoint_schedule import Flush, Saving
-from healmpi.peer.protocol.membership.final_agreement import Ending
-from healmpi.peer.protocol.membership.peer_table import CONNECTING, Contact, Directory
-from healmpi.peer.protocol.membership.progress_tracker import Progress
-from healmpi.peer.protocol.membership.replica_versions import Copies, text_of
+from healmpi.peer.protocol.membership.arrivals import ArrivalLog
+from healmpi.peer.protocol.membership.checkpoint_schedule import CheckpointSchedule, Flush
+from healmpi.peer.protocol.membership.final_agreement import FinalAgreement
+from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
+from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
+from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions, text_of
 from healmpi.peer.protocol.messages import (
     ANSWER,
     ASK,
@@ -49,44 +49,44 @@ from healmpi.peer.protocol.messages import (
     WHO,
     Envelope,
 )
-from healmpi.peer.protocol.shared_state import Desk, Handover
+from healmpi.peer.protocol.shared_state import SharedState, Update
 from healmpi.peer.protocol.training_history import SAVED
 from healmpi.peer.status import answer_to_question
-from healmpi.peer.transport.serializer import Courier
-from healmpi.peer.transport.tcp import Post, is_reachable
+from healmpi.peer.transport.serializer import Serializer
+from healmpi.peer.transport.tcp import Transport, is_reachable
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-REVIEW = TICKS_IN_S // 2
+REVIEW_INTERVAL_TICKS = TICKS_IN_S // 2
 """Time between two reviews of the contacts. Every second one calls the view."""
 
-LONELY_REVIEWS = 10
+ALONE_AFTER_REVIEWS = 10
 """After this many reviews without a live peer, a peer is alone."""
 
-GOSSIPED = 2
-"""With so many members it exchanges the roll at a time."""
+GOSSIP_FANOUT = 2
+"""With so many members it exchanges the progress table at a time."""
 
-FLUSH_LOOK = TICKS_IN_S // 100
-"""How often it looks at the keeper during a farewell."""
+FLUSH_POLL_TICKS = TICKS_IN_S // 100
+"""How often it looks at the checkpoint writer during a shutdown."""
 
 TICKS_FOR_VALUE = 100
 """A connection is kept until the pieces under way would have arrived at 0.3 Mbit/s."""
 
-READYING = 5 * TICKS_IN_S
+HUBS_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """The longest that a newcomer with the model waits for its hubs, before its loop begins.
 
 Steps that peers make apart at the start of a training are worth little.
 """
 
 BYTES_IN_TICK = 300
-"""How much the post copies and encrypts in a tick. Its thread has no clock of its own."""
+"""How much the transport copies and encrypts in a tick. Its thread has no clock of its own."""
 
 
 class Member:
-    """One peer's part in a team. start: see Admission. It tells diary and keeper what happens.
+    """One peer's part in a team. start: see Admission. It tells event log and checkpoint writer what happens.
 
-    The user's thread may call `start`, `wake`, `save_soon` and `stop`, use `desk`, and read:
+    The user's thread may call `start`, `wake`, `save_soon` and `stop`, use `shared state`, and read:
 
     - members: the addresses of this peer and the live ones
     - runner: None until it is in a team
@@ -98,35 +98,40 @@ class Member:
     def __init__(
         self,
         plan: options.Plan,
-        own: Belongings,
+        own: ModelInfo,
         start: Snapshot | None,
-        post: Post,
-        diary: Diary | None = None,
-        keeper: Keeper | None = None,
+        transport: Transport,
+        event_log: EventLog | None = None,
+        writer: CheckpointWriter | None = None,
     ):
         self._plan = plan
         self._new_runner = _runner_class(plan)
         self._loops_carried = own.carried
         own = own._replace(carried=self._carried)
         self._own = own
-        self._post = post
-        self._diary = diary
-        self._keeper = keeper
+        self._transport = transport
+        self._event_log = event_log
+        self._writer = writer
         first_progress = start.progress if start and start.folder else 0
-        self._saving = Saving(keeper, self._state, self._version, first_progress)
-        self._mark = options.mark_of(own.terms.description)
-        self.directory = Directory(post)
-        self._courier = Courier(post, self.directory, diary)
-        self.desk = Desk()
+        self._saving = CheckpointSchedule(writer, self._state, self._version, first_progress)
+        self._mark = options.schema_hash_of(own.schema.description)
+        self.peer_table = PeerTable(transport)
+        self._serializer = Serializer(transport, self.peer_table, event_log)
+        self.shared = SharedState()
         self.runner: Runner | None = None
-        self.members: tuple[str, ...] = (post.address,)
-        self.progress = Progress(
-            post.address, self.desk, team=0, total=start.progress if start else 0, rows=[], now=0
+        self.members: tuple[str, ...] = (transport.address,)
+        self.progress = ProgressTracker(
+            transport.address,
+            self.shared,
+            team=0,
+            total=start.progress if start else 0,
+            rows=[],
+            now=0,
         )
-        self._admission = Admission(own, start, self.directory, self.desk, self._say)
-        self._ending: Ending | None = None
-        self._attendance = Attendance()
-        self.alerts = Alerts(post, self.directory)
+        self._admission = Admission(own, start, self.peer_table, self.shared, self._say)
+        self._ending: FinalAgreement | None = None
+        self._attendance = ArrivalLog()
+        self.alerts = Alerts(transport, self.peer_table)
         self._must_stop = False
         self._origin = time.monotonic_ns()
         self._now = 0
@@ -139,11 +144,11 @@ class Member:
         self._next_review = 0
         self._reviews = 0
         self._lonely = 0  # reviews in a row without a live peer
-        self._copies: Copies | None = None
+        self._copies: ReplicaVersions | None = None
         self._flush: Flush | None = None
         self._flushed_handovers: int | None = None
         self._has_stopped = threading.Event()  # an exception in Thread.join can spoil later ones
-        self._lock = threading.Lock()  # nobody wakes a post that is closed
+        self._lock = threading.Lock()  # nobody wakes a transport that is closed
         self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
 
     # For the user's thread.
@@ -152,21 +157,21 @@ class Member:
         self._thread.start()
 
     def stop(self) -> None:
-        """Leave the team. The thread waits only for the post and the keeper, with deadlines."""
+        """Leave the team. The thread waits only for the transport and the checkpoint writer, with deadlines."""
         self.wake(stops=True)
         self._has_stopped.wait()
         self._thread.join()
 
     def save_soon(self) -> None:
-        if self._keeper:
-            self._keeper.hurry()
+        if self._writer:
+            self._writer.hurry()
 
     def wake(self, stops: bool = False) -> None:
-        """Make the thread look at the desk."""
+        """Make the thread look at the shared state."""
         with self._lock:
             if not self._must_stop:
                 self._must_stop = stops
-                self._post.wake()
+                self._transport.wake()
 
     # The thread.
 
@@ -175,13 +180,13 @@ class Member:
             with np.errstate(over="ignore", invalid="ignore"):  # averages reject such models
                 self._serve()
         except Exception as error:  # the user's thread raises it
-            self.desk.failure = error
+            self.shared.failure = error
         finally:
             self.wake(stops=True)
-            self.desk.has_joined.set()
-            self.desk.has_ended.set()
+            self.shared.has_joined.set()
+            self.shared.has_ended.set()
             try:
-                self._post.close()
+                self._transport.close()
             finally:
                 self._has_stopped.set()
 
@@ -190,7 +195,7 @@ class Member:
         try:
             while not (self._must_stop and self._may_stop()):
                 next_turn = self._turn()
-                self._post.wait((next_turn - self._tick()) / TICKS_IN_S)
+                self._transport.wait((next_turn - self._tick()) / TICKS_IN_S)
             if self.runner is not None:
                 self._take_handovers(self.runner)
                 self.alerts.warn_if_lonely()
@@ -207,39 +212,41 @@ class Member:
         return (time.monotonic_ns() - self._origin) // 1000
 
     def _effort(self) -> int:
-        moved = self._courier.bytes_sent + self._courier.bytes_received
+        moved = self._serializer.bytes_sent + self._serializer.bytes_received
         return time.thread_time_ns() // 1000 + moved // BYTES_IN_TICK
 
     def _turn(self) -> int:
         """Do all that is due. Returns when to do so again."""
         now = self._tick()
         self._now = now
-        if self.desk.missing is not None:  # the model must stay the one that it has shown
-            while self._post.receive() is not None:
+        if self.shared.missing is not None:  # the model must stay the one that it has shown
+            while self._transport.receive() is not None:
                 pass
-            return now + REVIEW
+            return now + REVIEW_INTERVAL_TICKS
         arrivals = self._arrived()
         if self.runner is None:
-            entry = self._admission.founding(now, self._post.may_found, self._post.has_join)
+            entry = self._admission.founding(
+                now, self._transport.may_found, self._transport.has_join
+            )
             if entry is not None:
                 self._enter(entry)
         if self.runner is not None:
             self._average(self.runner, arrivals)
         if now >= self._next_review:
-            self._next_review = now + REVIEW
+            self._next_review = now + REVIEW_INTERVAL_TICKS
             self._review()
-        wake = now + FLUSH_LOOK if self._flush else self._next_review
+        wake = now + FLUSH_POLL_TICKS if self._flush else self._next_review
         return wake if self.runner is None else min(wake, self.runner.wake)
 
     def _average(self, runner: Runner, arrivals: list[Arrival]) -> None:
-        flushed = self.desk.flushed  # it is read before the hand-overs that it is about
+        flushed = self.shared.flushed  # it is read before the updates that it is about
         self._take_handovers(runner)
-        if not runner.has_company and (live := self.directory.live()):
+        if not runner.has_company and (live := self.peer_table.live()):
             self._lonely = 0
             runner.meet([contact.id for contact in live], self._now)
         runner.run(self._now, arrivals)
         if self._may_begin(runner):
-            self.desk.has_joined.set()
+            self.shared.has_joined.set()
         if flushed is not None and not flushed.is_set():
             self._go_on_flushing(runner, flushed)
         else:
@@ -247,73 +254,73 @@ class Member:
         self._review_end(runner)
 
     def _go_on_flushing(self, runner: Runner, flushed: threading.Event) -> None:
-        live = self.directory.live()
+        live = self.peer_table.live()
         if self._flush is None or self._flush.flushed is not flushed:
             self._flush = Flush(self._saving, flushed, self._new_copies(), self._now)
-            self._gossip(live)  # the process may end before a later roll has left
+            self._gossip(live)  # the process may end before a later progress table has left
         if not self._flush.is_done(runner, live, self._now):
             return
         self._saving.report_failure(self.progress.total)
         if self._flush.is_confirmed:
             self.alerts.note_confirmation(self.progress.counted_step)
-        elif self._keeper is None or not runner.has_delivered:
+        elif self._writer is None or not runner.has_delivered:
             self.alerts.warn_of_unshared(self.progress.counted_step)
         self._flush = None
         self._flushed_handovers = self._handovers
         self._gossip(live)
         flushed.set()
 
-    def _new_copies(self) -> Copies:
-        self._copies = Copies(lambda contacts: self._gossip(contacts, FOR_VERSIONS))
+    def _new_copies(self) -> ReplicaVersions:
+        self._copies = ReplicaVersions(lambda contacts: self._gossip(contacts, FOR_VERSIONS))
         return self._copies
 
     def _may_begin(self, runner: Runner) -> bool:
         """A founder whose model is being fetched waits for that, like a newcomer for its hubs."""
         if self._admission.is_awaited and not runner.has_company:
-            return self._now >= max(self._entered, self._admission.served_at) + READYING
-        return runner.is_ready or self._now >= self._entered + READYING
+            return self._now >= max(self._entered, self._admission.served_at) + HUBS_TIMEOUT_TICKS
+        return runner.is_ready or self._now >= self._entered + HUBS_TIMEOUT_TICKS
 
     def _take_handovers(self, runner: Runner) -> None:
-        while not self.desk.handovers.empty():
-            handover = self.desk.handovers.get()
-            if handover.team == self._entries:
-                runner.trained(handover, self._now)
-                self._count(handover)
-            if handover.linger is not None:
+        while not self.shared.updates.empty():
+            update = self.shared.updates.get()
+            if update.team == self._entries:
+                runner.trained(update, self._now)
+                self._count(update)
+            if update.linger is not None:
                 runner.has_finished = True
-                self._ending = Ending(self._now, handover.linger, self._own.carried_digests())
+                self._ending = FinalAgreement(self._now, update.linger, self._own.carried_digests())
                 if self._plan.config.privacy.unit == NONE:
                     carried = self._loops_carried()
                     self._ending.proposals = proposals.proposals_of(
-                        carried, self.desk.steps, self.directory.id
+                        carried, self.shared.steps, self.peer_table.id
                     )
-                self._gossip(self.directory.live())
-                self._greet(self.directory.live())
+                self._gossip(self.peer_table.live())
+                self._greet(self.peer_table.live())
 
-    def _count(self, handover: Handover) -> None:
+    def _count(self, update: Update) -> None:
         is_alone = len(self.members) == 1
-        branch = self._team ^ (self.directory.id + 1) if is_alone else self._team
-        if handover.steps and branch != self._branch:
+        branch = self._team ^ (self.peer_table.id + 1) if is_alone else self._team
+        if update.steps and branch != self._branch:
             self._renew_history()
             self._branch = branch
-        self.progress.handed_over(handover)
-        if handover.steps and self.progress.has_learnt:
+        self.progress.submitted(update)
+        if update.steps and self.progress.has_learnt:
             self._handovers += 1
 
     def _review(self) -> None:
         now = self._now
-        for contact in self.directory.review(now):
+        for contact in self.peer_table.review(now):
             self._attendance.note_departure(now, contact, has_left=False)
         self._reviews += 1
         self._admission.review(now)
         if (runner := self.runner) is None:
-            self._greet(self.directory.seeds)
+            self._greet(self.peer_table.seeds)
             return
-        live = self.directory.live()
+        live = self.peer_table.live()
         self._lonely = 0 if live else self._lonely + 1
         runner.adapt(now, live)
         runner.warn_of_silence(now, len(live))
-        if runner.has_company and self._lonely >= LONELY_REVIEWS:
+        if runner.has_company and self._lonely >= ALONE_AFTER_REVIEWS:
             runner.part(now)
         self._call(runner, live)
         self._count_members()
@@ -321,7 +328,7 @@ class Member:
         if self.progress.review(now):
             # Gossip with others would keep connections open that have no other use.
             neighbours = {*runner.view, *runner.callers}
-            self._gossip(self.directory.some_live(GOSSIPED, neighbours), FOR_ROLL)
+            self._gossip(self.peer_table.some_live(GOSSIP_FANOUT, neighbours), FOR_ROLL)
         self._saving.review(now)
         self.alerts.review(now, self.progress.present)
         if self._flush is None:
@@ -329,37 +336,37 @@ class Member:
 
     def _call(self, runner: Runner, live: list[Contact]) -> None:
         """Renew the view, and greet it. Peers that only dial out learn their addresses that way."""
-        directory = self.directory
+        peer_table = self.peer_table
         view: list[int] = []
         size = self._plan.config.chosen.topology.view_size
         if runner.has_company:
-            view = directory.renewed(runner.view, size, self._now)
+            view = peer_table.renewed(runner.view, size, self._now)
             runner.set_view(view)
         called = live if self._ending or self._shown else []
         if self._reviews % 2:
-            viewed = filter(None, map(directory.get, (*view, *runner.callers)))
-            called = [*called, *viewed, *directory.to_call(len(view) < size)]
-        self._greet(called, addresses=directory.addresses(view))
+            viewed = filter(None, map(peer_table.get, (*view, *runner.callers)))
+            called = [*called, *viewed, *peer_table.to_call(len(view) < size)]
+        self._greet(called, addresses=peer_table.addresses(view))
 
     def _greet(self, contacts: list[Contact], **fields: object) -> None:
         for contact in {contact.id: contact for contact in contacts}.values():
-            if not contact.is_live and contact in self.directory.seeds:
+            if not contact.is_live and contact in self.peer_table.seeds:
                 self._say(contact, WHO, addresses=[contact.address])
             self._say(contact, HELLO, stamp=self._now, description=self._shown, **fields)
 
     def _count_members(self) -> None:
-        live = self.directory.live()
+        live = self.peer_table.live()
         if self.runner is not None:
             self.runner.callers = [contact.id for contact in live if not contact.is_reachable]
         addresses = [contact.address for contact in live]
-        self.members = tuple(sorted((self._post.address, *addresses)))
+        self.members = tuple(sorted((self._transport.address, *addresses)))
         self._attendance.note_arrivals(addresses)
         if live:
             self.alerts.note_company()
-        if self._diary:
-            self._diary.saw(self.members)
+        if self._event_log:
+            self._event_log.saw(self.members)
 
-    # The roll.
+    # The progress table.
 
     def _write_row(self) -> None:
         runner = self.runner
@@ -370,14 +377,14 @@ class Member:
             progress_table.HAS_NO_DATA: self._duty == DEDICATED,
             progress_table.HAS_FINISHED: self._has_finished,
             progress_table.HAS_LEFT: self._must_stop,
-            progress_table.HAS_FOLDER: self._keeper is not None,
+            progress_table.HAS_FOLDER: self._writer is not None,
         }
         self.progress.write(
             self._now,
             runner.averaged_at,
             flags=sum(flag for flag, holds in flags.items() if holds),
-            bytes_sent=self._courier.bytes_sent,
-            bytes_received=self._courier.bytes_received,
+            bytes_sent=self._serializer.bytes_sent,
+            bytes_received=self._serializer.bytes_received,
             **self._saving.figures(self._now),
         )
 
@@ -409,9 +416,11 @@ class Member:
 
     def _carried(self) -> bytes:
         """Until the loop has loaded the state of this team, its model has another one."""
-        taken = self.desk.taken
+        taken = self.shared.taken
         is_loaded = bool(taken) and taken[0].team == self._entries
-        return self._loops_carried() if is_loaded or not self.desk.carried else self.desk.carried
+        return (
+            self._loops_carried() if is_loaded or not self.shared.carried else self.shared.carried
+        )
 
     def _version(self) -> tuple[int, ...] | None:
         if (runner := self.runner) is None or not self.progress.total:
@@ -428,7 +437,7 @@ class Member:
         assert runner is not None
         self._renew_history()
         return Snapshot(
-            terms=self._own.terms,
+            schema=self._own.schema,
             progress=self.progress.total,
             round=runner.round,
             fragments=runner.last_values() if is_last else [*runner.common],
@@ -452,12 +461,12 @@ class Member:
     def _review_end(self, runner: Runner) -> None:
         if (ending := self._ending) is None:
             return
-        live = self.directory.live()
+        live = self.peer_table.live()
         self.alerts.note_delivery(runner, self.progress.counted_step)
         shown = ending.shown
         lost = self._attendance.lost
         unseen = self.progress.unseen()
-        missing = ending.missing(self._now, runner, live, lost, self._post.finish(), unseen)
+        missing = ending.missing(self._now, runner, live, lost, self._transport.finish(), unseen)
         if missing is None:
             if ending.shown != shown:
                 self._greet(live)
@@ -466,18 +475,18 @@ class Member:
             runner.part(self._now)
         if self._admission.is_fetching(self._now):
             missing = "a team with more steps has answered, but its model has not arrived yet"
-        if self.alerts.has_seen_hub and not (live or ending.is_agreed or self._keeper):
+        if self.alerts.has_seen_hub and not (live or ending.is_agreed or self._writer):
             self.alerts.warn_of_unshared(self.progress.counted_step)
         runner.offer_last()
-        self.desk.settled = proposals.for_peer(ending.proposals)
-        self.desk.missing = missing
-        self.desk.has_ended.set()
+        self.shared.settled = proposals.for_peer(ending.proposals)
+        self.shared.missing = missing
+        self.shared.has_ended.set()
 
     def _say_goodbye(self) -> None:
         ending = self._ending
         proof = (ending.shown or ending.proof) if ending and ending.is_agreed else {}
-        self._gossip(self.directory.live())
-        for contact in self.directory.acquainted():
+        self._gossip(self.peer_table.live())
+        for contact in self.peer_table.acquainted():
             self._say(contact, BYE, description=proof)
 
     # Teams.
@@ -496,53 +505,53 @@ class Member:
         self._founded = self._now - age
         self._entered = self._now
         self._entries += 1
-        self.desk.carried = state.carried
-        address = self._post.address
-        self.progress = Progress(
-            address, self.desk, self._entries, state.progress, entry.rows, self._now
+        self.shared.carried = state.carried
+        address = self._transport.address
+        self.progress = ProgressTracker(
+            address, self.shared, self._entries, state.progress, entry.rows, self._now
         )
-        acquainted = self.directory.acquainted()
-        for contact in self.directory.live():
+        acquainted = self.peer_table.acquainted()
+        for contact in self.peer_table.live():
             contact.is_live = False
-        around = Surroundings(
+        around = RunnerContext(
             plan=self._plan,
             layout=self._own.layout,
-            node=self.directory.id,
-            desk=self.desk,
+            node=self.peer_table.id,
+            shared=self.shared,
             send=self._send,
             effort=self._effort,
-            diary=self._diary,
+            event_log=self._event_log,
             duty=self._duty if is_reachable(address) else UNREACHABLE,
         )
         cycle = welcome.cycle if welcome else 0
-        standing = Standing(self._entries, state.fragments, state.momentum, cycle, state.round)
+        standing = TeamPosition(self._entries, state.fragments, state.momentum, cycle, state.round)
         runner = self._new_runner(around, standing, self._now)
         runner.has_finished = self._ending is not None
         self.runner = runner
         self._write_row()
         self.progress.review(self._now)
-        named = (welcome.sender, *welcome.addresses) if welcome else self._post.seeds
-        contacts = (self.directory.add(name, self._now) for name in named)
+        named = (welcome.sender, *welcome.addresses) if welcome else self._transport.seeds
+        contacts = (self.peer_table.add(name, self._now) for name in named)
         self._greet([*filter(None, contacts), *acquainted])
 
     def _give_up_state(self, entry: Entry) -> None:
         """Warn if the new team lacks training that this member has, and keep that."""
         self._renew_history()
         warning = self._admission.loss(entry, self.progress.total, self.progress.has_learnt)
-        if warning and self._keeper:
-            place = self._keeper.give_up(self._admission.start or self._state(is_last=True))
+        if warning and self._writer:
+            place = self._writer.give_up(self._admission.start or self._state(is_last=True))
             LOG.warning("%s. It is kept in %s", warning, place)
         elif warning:
             LOG.warning("%s", warning)
 
     def _announce(self, entry: Entry, age: int) -> None:
-        address = self._post.address
+        address = self._transport.address
         state = entry.state
         through = entry.welcome.sender if entry.welcome else None
         steps = f", with {state.progress} steps" if state.progress else ""
         if through is None:
             LOG.info("the peer at %s has founded a team%s", address, steps)
-            if self._keeper and state.folder not in (None, self._keeper.folder.path):
+            if self._writer and state.folder not in (None, self._writer.folder.path):
                 LOG.warning(
                     "this peer goes on from the folder of another address, %s", state.folder
                 )
@@ -554,18 +563,18 @@ class Member:
                 state.round,
                 steps,
             )
-        if self._diary:
-            self._diary.entered(entry.team, age / TICKS_IN_S, state.round, through)
+        if self._event_log:
+            self._event_log.entered(entry.team, age / TICKS_IN_S, state.round, through)
 
     # Receiving.
 
     def _arrived(self) -> list[Arrival]:
         """Handle the envelopes that have arrived, and return their messages for the node."""
         opened = []
-        for letter in self._courier.letters():
+        for letter in self._serializer.letters():
             if letter.says == ASK:
                 self._answer(letter.sender)
-            elif sender := self.directory.add(letter.sender, self._now):
+            elif sender := self.peer_table.add(letter.sender, self._now):
                 opened.append((letter, self._open(letter, sender)))
         # The member may have left the team of the first ones.
         return [
@@ -577,7 +586,7 @@ class Member:
     def _answer(self, asker: str) -> None:
         head = self._head(ROLL)
         answer = answer_to_question(head, self._roll()) if self.runner else answer_to_question(head)
-        self._courier.answer(asker, answer)
+        self._serializer.answer(asker, answer)
 
     def _open(self, letter: Envelope, sender: Contact) -> Message | None:
         if letter.says in (WHO, HERE):
@@ -617,7 +626,7 @@ class Member:
         called = letter.addresses[0]
         if letter.says == WHO:
             self._say(sender, HERE, addresses=[called])
-        elif self.directory.rename(called, sender, self._now):
+        elif self.peer_table.rename(called, sender, self._now):
             self._greet([sender])
 
     def _note(self, letter: Envelope, sender: Contact) -> None:
@@ -636,16 +645,16 @@ class Member:
         elif letter.says == HELLO:
             sender.shown = letter.description
         elif letter.says == ANSWER and was_live:  # the first one has waited for the connection
-            sender.round_trip = max(0, min(CONNECTING, now - letter.stamp))
+            sender.round_trip = max(0, min(CONNECT_TIMEOUT_TICKS, now - letter.stamp))
         elif letter.says == ROLL:
             self._hear_roll(letter, sender)
         elif letter.says == BYE:
-            self.directory.drop(sender)
+            self.peer_table.drop(sender)
             self._attendance.note_departure(now, sender, has_left=True)
             if self._ending is not None and letter.description:
                 self._ending.proof = letter.description
         for address in letter.addresses:
-            self.directory.add(address, now)
+            self.peer_table.add(address, now)
         if sender.is_live != was_live:
             self._count_members()
 
@@ -662,21 +671,23 @@ class Member:
 
     def _send(self, message: Message, part: int) -> None:
         """Send a message of the node, with the addresses of the ids in it."""
-        if (contact := self.directory.get(message.target)) is not None:
+        if (contact := self.peer_table.get(message.target)) is not None:
             names_peers = type(message.payload) is tuple and message.kind != NOTE
             ids = message.payload if names_peers else ()
             message = message._replace(kind=self._plan.kinds.index(message.kind))
             lag = self.runner.lag if self.runner else 0
-            addresses = self.directory.addresses(ids)
+            addresses = self.peer_table.addresses(ids)
             self._say(contact, NODE, stamp=lag, addresses=addresses, part=part, message=message)
 
     def _head(self, says: int) -> Envelope:
         """What it says of itself in each envelope."""
         if (runner := self.runner) is None:
-            return Envelope(says, self._post.address, self._mark, has_finished=self._has_finished)
+            return Envelope(
+                says, self._transport.address, self._mark, has_finished=self._has_finished
+            )
         return Envelope(
             says,
-            self._post.address,
+            self._transport.address,
             self._mark,
             team=self._team,
             age=self._now - self._founded,
@@ -692,15 +703,15 @@ class Member:
 
     def _say(self, to: Contact, says: int, **fields: Any) -> None:
         letter = self._head(says)._replace(**fields)
-        needed_for = CONNECTING
+        needed_for = CONNECT_TIMEOUT_TICKS
         if says in (JOIN, WELCOME):
-            needed_for += TICKS_FOR_VALUE * min(self._own.layout.size, download.UNDER_WAY)
+            needed_for += TICKS_FOR_VALUE * min(self._own.layout.size, download.WINDOW_VALUES)
         if says == NODE and self.runner is not None:
             needed_for += self.runner.patience
-        self._courier.send(to, letter, self._now, needed_for)
+        self._serializer.send(to, letter, self._now, needed_for)
 
 
-def _runner_class(plan: options.Plan) -> Callable[[Surroundings, Standing, int], Runner]:
+def _runner_class(plan: options.Plan) -> Callable[[RunnerContext, TeamPosition, int], Runner]:
     if plan.exact:
         return ExactRunner
     from healmpi.peer.protocol.averaging.by_rule import (

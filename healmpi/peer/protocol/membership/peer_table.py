@@ -16,20 +16,20 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from healmpi.peer.protocol.messages import MOST_ADDRESSES
-from healmpi.peer.transport.tcp import LARGE, SMALL, Post, is_reachable
+from healmpi.peer.transport.tcp import LARGE, SMALL, Transport, is_reachable
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.links import State
 
-CONNECTING = 5 * TICKS_IN_S
+CONNECT_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """After this time a connection that has not come up is closed, with what waits for it."""
 
 MOST_CONTACTS = 4096
 
-RECENT = 16
-CALLS = 4
-"""A peer whose view has room calls CALLS of the RECENT peers that it has heard of last."""
+RECENT_CONTACTS = 16
+PROBED_CONTACTS = 4
+"""A peer whose view has room calls PROBED_CONTACTS of the RECENT_CONTACTS peers that it has heard of last."""
 
-EXPLORING = 0.1
+EXPLORATION_RATE = 0.1
 """The share of its calls in which a peer also tries one that it has no reason to miss."""
 
 Drawn = TypeVar("Drawn")
@@ -73,17 +73,17 @@ class Contact:
         return is_reachable(self.address)
 
 
-class Directory:
+class PeerTable:
     """The contacts of one peer.
 
     - id: that of its own node
     - seeds: the contacts that the user has named. They are never forgotten
     """
 
-    def __init__(self, post: Post):
-        own = post.id_of(post.address)
+    def __init__(self, transport: Transport):
+        own = transport.id_of(transport.address)
         assert own is not None
-        self._post = post
+        self._transport = transport
         self.id = own
         self._rng = random.Random()
         self._contacts: dict[int, Contact] = {}
@@ -92,7 +92,7 @@ class Directory:
 
     def _renew_seeds(self, now: int) -> None:
         before = {seed.id for seed in self.seeds}
-        self.seeds = [*filter(None, (self.add(address, now) for address in self._post.seeds))]
+        self.seeds = [*filter(None, (self.add(address, now) for address in self._transport.seeds))]
         for seed in self.seeds:
             seed.is_sought |= seed.id not in before
 
@@ -105,7 +105,7 @@ class Directory:
         del self._contacts[seed.id]
         if not answering.is_live:
             self.drop(answering)
-        self._post.rename(called, answering.address)
+        self._transport.rename(called, answering.address)
         self._renew_seeds(now)
         return True
 
@@ -114,7 +114,7 @@ class Directory:
 
     def add(self, address: str, now: int) -> Contact | None:
         """Return the contact at an address. None: it is this peer, or its id is taken."""
-        node = self._post.id_of(address)
+        node = self._transport.id_of(address)
         if node is None or node == self.id:
             return None
         contact = self._contacts.setdefault(node, Contact(node, address, now))
@@ -142,13 +142,13 @@ class Directory:
         if to.opened is None:
             to.opened = now
             # Both lanes connect now. Nodes measure their links by the delay between the two.
-            self._post.send(to.address, b"", SMALL + LARGE - lane)
+            self._transport.send(to.address, b"", SMALL + LARGE - lane)
         to.needed = max(to.needed, now + needed_for)
-        self._post.send(to.address, data, lane)
+        self._transport.send(to.address, data, lane)
 
     def drop(self, contact: Contact) -> None:
         """Close the connection to a peer, which then does not count as live."""
-        self._post.forget(contact.address)
+        self._transport.forget(contact.address)
         contact.is_live = False
         contact.is_welcomed = False
         contact.carried = None
@@ -168,7 +168,7 @@ class Directory:
         Returns the live peers that are lost, which leaves out those that are just not needed.
         """
         lost = []
-        for address, state in [*self._post.changes()]:
+        for address, state in [*self._transport.changes()]:
             contact = self.add(address, now)
             if contact is not None and contact.opened is not None:
                 contact.state = state
@@ -179,12 +179,12 @@ class Directory:
         self._renew_seeds(now)
         for contact in [*self._contacts.values()]:
             if contact.opened is None:
-                contact.is_live &= now < contact.seen + CONNECTING
-                if not contact.is_reachable and now >= contact.seen + CONNECTING:
+                contact.is_live &= now < contact.seen + CONNECT_TIMEOUT_TICKS
+                if not contact.is_reachable and now >= contact.seen + CONNECT_TIMEOUT_TICKS:
                     del self._contacts[contact.id]
                 continue
             is_up = contact.state is State.UP
-            if now > contact.needed or (not is_up and now > contact.opened + CONNECTING):
+            if now > contact.needed or (not is_up and now > contact.opened + CONNECT_TIMEOUT_TICKS):
                 if contact.is_live and not is_up:
                     lost.append(contact)
                 self.drop(contact)
@@ -216,7 +216,8 @@ class Directory:
         kept = [
             contact.id
             for contact in filter(None, map(self.get, view))
-            if contact.is_live or (contact.state is None and now < contact.seen + CONNECTING)
+            if contact.is_live
+            or (contact.state is None and now < contact.seen + CONNECT_TIMEOUT_TICKS)
             if contact.is_reachable or not reachable
         ]
         for contact in candidates:
@@ -242,8 +243,12 @@ class Directory:
         absent = self._absent()
         sought = [contact for contact in absent if contact.is_sought]
         seeds = [seed for seed in self.seeds if seed.is_sought and not seed.is_live]
-        explores = self._rng.random() < EXPLORING
-        called = self._draw(absent[:RECENT], CALLS) if has_room else self._draw(sought[:RECENT], 1)
+        explores = self._rng.random() < EXPLORATION_RATE
+        called = (
+            self._draw(absent[:RECENT_CONTACTS], PROBED_CONTACTS)
+            if has_room
+            else self._draw(sought[:RECENT_CONTACTS], 1)
+        )
         called += self._draw(sought, 1)
         called += self._draw(seeds, 1)
         if explores:

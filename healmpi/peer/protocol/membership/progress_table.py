@@ -1,7 +1,7 @@
 """The members of a team with their latest figures, and the sum of their steps. Peers gossip it.
 
-Each member writes only its own row. A row is passed on while it is fresh, so the roll does not grow
-with the number of restarts, and the sum travels beside the rows. To merge two rolls, each sum is
+Each member writes only its own row. A row is passed on while it is fresh, so the progress table does not grow
+with the number of restarts, and the sum travels beside the rows. To merge two progress tables, each sum is
 raised by the steps that only the other side knows of, and the larger one holds. So the sides of a
 partition add up, and a step that arrives on two ways counts once.
 """
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.messages import LARGEST
 
-PASSED_ON_MS = 30_000
+ROW_LIFETIME_MS = 30_000
 """Older rows are only remembered, in case their members return."""
 
 PRESENT_MS = 3_000
@@ -28,9 +28,9 @@ LONGEST_NAME = 300
 LONGEST_ERROR = 120
 LONGEST_TEXT = 2**20
 
-PAUSE_MS = 500
-PAUSE_FOR_ROW_MS = 40
-"""Between two rounds of gossip. A long roll travels less often: about 8 kB/s for each member."""
+GOSSIP_INTERVAL_MS = 500
+GOSSIP_INTERVAL_PER_ROW_MS = 40
+"""Between two rounds of gossip. A long progress table travels less often: about 8 kB/s for each member."""
 
 SPEED_PERIOD_S = 1000
 """A speed counts the steps in this time, so that a whole number does for a slow member too."""
@@ -67,14 +67,14 @@ class Row(NamedTuple):
     error: str = ""
 
 
-class Heard(NamedTuple):
+class AgedRow(NamedTuple):
     """A row, and how long ago it was written."""
 
     row: Row
     age_ms: int
 
 
-class Roll:
+class ProgressTable:
     """Times are those of this member. total: the steps of all, the earlier members' included."""
 
     def __init__(self, name: str, life: int, total: int, now_ms: int):
@@ -101,17 +101,17 @@ class Roll:
             **figures,
         )
 
-    def fresh(self, now_ms: int) -> list[Heard]:
+    def fresh(self, now_ms: int) -> list[AgedRow]:
         """The rows that are passed on, the latest first."""
         ages = ((now_ms - written, life) for life, written in self._written_ms.items())
-        latest = sorted((age, life) for age, life in ages if age < PASSED_ON_MS)
-        return [Heard(self._rows[life], age) for age, life in latest[:MOST_ROWS]]
+        latest = sorted((age, life) for age, life in ages if age < ROW_LIFETIME_MS)
+        return [AgedRow(self._rows[life], age) for age, life in latest[:MOST_ROWS]]
 
     def as_json(self, now_ms: int) -> str:
         rows = [(*row, age) for row, age in self.fresh(now_ms)]
         return json.dumps([self.total, *rows], separators=(",", ":"))
 
-    def adopt(self, rows: list[Heard], now_ms: int) -> None:
+    def adopt(self, rows: list[AgedRow], now_ms: int) -> None:
         """Take rows whose steps are in `total` already."""
         for row, age in rows:
             known = self._rows.get(row.life)
@@ -123,32 +123,35 @@ class Roll:
             for life in others[:MOST_ROWS]:
                 del self._rows[life], self._written_ms[life]
 
-    def merge(self, total: int, rows: list[Heard], now_ms: int) -> None:
+    def merge(self, total: int, rows: list[AgedRow], now_ms: int) -> None:
         ours = self.total
         theirs = total
         for row, age in rows:
             if (known := self._rows.get(row.life)) is not None:
                 ours += max(0, row.steps - known.steps)
                 theirs += max(0, known.steps - row.steps)
-            elif now_ms - age - row.lived_ms > self._entered_ms - PASSED_ON_MS:
+            elif now_ms - age - row.lived_ms > self._entered_ms - ROW_LIFETIME_MS:
                 ours += row.steps  # those of an earlier member may be in the first total
         self.total = min(LARGEST, max(ours, theirs))
         self.adopt(rows, now_ms)
 
 
-def pause_ms(rows: list[Heard]) -> int:
-    return min(PASSED_ON_MS // (2 * PRESENT_ROUNDS), max(PAUSE_MS, PAUSE_FOR_ROW_MS * len(rows)))
+def gossip_interval_ms(rows: list[AgedRow]) -> int:
+    return min(
+        ROW_LIFETIME_MS // (2 * PRESENT_ROUNDS),
+        max(GOSSIP_INTERVAL_MS, GOSSIP_INTERVAL_PER_ROW_MS * len(rows)),
+    )
 
 
-def present(rows: list[Heard]) -> list[Heard]:
+def present(rows: list[AgedRow]) -> list[AgedRow]:
     """Those of the members that seem to live, by name. One that has restarted has its last row."""
-    oldest = PRESENT_MS + PRESENT_ROUNDS * pause_ms(rows)
+    oldest = PRESENT_MS + PRESENT_ROUNDS * gossip_interval_ms(rows)
     by_entry = sorted(rows, key=lambda heard: -heard.age_ms - heard.row.lived_ms)
     latest = {heard.row.name: heard for heard in by_entry if heard.age_ms < oldest}
     return [heard for _, heard in sorted(latest.items()) if not heard.row.flags & HAS_LEFT]
 
 
-def parse(text: str) -> tuple[int, list[Heard]]:
+def parse(text: str) -> tuple[int, list[AgedRow]]:
     """The total and the rows in any text. Raises ValueError."""
     fields = parse_json(text) if len(text) <= LONGEST_TEXT else None
     if type(fields) is not list or not 0 < len(fields) <= 1 + MOST_ROWS:
@@ -156,7 +159,7 @@ def parse(text: str) -> tuple[int, list[Heard]]:
     total, *rows = fields
     if not (_is_count(total) and all(map(_is_row, rows))):
         raise ValueError("a roll has a value that is not allowed")
-    return total, [Heard(Row(*row), age_ms) for *row, age_ms in rows]
+    return total, [AgedRow(Row(*row), age_ms) for *row, age_ms in rows]
 
 
 def _is_row(fields: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Keeps a member's own row of the roll, and tells its loop how far the team is.
+"""Keeps a member's own row of the progress table, and tells its loop how far the team is.
 
 Steps count when they are handed over. Those of a loop that has never changed its model do not, or
 a peer that only watches could seem to have the furthest state.
@@ -17,19 +17,19 @@ from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
     SPEED_PERIOD_S,
-    Heard,
-    Roll,
+    AgedRow,
+    ProgressTable,
 )
-from healmpi.peer.protocol.shared_state import Desk, Handover, OtherSteps
+from healmpi.peer.protocol.shared_state import OtherSteps, SharedState, Update
 from healmpi.peer.transport.tcp import is_reachable
 from healmpi.transport.clock import TICKS_IN_S
 
 TICKS_IN_MS = 1000
 
-MEASURED = 10
+SPEED_WINDOW_REVIEWS = 10
 """A member's speed is taken over so many reviews in which it has made steps."""
 
-LIFE_BITS = 40
+INCARNATION_BITS = 40
 """Of the random number that tells a member's row from all others, also from its earlier ones."""
 
 
@@ -40,27 +40,33 @@ class _Reading(NamedTuple):
     steps: int
 
 
-class Progress:
+class ProgressTracker:
     """One member in one team. Times are ticks.
 
     - team: see shared_state.py
-    - total, rows: the roll when it enters
+    - total, rows: the progress table when it enters
     - present: the members at the last review. The user's thread may read it
     - speed: their steps in a second
     - has_learnt: whether the loop has changed the model in this team
     - counted_step: the loop's last step that is in the total
     """
 
-    def __init__(self, name: str, desk: Desk, team: int, total: int, rows: list[Heard], now: int):
+    def __init__(
+        self, name: str, shared: SharedState, team: int, total: int, rows: list[AgedRow], now: int
+    ):
         self._name = name
-        self._desk = desk
+        self._shared = shared
         self._team = team
-        self._roll = Roll(name, secrets.randbits(LIFE_BITS), total, now // TICKS_IN_MS)
+        self._roll = ProgressTable(
+            name, secrets.randbits(INCARNATION_BITS), total, now // TICKS_IN_MS
+        )
         self._roll.adopt(rows, now // TICKS_IN_MS)
-        self.counted_step = desk.steps
-        self._readings = collections.deque([_Reading(now, desk.steps)], maxlen=MEASURED)
+        self.counted_step = shared.steps
+        self._readings = collections.deque(
+            [_Reading(now, shared.steps)], maxlen=SPEED_WINDOW_REVIEWS
+        )
         self._told_at = 0
-        self.present: list[Heard] = []
+        self.present: list[AgedRow] = []
         self.speed = 0
         self.has_learnt = False
         self._publish()
@@ -70,13 +76,13 @@ class Progress:
         return self._roll.total
 
     def _publish(self) -> None:
-        self._desk.progress = OtherSteps(self._team, self._roll.total - self.counted_step)
+        self._shared.progress = OtherSteps(self._team, self._roll.total - self.counted_step)
 
-    def handed_over(self, handover: Handover) -> None:
-        self.has_learnt = self.has_learnt or not np.array_equal(handover.values, handover.base)
-        if self.has_learnt and handover.step > self.counted_step:
-            self._roll.count(handover.step - self.counted_step)
-            self.counted_step = handover.step
+    def submitted(self, update: Update) -> None:
+        self.has_learnt = self.has_learnt or not np.array_equal(update.values, update.base)
+        if self.has_learnt and update.step > self.counted_step:
+            self._roll.count(update.step - self.counted_step)
+            self.counted_step = update.step
             self._publish()
 
     def hear(self, text: str, now: int) -> None:
@@ -96,7 +102,7 @@ class Progress:
         has_paused = len(self._readings) > 1 and now - latest.tick > 2 * (latest.tick - first.tick)
         if has_paused:
             return 0
-        steps = self._desk.steps - first.steps
+        steps = self._shared.steps - first.steps
         return SPEED_PERIOD_S * TICKS_IN_S * steps // max(1, now - first.tick)
 
     def as_json(self, now: int) -> str:
@@ -104,12 +110,12 @@ class Progress:
 
     def review(self, now: int) -> bool:
         """Returns whether it is time to gossip."""
-        if self._desk.steps != self._readings[-1].steps:
-            self._readings.append(_Reading(now, self._desk.steps))
+        if self._shared.steps != self._readings[-1].steps:
+            self._readings.append(_Reading(now, self._shared.steps))
         fresh = self._roll.fresh(now // TICKS_IN_MS)
         self.present = progress_table.present(fresh)
         self.speed = sum(heard.row.speed for heard in self.present) // SPEED_PERIOD_S
-        is_due = now >= self._told_at + TICKS_IN_MS * progress_table.pause_ms(fresh)
+        is_due = now >= self._told_at + TICKS_IN_MS * progress_table.gossip_interval_ms(fresh)
         if is_due:
             self._told_at = now
         return is_due

@@ -13,13 +13,13 @@ from collections.abc import Callable, Sequence
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.transport.clock import TICKS_IN_S
 
-ASKING = TICKS_IN_S // 10
+REQUEST_INTERVAL_TICKS = TICKS_IN_S // 10
 """Time between two questions."""
 
 MOST_ASKED = 8
 
 
-class Copies:
+class ReplicaVersions:
     """The answers in one departure. ask: sends the question to these members."""
 
     def __init__(self, ask: Callable[[list[Contact]], None]):
@@ -30,7 +30,7 @@ class Copies:
 
     def ask(self, live: Sequence[Contact], now: int) -> None:
         if now >= self._next_question:
-            self._next_question = now + ASKING
+            self._next_question = now + REQUEST_INTERVAL_TICKS
             self._ask(_asked(live))
 
     def hear(self, sender: Contact, text: str) -> None:

@@ -34,14 +34,14 @@ class Drifting(Network):
         self.models[number] += np.roll(self._noise, number)
 
     def limit(self, bytes_in_s):
-        for post in self.posts.values():
-            post.bytes_in_s = bytes_in_s
+        for transport in self.posts.values():
+            transport.bytes_in_s = bytes_in_s
 
     def measure(self, rounds):
         """The seconds of a round, and the models that the busiest peer sends in it."""
         self._await_round(self.members[0].runner.round + 1)
         begun = self.now
-        before = {number: post.bytes_sent for number, post in self.posts.items()}
+        before = {number: transport.bytes_sent for number, transport in self.posts.items()}
         self._await_round(self.members[0].runner.round + rounds)
         sent = max(self.posts[number].bytes_sent - before[number] for number in before)
         return (self.now - begun) / ticks(rounds), sent / rounds / MODEL_BYTES
@@ -90,7 +90,9 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
     waiting = []
     for _ in range(400):
         team.run(0.3)
-        waiting += [(post._free_at - team.now) / ticks(20) for post in team.posts.values()]
+        waiting += [
+            (transport._free_at - team.now) / ticks(20) for transport in team.posts.values()
+        ]
     assert 0.1 < max(waiting) < 0.75  # in models
 
 
@@ -134,7 +136,7 @@ def test_no_message_and_no_step_has_more_than_a_part_of_the_model():
         team.run(0.05)  # at most one step
         handed.append(team.loops[1]._serial)
     assert max(later - earlier for earlier, later in itertools.pairwise(handed)) <= FRAGMENTS // 8
-    assert team.members[2].desk.steps > 50
+    assert team.members[2].shared.steps > 50
     assert max(lengths) < 1.05 * MODEL_BYTES / FRAGMENTS
 
 
@@ -177,28 +179,28 @@ def test_a_model_that_is_not_finite_is_reset_in_all_fragments_at_once():
 
 
 def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
-    monkeypatch.setattr(download, "PIECE", 500)
+    monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting()
     team.limit(MODEL_BYTES)
     usual, _ = team.measure(3)
     team.add(2, [0], start=np.nan)
     team.posts[2].delay_s = 0.3  # 16 of 320 pieces in each round trip
     while_fetching, _ = team.measure(4)
-    assert 0 < team.members[2].desk.pieces < 320
+    assert 0 < team.members[2].shared.pieces < 320
     assert while_fetching < 1.25 * usual
-    team.until(lambda: team.members[2].desk.steps, "it has joined")
+    team.until(lambda: team.members[2].shared.steps, "it has joined")
     assert np.isfinite(team.models[2]).all()
 
 
 def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypatch):
-    monkeypatch.setattr(download, "PIECE", 500)
+    monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Network(size=20_000)
     team.add(0, start=7, step_s=None)
     team.run(1)
     team.add(1, [0], step_s=None)
     team.posts[1].may_found = True
     team.posts[0].bytes_in_s = 20_000
-    team.until(lambda: team.members[1].desk.pieces, "a piece has come")
+    team.until(lambda: team.members[1].shared.pieces, "a piece has come")
     team.loss = 1  # but the connection lasts
     team.run(8)
     team.loss = 0
@@ -207,7 +209,7 @@ def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypa
 
 
 def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_dies(monkeypatch):
-    monkeypatch.setattr(download, "PIECE", 500)
+    monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting(count=3)
     team.step_s = dict.fromkeys(team.step_s)
     team.run(20)
@@ -222,7 +224,7 @@ def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_die
     team.loss = 0.05
     team.add(3, [0, 1], step_s=None, start=np.nan)
     team.posts[3].delay_s = 0.1
-    team.until(lambda: team.members[3].desk.pieces > 200, "most pieces have come")
+    team.until(lambda: team.members[3].shared.pieces > 200, "most pieces have come")
     team.kill(senders[-1])
     team.until(lambda: team.loops[3]._team, "it has joined")
     assert len(senders) < 1.2 * 320 and len({*senders}) == 2

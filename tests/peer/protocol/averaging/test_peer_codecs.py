@@ -33,10 +33,10 @@ def bytes_in_average(codec: str) -> float:
     for number in range(PEERS):
         team.add(number, [0][:number])
     team.run(4)
-    before = sum(post.bytes_sent for post in team.posts.values())
+    before = sum(transport.bytes_sent for transport in team.posts.values())
     first_round = team.members[0].runner.round
     team.run(4)
-    sent = sum(post.bytes_sent for post in team.posts.values()) - before
+    sent = sum(transport.bytes_sent for transport in team.posts.values()) - before
     return sent / (team.members[0].runner.round - first_round)
 
 

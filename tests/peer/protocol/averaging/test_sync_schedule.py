@@ -4,9 +4,9 @@ import pytest
 from peer_network import Network, ticks
 
 from healmpi.peer.options import described, plan_of
-from healmpi.peer.protocol.averaging.sync_schedule import Turns
+from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Handover
+from healmpi.peer.protocol.shared_state import Update
 
 pytestmark = pytest.mark.slow
 
@@ -24,9 +24,9 @@ def settled(options=None, count=3):
 
 def steps_in_round(team, seconds=20):
     member = team.members[0]
-    steps, rounds = member.desk.steps, member.runner.round
+    steps, rounds = member.shared.steps, member.runner.round
     team.run(seconds)
-    return (member.desk.steps - steps) / (member.runner.round - rounds)
+    return (member.shared.steps - steps) / (member.runner.round - rounds)
 
 
 def test_by_default_a_team_averages_every_step_or_two():
@@ -47,17 +47,17 @@ def test_peers_that_began_apart_keep_the_rounds_that_the_user_has_set(options, s
 
 def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     team = settled()
-    for post in team.posts.values():
-        post.bytes_in_s = 2000  # a model takes 0.6 s, and a round at least 0.8 s
+    for transport in team.posts.values():
+        transport.bytes_in_s = 2000  # a model takes 0.6 s, and a round at least 0.8 s
     team.run(5)
     assert 6 < steps_in_round(team) < 30
-    assert all(post._free_at < team.now + ticks(3) for post in team.posts.values())
+    assert all(transport._free_at < team.now + ticks(3) for transport in team.posts.values())
 
 
 @pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.625), (0.01, 0.125)])
 def test_averaging_takes_8_percent_of_a_busy_loop_and_more_beside_one_that_waits(work_s, pause_s):
-    turns = Turns(plan_of({}, None).cadence, WHOLE, now=0, step=0)
-    turns.handed_over(ticks(1), Handover(1, 1, None, None, step=1, steps=1, work=ticks(work_s)))
+    turns = SyncSchedule(plan_of({}, None).cadence, WHOLE, now=0, step=0)
+    turns.submitted(ticks(1), Update(1, 1, None, None, step=1, steps=1, work=ticks(work_s)))
     turns.answered(ticks(1.06), step=1, cost=ticks(0.05))
     assert turns.opens_at == ticks(1 + pause_s)
 
@@ -67,8 +67,8 @@ def test_averaging_takes_8_percent_of_a_busy_loop_and_more_beside_one_that_waits
     [({"learner": {"local_steps": 5}}, 0), ({"clock": {"period_s": 0.1}}, 0.1)],
 )
 def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause_s):
-    turns = Turns(plan_of(options, None).cadence, WHOLE, now=0, step=0)
-    turns.handed_over(ticks(1), Handover(1, 1, None, None, step=5, steps=5, work=ticks(1)))
+    turns = SyncSchedule(plan_of(options, None).cadence, WHOLE, now=0, step=0)
+    turns.submitted(ticks(1), Update(1, 1, None, None, step=5, steps=5, work=ticks(1)))
     turns.answered(ticks(1.06), step=5, cost=ticks(0.05))
     assert turns.opens_at == ticks(1 + pause_s)
 
@@ -76,8 +76,8 @@ def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause
 @pytest.mark.parametrize(("bytes_in_s", "kept"), [(1e9, 1), (1000, 0.65)])
 def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, kept):
     team = settled({"learner": {"local_steps": 40}})
-    for post in team.posts.values():
-        post.bytes_in_s = bytes_in_s
+    for transport in team.posts.values():
+        transport.bytes_in_s = bytes_in_s
     team.run(20)
     team.models[1][-1] += 1
     serial = team.loops[1]._serial
@@ -95,9 +95,9 @@ def test_a_private_peer_keeps_the_rounds_of_its_budget():
     team = settled(private | {"learner": {"local_steps": 10}})
     team.step_s[1] = 0.3
     loop = team.loops[1]
-    steps, handovers = team.members[1].desk.steps, loop._serial
+    steps, updates = team.members[1].shared.steps, loop._serial
     team.run(30)
-    assert 10 <= (team.members[1].desk.steps - steps) / (loop._serial - handovers - 1) < 14
+    assert 10 <= (team.members[1].shared.steps - steps) / (loop._serial - updates - 1) < 14
 
 
 def test_peers_that_set_the_former_default_differ_from_those_that_set_nothing():

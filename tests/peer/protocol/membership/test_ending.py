@@ -22,8 +22,8 @@ def team_of(count, options=None):
 @pytest.mark.parametrize("view_size", [0, 2])
 def test_on_a_slow_link_peers_that_finish_within_linger_get_the_steps_of_all(view_size):
     team = team_of(5, {"topology": {"view_size": view_size}})
-    for post in team.posts.values():
-        post.bytes_in_s = 2000  # a model takes 8 s
+    for transport in team.posts.values():
+        transport.bytes_in_s = 2000  # a model takes 8 s
     team.run(10)
     for number in range(5):
         team.close(number, linger_s=2)
@@ -102,7 +102,7 @@ def test_a_peer_that_leaves_right_after_a_welcome_does_not_count_as_lost(caplog)
     team.add(1, [0], step_s=None)
     while team.members[1].runner is None:
         team.run(0.0001)
-    assert not team.members[0].directory.live()
+    assert not team.members[0].peer_table.live()
     team.members[0]._say_goodbye()
     team._remove(0)
     team.run(8)
@@ -116,7 +116,7 @@ def test_a_peer_whose_trained_model_is_replaced_warns(caplog):
     team.lives[1] = 1
     team.run(3)
     assert not caplog.text
-    team.members[1].directory.add("0", 0).is_sought = True
+    team.members[1].peer_table.add("0", 0).is_sought = True
     team.run(5)
     assert caplog.text.count("your trained model was replaced") == 1
 

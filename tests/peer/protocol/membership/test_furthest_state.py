@@ -82,7 +82,7 @@ def test_a_newcomer_follows_a_hub_that_begins_a_new_team_during_its_download(cap
     team.add(0, [20], listens=False, saved=saved)
     team.posts[0].delay_s = 0.15
     team.run(6)
-    assert team.members[0].desk.steps and not caplog.text
+    assert team.members[0].shared.steps and not caplog.text
 
 
 def test_a_peer_that_only_watches_gains_no_lead():
@@ -138,7 +138,7 @@ def test_the_outer_momentum_outlives_all_members_and_reaches_a_new_hub():
     team.kill(20)
     team.add_hub(20)
     team.add(0, [20], listens=False, saved=saved)
-    team.until(lambda: team.members[0].desk.steps >= 10, "it trains")
+    team.until(lambda: team.members[0].shared.steps >= 10, "it trains")
     before = team.saved(0)
     team.run(0.6)
     after = team.saved(0)
