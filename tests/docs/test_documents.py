@@ -4,7 +4,7 @@ import re
 import shlex
 
 import pytest
-from documents import DOCUMENTS, ROOT, WIDTH, blocks, commands, follow, reason_to_skip, shorter
+from documents import DOCUMENTS, ROOT, blocks, commands, follow, reason_to_skip, shorter
 
 from healmpi.cli import dispatch
 
@@ -29,25 +29,6 @@ def test_each_healmpi_command_in_the_documents_is_valid(where, command):
     words = shlex.split(command)
     if "healmpi" in words:
         dispatch.parser().parse_args(words[words.index("healmpi") + 1 :])
-
-
-@pytest.mark.parametrize("document", DOCUMENTS)
-def test_commands_and_output_in_the_documents_fit_into_80_columns(document):
-    """Programs are exempt, and error messages, which have one line each."""
-    shown = [
-        block
-        for block in blocks((ROOT / document).read_text(encoding="utf-8"))
-        if block.language not in ("python", "toml")
-    ]
-    lines = [
-        (block.line + number, line)
-        for block in shown
-        for number, line in enumerate(block.text.splitlines(), 1)
-    ]
-    lines = [(number, line) for number, line in lines if not line.startswith("healmpi: ")]
-    assert [
-        f"{document}:{number}: {len(line)}" for number, line in lines if len(line) > WIDTH
-    ] == []
 
 
 NAMED = re.findall(

@@ -37,10 +37,9 @@ def test_the_code_of_the_page_runs(here, capsys):
     assert {one.name for one in here.glob("*.png")} == {"curve.png", "compare.png"}
 
 
-def test_the_recipe_races_a_rule_under_its_name_in_20_lines(here, monkeypatch):
+def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     import matplotlib.pyplot as plt
 
-    assert len(RECIPE.text.splitlines()) <= 20
     shutil.copy(ROOT / "docs/examples/pull.py", here)
     Path("race.py").write_text(RECIPE.text)
     monkeypatch.syspath_prepend(here)

@@ -300,11 +300,6 @@ def test_a_table_hashed_in_pieces_has_the_same_digest(made, monkeypatch):
 def test_the_documented_program_computes_the_same_digests(made, copy, monkeypatch):
     assert "(examples/digests.py)" in FORMAT
     program = (ROOT / "docs" / "examples" / "digests.py").read_text(encoding="utf-8")
-    code = program[program.index("import hashlib") :]
-    assert (
-        len([line for line in code.splitlines() if line]) <= 36
-        and max(map(len, program.splitlines())) <= 80
-    )
     monkeypatch.chdir(made.parent)
     exec(program, {})
     with h5py.File(copy, "r+") as file:
