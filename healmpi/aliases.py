@@ -46,14 +46,11 @@ datasets.tables splits
 
 BENCH_RUNS = "bench_run pattern_export pattern_record pattern_replay"
 
-PEER_MODEL = """
-blocks borrowed carried masters missed own_weights plain_names ramp saved_tensors shard_parts
-staging state_weights step_hook
-"""
+PEER_MODEL = "blocks borrowed plain_names saved_tensors staging step_hook"
 
-PEER_SITES = "mirror orders ranks replicas shards spread stripes"
+PEER_SITES = "replicas shards"
 
-PEER_DP_SGD = "batches calls hooks optimizer penalties"
+PEER_DP_SGD = "hooks optimizer penalties"
 
 MODULES = {
     "algorithms.agreement": "algorithms.heal.agreement algorithms.heal.hub_averaging",
@@ -173,7 +170,7 @@ MODULES = {
     "learning.optimizers": "learning.learners.optimizers",
     "learning.peers": "datasets.ranks",
     "learning.perceptrons": "learning.learners.perceptrons",
-    "learning.privacy.own_loop": "peer.privacy.dp_sgd.batches peer.privacy.dp_sgd.optimizer",
+    "learning.privacy.own_loop": "peer.privacy.dp_sgd.data_loader peer.privacy.dp_sgd.optimizer",
     "learning.serial": "learning.learners.serial",
     "learning.task": "datasets.targets",
     "learning.task_checks": "learning.learners.task_checks",
@@ -280,10 +277,24 @@ MODULES = {
     "peer.transformers": "peer.integrations.transformers",
     "peer.turns": "peer.protocol.averaging.sync_schedule",
     "peer.model": "",
+    "peer.model.ramp": "peer.training.model.warmup",
+    "peer.model.own_weights": "peer.training.model.weight_copies",
+    "peer.model.masters": "peer.training.model.master_weights",
+    "peer.model.missed": "peer.training.model.pending_change",
+    "peer.model.state_weights": "peer.training.model.optimizer_state",
+    "peer.model.shard_parts": "peer.training.model.local_shards",
+    "peer.model.carried": "peer.training.model.carried_state",
     **{f"peer.model.{name}": f"peer.training.model.{name}" for name in PEER_MODEL.split()},
     "peer.sites": "",
+    "peer.sites.orders": "peer.integrations.sites.commands",
+    "peer.sites.ranks": "peer.integrations.sites.process_group",
+    "peer.sites.spread": "peer.integrations.sites.parallelism",
+    "peer.sites.stripes": "peer.integrations.sites.shard_layout",
+    "peer.sites.mirror": "peer.integrations.sites.local_view",
     **{f"peer.sites.{name}": f"peer.integrations.sites.{name}" for name in PEER_SITES.split()},
     "peer.private_loop": "",
+    "peer.private_loop.batches": "peer.privacy.dp_sgd.data_loader",
+    "peer.private_loop.calls": "peer.privacy.dp_sgd.validator",
     **{f"peer.private_loop.{name}": f"peer.privacy.dp_sgd.{name}" for name in PEER_DP_SGD.split()},
 }
 """Earlier modules, and the modules that now have their contents, separated by spaces.

@@ -11,7 +11,7 @@ from healmpi.api.option_tables import CodeOffering, File
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.peer.event_log import figures_of
 from healmpi.peer.integrations.site import Site
-from healmpi.peer.integrations.sites.ranks import check_alone
+from healmpi.peer.integrations.sites.process_group import check_alone
 from healmpi.peer.options import Plan, plan_of
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.session import Arguments, Session

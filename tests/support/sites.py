@@ -25,7 +25,7 @@ from torch import distributed, nn
 
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
-from healmpi.peer.integrations.sites.ranks import Ranks
+from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.transport.tcp.key import write_key
 
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo"}

@@ -43,7 +43,7 @@ class Snapshot(NamedTuple):
     - progress: the steps of all peers together
     - fragments: the model, as float32 and cut as `terms.layout().fragments`; read-only if loaded
     - momentum: that of the outer optimizer, cut likewise; empty without one
-    - carried: the records of peer/training/model/carried.py
+    - carried: the records of peer/training/model/carried_state.py
     - digests: those of the frozen parameters
     - origin: the fingerprint of the team's first model, or ''
     - key: the fingerprint of the key with which it was saved, or ''

@@ -9,7 +9,7 @@ from lightning.pytorch.callbacks import StochasticWeightAveraging
 from lightning.pytorch.utilities.data import extract_batch_size
 
 from healmpi.api.peer import Peer
-from healmpi.peer.integrations.sites.ranks import default_group
+from healmpi.peer.integrations.sites.process_group import default_group
 
 
 class PeerCallback(Callback):

@@ -1,6 +1,6 @@
 """A peer that consists of the ranks of a torch process group (docs/sites.md).
 
-Only the first rank has a Session. It gives the others orders (peer/integrations/sites/orders.py), so all
+Only the first rank has a Session. It gives the others orders (peer/integrations/sites/commands.py), so all
 change their model in the same call. Each call ends with its Status, which all ranks then show.
 
 A step in which nothing is due costs one small broadcast. Waiting for the team may take longer than
@@ -21,11 +21,11 @@ from typing import Any, cast
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
-from healmpi.peer.integrations.sites.orders import Orders, SiteModel
-from healmpi.peer.integrations.sites.ranks import Ranks
+from healmpi.peer.integrations.sites.commands import Orders, SiteModel
+from healmpi.peer.integrations.sites.parallelism import spread_of
+from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
-from healmpi.peer.integrations.sites.rescue import ShardGiver, gather
-from healmpi.peer.integrations.sites.spread import spread_of
+from healmpi.peer.integrations.sites.store_gather import ShardGiver, gather
 from healmpi.peer.options import Plan
 from healmpi.peer.session import Arguments, Session, Status
 from healmpi.peer.shutdown import NAP_S, NEEDED_STEP_S, SAVING_S, SHUTDOWN

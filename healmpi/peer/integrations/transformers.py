@@ -9,7 +9,7 @@ from transformers import TrainerCallback, TrainerControl, TrainerState, Training
 from transformers.trainer_callback import CallbackHandler, DefaultFlowCallback
 
 from healmpi.api.peer import Peer
-from healmpi.peer.integrations.sites.ranks import default_group
+from healmpi.peer.integrations.sites.process_group import default_group
 
 
 class PeerCallback(TrainerCallback):

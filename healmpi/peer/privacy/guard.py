@@ -21,7 +21,7 @@ from healmpi.peer.training.model.borrowed import BorrowedModel, Watch
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.peer.privacy.dp_sgd.batches import PoissonBatches
+    from healmpi.peer.privacy.dp_sgd.data_loader import PoissonBatches
     from healmpi.peer.privacy.dp_sgd.optimizer import PrivateOptimizer
 
 LOG = logging.getLogger("healmpi.peer")
@@ -52,7 +52,7 @@ class Guard:
 
     def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
         """See Peer.make_private."""
-        from healmpi.peer.privacy.dp_sgd.batches import poisson_loader
+        from healmpi.peer.privacy.dp_sgd.data_loader import poisson_loader
         from healmpi.peer.privacy.dp_sgd.optimizer import Mechanism, PrivateOptimizer
 
         if self._optimizer is not None:

@@ -19,7 +19,7 @@ from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.shutdown import NEEDED_STEP_S, NEXT_STEP_S, SAVING_S
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.trained import TrainedWeights
+from healmpi.peer.training.model.trained_weights import TrainedWeights
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

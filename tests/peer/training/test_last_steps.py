@@ -16,7 +16,7 @@ from torch import nn
 
 from healmpi.peer.checkpoint.folder import Folder, read_latest
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.trained import TrainedWeights
+from healmpi.peer.training.model.trained_weights import TrainedWeights
 from healmpi.transport.tcp.key import write_key
 
 NO_ROUNDS = {"learner.local_steps": 10**6}

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import numpy as np
 
-from healmpi.peer.integrations.sites.ranks import Ranks
+from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 
 class Replicas:
-    """See spread.py.
+    """See parallelism.py.
 
     - own: this rank's copy
     """

@@ -13,18 +13,18 @@ import torch
 from torch import nn
 from torch.distributed.tensor import DTensor, Replicate, Shard
 
-from healmpi.peer.integrations.sites.mirror import Mirror
-from healmpi.peer.integrations.sites.ranks import Ranks
-from healmpi.peer.integrations.sites.stripes import Holding, Span, Stripe
+from healmpi.peer.integrations.sites.local_view import Mirror
+from healmpi.peer.integrations.sites.process_group import Ranks
+from healmpi.peer.integrations.sites.shard_layout import Holding, Span, Stripe
 from healmpi.peer.protocol.records import split
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.carried import Carried
+from healmpi.peer.training.model.carried_state import Carried
 from healmpi.peer.training.model.plain_names import PlainNames, distinct
 from healmpi.settings import UsageError
 
 
 class Shards:
-    """See spread.py. Making it sends nothing; all ranks then call `meet`. Raises UsageError.
+    """See parallelism.py. Making it sends nothing; all ranks then call `meet`. Raises UsageError.
 
     - own: this rank's parts
     - holdings: what each rank has

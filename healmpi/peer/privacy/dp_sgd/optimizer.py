@@ -13,9 +13,9 @@ from opacus.optimizers import DPOptimizer
 from torch import nn
 
 from healmpi.learning.privacy.sample_gradients import Rows, SampleGradients
-from healmpi.peer.privacy.dp_sgd.batches import PoissonBatches
-from healmpi.peer.privacy.dp_sgd.calls import Calls
+from healmpi.peer.privacy.dp_sgd.data_loader import PoissonBatches
 from healmpi.peer.privacy.dp_sgd.penalties import Penalties
+from healmpi.peer.privacy.dp_sgd.validator import Calls
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

@@ -23,12 +23,12 @@ from torch.overrides import TorchFunctionMode
 from healmpi.peer.protocol import records
 from healmpi.peer.training.model.blocks import Block, blocks
 from healmpi.peer.training.model.buffer_roles import roles_of
-from healmpi.peer.training.model.carried import Carried
-from healmpi.peer.training.model.own_weights import OwnWeights
+from healmpi.peer.training.model.carried_state import Carried
+from healmpi.peer.training.model.dynamic_state import Unlisted
 from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
-from healmpi.peer.training.model.ramp import Ramp
 from healmpi.peer.training.model.staging import Staging
-from healmpi.peer.training.model.unlisted import Unlisted
+from healmpi.peer.training.model.warmup import Ramp
+from healmpi.peer.training.model.weight_copies import OwnWeights
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -171,7 +171,7 @@ class BorrowedModel:
         return self._carried.frozen_digests(PlainNames(self.module).tensors)
 
     def carried(self) -> bytes:
-        """The state that a newcomer gets beside the vector (unlisted.py, carried.py)."""
+        """The state that a newcomer gets beside the vector (dynamic_state.py, carried_state.py)."""
         return self.unlisted.pack() + self._carried.pack(PlainNames(self.module).tensors)
 
     def load_carried(self, data: bytes) -> None:
@@ -239,7 +239,7 @@ class BorrowedModel:
         return {name: self._placed(names, name) for name in self.places}
 
     def ease_in(self) -> None:
-        """The model is already trained: let a fresh Adam begin with smaller steps (ramp.py)."""
+        """The model is already trained: let a fresh Adam begin with smaller steps (warmup.py)."""
         if self._ramp is None:
             self._ramp = Ramp(self._all_placed().values())
 

@@ -1,4 +1,4 @@
-"""Decides which buffers are averaged, and which ones have a numbered record (carried.py).
+"""Decides which buffers are averaged, and which ones have a numbered record (carried_state.py).
 
 That depends on their values and shapes when a training begins: a fresh observer of ranges is
 infinite or empty, and one from a checkpoint is not. So a later peer follows its team's description.
@@ -16,7 +16,7 @@ from torch import nn
 
 from healmpi.learning.models.constants import LARGEST
 from healmpi.peer.protocol.schema import SHAPE
-from healmpi.peer.training.model.carried import Tensors, can_be_carried, is_dense
+from healmpi.peer.training.model.carried_state import Tensors, can_be_carried, is_dense
 from healmpi.peer.training.model.plain_names import PlainNames
 
 FORM = re.compile(r"\[((?:\d{1,15}(?:, \d{1,15})*)?)\](?: of \w+)?")

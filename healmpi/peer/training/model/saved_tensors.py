@@ -12,8 +12,8 @@ from torch import nn
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol import records
-from healmpi.peer.training.model import values
-from healmpi.peer.training.model.carried import Carried
+from healmpi.peer.training.model import serialization
+from healmpi.peer.training.model.carried_state import Carried
 
 SHAPE_OF = "the shape of "
 CARRIED_FORM = re.compile(r"(?P<shape>\[[0-9, ]*\]) of (?P<dtype>\w+)")
@@ -48,7 +48,7 @@ class SavedTensors(nn.Module):
         named, _ = records.split(carried)
         for name, record in named.items():
             if record.kind != records.DIGEST:
-                self._tensors[name] = values.decode(record.data, name)
+                self._tensors[name] = serialization.decode(record.data, name)
         for name, first_name in tied.items():
             if first_name in self._tensors:
                 self._tensors[name] = self._tensors[first_name]

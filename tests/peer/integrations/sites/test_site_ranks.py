@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from healmpi.peer.integrations.sites.ranks import Ranks, default_group, device_for
+from healmpi.peer.integrations.sites.process_group import Ranks, default_group, device_for
 from healmpi.settings import UsageError
 
 

@@ -12,7 +12,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from healmpi.peer.training.model import blocks, missed, own_weights
+from healmpi.peer.training.model import blocks, pending_change, weight_copies
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 
@@ -129,7 +129,7 @@ def test_a_read_only_array_is_loaded_without_a_copy():
 
 def tensor_bytes():
     """Of all tensors of real numbers in this process."""
-    storages = [tensor.untyped_storage() for tensor in own_weights.living_tensors(10**9)]
+    storages = [tensor.untyped_storage() for tensor in weight_copies.living_tensors(10**9)]
     return sum({storage.data_ptr(): storage.nbytes() for storage in storages}.values())
 
 
@@ -141,10 +141,10 @@ def load_in_spans(model, values, count=32):
 @pytest.fixture
 def only_new_tensors(monkeypatch):
     """A tensor that another test has left could be a master, and a load would be kept for it."""
-    living = own_weights.living_tensors
+    living = weight_copies.living_tensors
     earlier = {id(tensor): tensor for tensor in living(10**9)}
     monkeypatch.setattr(
-        own_weights,
+        weight_copies,
         "living_tensors",
         lambda size: [tensor for tensor in living(size) if id(tensor) not in earlier],
     )
@@ -159,7 +159,7 @@ def test_a_newcomer_keeps_one_model_until_its_steps_and_next_to_nothing_later(ha
         bare = tensor_bytes()
         load_in_spans(model, model.read() + 1)
         assert tensor_bytes() - bare < 1.03 * 4 * model.size
-        for _ in range(1 if has_optimizer else own_weights.IDLE_STEPS):
+        for _ in range(1 if has_optimizer else weight_copies.IDLE_STEPS):
             if has_optimizer:
                 optimizer.step()  # without gradients, so it makes no state
             model.after_step()
@@ -176,7 +176,7 @@ def test_a_master_that_waits_many_steps_keeps_the_load_or_the_user_is_told(is_fo
     with borrowed(net) as model:
         team = model.read() + 1
         load_in_spans(model, team)
-        for _ in range(5 * own_weights.IDLE_STEPS):
+        for _ in range(5 * weight_copies.IDLE_STEPS):
             model.after_step()
         hidden += 0.001
         net.weight.data.copy_(torch.from_numpy(hidden))
@@ -188,7 +188,7 @@ def test_a_master_that_waits_many_steps_keeps_the_load_or_the_user_is_told(is_fo
 
 
 def test_a_load_of_one_value_of_a_large_parameter_reaches_its_master():
-    net = nn.Embedding(missed.SAMPLE, 10)
+    net = nn.Embedding(pending_change.SAMPLE, 10)
     master = net.weight.detach().clone()
     first = float(master[0, 1])
     optimizer = torch.optim.SGD([master])

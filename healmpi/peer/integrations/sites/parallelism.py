@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from torch import nn
 
-from healmpi.peer.integrations.sites.ranks import Ranks, is_sharded, ranks_of_replicas
+from healmpi.peer.integrations.sites.process_group import Ranks, is_sharded, ranks_of_replicas
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError

@@ -9,7 +9,7 @@ from torch import nn
 
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.membership import proposals
-from healmpi.peer.training.model import values
+from healmpi.peer.training.model import serialization
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow
 
@@ -44,7 +44,7 @@ def test_local_state_does_not_leave():
 def test_a_large_mask_is_neither_copied_nor_sent_until_one_value_changes(monkeypatch):
     founder = masked(300)
     with monkeypatch.context() as patch:
-        patch.delattr(values, "encode")
+        patch.delattr(serialization, "encode")
         founder.read()
         assert len(founder.carried()) < 50
     founder.module.mask[0, 1] = 5
@@ -74,7 +74,7 @@ def test_what_cannot_travel_is_named_once(caplog, monkeypatch):
 
 def test_plain_data_keep_their_types():
     value = {"a\n": [None, True, 2**70, b"\0\n"], (1, 2): (-torch.inf, "é")}
-    assert repr(values.decode(values.encode(value), "")) == repr(value)
+    assert repr(serialization.decode(serialization.encode(value), "")) == repr(value)
 
 
 @pytest.mark.filterwarnings("ignore:Casting complex")

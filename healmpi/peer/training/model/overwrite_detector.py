@@ -18,7 +18,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.hooks import RemovableHandle
 
-from healmpi.peer.training.model.shard_parts import whole_of
+from healmpi.peer.training.model.local_shards import whole_of
 
 SAMPLE = 256
 """A trial looks at no more values."""
@@ -64,7 +64,7 @@ class Undoing:
         self.name = next(self._names, "")
         self._trial: _Trial | None = None
         self._score = 0
-        self._rest_steps = REST_STEPS  # own_weights.py judges the first loads
+        self._rest_steps = REST_STEPS  # weight_copies.py judges the first loads
         self._rest_after_pause = REST_STEPS
         self._hooks: list[RemovableHandle] = []
 

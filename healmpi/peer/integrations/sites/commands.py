@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from torch import nn
 
-from healmpi.peer.integrations.sites.ranks import Ranks
+from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.training.model.plain_names import PlainNames

@@ -2,7 +2,7 @@
 
 These are the integer and boolean buffers, and the frozen parameters that the loop has changed, such
 as a moving average. A record has the tensor's number among the sorted names, then its bytes.
-The named records of unlisted.py come before these.
+The named records of dynamic_state.py come before these.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
 """Keeps a load from being undone by weights that the loop has outside its model.
 
     the loop's own weights                      known by                      what a load does
-    in an optimizer's state                     state_weights.py              moves them too
+    in an optimizer's state                     optimizer_state.py              moves them too
     masters that an optimizer trains            the model rounds from them    moves them too
     masters of a 16-bit model, trained by hand  the same, in two steps        moves them too
     any others                                  they undo the first load      is added after each step
 
 That a step goes back to the values before a load proves nothing by itself: when two peers pull in
 opposite directions, each plain step does so. A parameter that an optimizer trains is never repaired.
-Until a step has shown which case holds, the change by loads is kept (missed.py): at most one model.
-A loop that undoes its loads all the same gets a warning (undoing.py).
+Until a step has shown which case holds, the change by loads is kept (pending_change.py): at most one model.
+A loop that undoes its loads all the same gets a warning (overwrite_detector.py).
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ import torch
 from torch.optim import Optimizer
 
 from healmpi.peer.training.model.blocks import Block
-from healmpi.peer.training.model.masters import (
+from healmpi.peer.training.model.local_shards import part_of
+from healmpi.peer.training.model.master_weights import (
     Place,
     Search,
     is_ordinary,
     living_tensors,
     memory_of,
 )
-from healmpi.peer.training.model.missed import Missed
-from healmpi.peer.training.model.shard_parts import part_of
-from healmpi.peer.training.model.state_weights import StateWeights, distance
+from healmpi.peer.training.model.optimizer_state import StateWeights, distance
+from healmpi.peer.training.model.overwrite_detector import Undoing
+from healmpi.peer.training.model.pending_change import Missed
 from healmpi.peer.training.model.step_hook import STEP_HOOK, stepping_optimizers
-from healmpi.peer.training.model.undoing import Undoing
 
 LOG = logging.getLogger("healmpi.peer")
 

@@ -13,8 +13,8 @@ from typing import Any
 import torch
 
 from healmpi.files.nesting import parse_json
-from healmpi.peer.training.model.carried import Form, bytes_of, is_dense, tensor_of
-from healmpi.peer.training.model.shard_parts import is_dtensor
+from healmpi.peer.training.model.carried_state import Form, bytes_of, is_dense, tensor_of
+from healmpi.peer.training.model.local_shards import is_dtensor
 
 SCALARS = (type(None), bool, int, float, str)
 CONTAINERS = {kind.__name__: kind for kind in (list, tuple, dict, OrderedDict)}

@@ -15,7 +15,7 @@ import torch
 from torch import optim
 from torch.utils.hooks import RemovableHandle
 
-from healmpi.peer.training.model.shard_parts import whole_of
+from healmpi.peer.training.model.local_shards import whole_of
 from healmpi.peer.training.model.step_hook import STEP_HOOK
 
 RAMP_STEPS = 20

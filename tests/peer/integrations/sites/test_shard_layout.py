@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from healmpi.peer.integrations.sites.stripes import Holding, Stripe
+from healmpi.peer.integrations.sites.shard_layout import Holding, Stripe
 
 SHAPES = st.lists(st.lists(st.integers(1, 5), min_size=1, max_size=3), min_size=1, max_size=4)
 

@@ -15,7 +15,7 @@ import numpy as np
 import torch
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.masters import is_ordinary
+from healmpi.peer.training.model.master_weights import is_ordinary
 
 SAMPLED_VALUES = 2048
 SAMPLED_TENSORS = 32
@@ -75,7 +75,7 @@ class TrainedWeights:
             return [torch.cat([*group]) for _, group in by_device]
 
     def _column(self, tensor: torch.Tensor) -> torch.Tensor:
-        """A view. It is not flat, or masters.py could take a sample for the loop's own weights."""
+        """A view. It is not flat, or master_weights.py could take a sample for the loop's own weights."""
         size = tensor.numel()
         stride = (size // self._count) | 1  # an even one meets few columns of a matrix
         return tensor.as_strided((size // stride, 1), (stride, 1))

@@ -17,9 +17,9 @@ from torch import nn
 
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.records import CHANGED, DIGEST, INHERITED, INITIAL, Record
-from healmpi.peer.training.model import values
+from healmpi.peer.training.model import serialization
 from healmpi.peer.training.model.buffer_roles import Roles
-from healmpi.peer.training.model.carried import bytes_of, is_dense, sample_of
+from healmpi.peer.training.model.carried_state import bytes_of, is_dense, sample_of
 from healmpi.peer.training.model.plain_names import PlainNames, listed
 
 LOG = logging.getLogger("healmpi.peer")
@@ -95,7 +95,7 @@ class Unlisted:
         if earlier is not None and stamp is not None and stamp == self._stamps.get(name):
             return earlier
         self._stamps[name] = stamp
-        record = Record(CHANGED, values.encode(value))
+        record = Record(CHANGED, serialization.encode(value))
         if earlier is not None:
             return earlier if _is_same(earlier, record) else record
         if name in self._adopted or name in self._shapes:
@@ -107,7 +107,7 @@ class Unlisted:
         decoded = {}
         for name in self._shared:
             if name in given and given[name].kind != DIGEST:
-                value = values.decode(given[name].data, name)
+                value = serialization.decode(given[name].data, name)
                 if name in names.buffers and not isinstance(value, torch.Tensor):
                     raise ValueError(f"the carried {name} is no tensor")
                 decoded[name] = value

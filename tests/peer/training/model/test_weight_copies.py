@@ -14,7 +14,7 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
 
-from healmpi.peer.training.model import blocks, missed
+from healmpi.peer.training.model import blocks, pending_change
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 BFLOAT16, FLOAT16, FLOAT32 = torch.bfloat16, torch.float16, torch.float32
@@ -33,7 +33,7 @@ def _loads(request, monkeypatch):
 
     monkeypatch.setattr(BorrowedModel, "load", load_in_spans)
     monkeypatch.setattr(blocks, "MOST_VALUES", 7)
-    monkeypatch.setattr(missed, "SAMPLE", 16)
+    monkeypatch.setattr(pending_change, "SAMPLE", 16)
 
 
 def network(dtype, seed=0):

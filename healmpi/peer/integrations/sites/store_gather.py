@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from healmpi.peer.integrations.sites.ranks import Ranks
-from healmpi.peer.training.model.trained import TrainedWeights
+from healmpi.peer.integrations.sites.process_group import Ranks
+from healmpi.peer.training.model.trained_weights import TrainedWeights
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
