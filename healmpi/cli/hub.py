@@ -46,7 +46,7 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.protocol.membership.download import largest_envelope
     from healmpi.peer.protocol.training_history import fingerprint_of
     from healmpi.peer.serve import serve
-    from healmpi.peer.signals import USUAL, further_endings
+    from healmpi.peer.signals import STOP_SIGNALS, other_fatal_signals
     from healmpi.peer.transport.tcp import TcpTransport
 
     if options.max_values < 1:
@@ -65,7 +65,7 @@ def execute(options: argparse.Namespace) -> int:
             folder = Folder(options.checkpoint, "--checkpoint", fingerprint_of(options.key))
             undo.callback(folder.close)
         signals: list[int] = []
-        for number in (*USUAL, *further_endings()):
+        for number in (*STOP_SIGNALS, *other_fatal_signals()):
             signal.signal(number, lambda number, _: signals.append(number))
         has_saved = serve(
             open_transport, folder, interval, options.max_values, lambda: bool(signals)

@@ -20,11 +20,11 @@ from healmpi.settings import UsageError
 ALL_REDUCE = AllReduce.name
 """In a Peer it is the exact round with all peers as equal hubs."""
 
-CHOOSING = "name", "factory", "options"
+PLUGIN_OPTIONS = "name", "factory", "options"
 AVERAGES = "average", "hub_average", "client_average"
-COMMON = {
-    "topology": CHOOSING,
-    "rule": (*CHOOSING, *AVERAGES, *(f"{place}_options" for place in AVERAGES)),
+COMMON_OPTIONS = {
+    "topology": PLUGIN_OPTIONS,
+    "rule": (*PLUGIN_OPTIONS, *AVERAGES, *(f"{place}_options" for place in AVERAGES)),
 }
 """The options that do not belong to one topology or rule."""
 
@@ -34,7 +34,7 @@ class Fixed(NamedTuple):
     why: str
 
 
-FIXED = {
+FIXED_OPTIONS = {
     "participation": Fixed(1.0, "all peers take part"),
     "hubs_train": Fixed(True, "your loop trains whatever its role"),
     "control_variates": Fixed(False, "it cannot change your gradients"),
@@ -43,7 +43,7 @@ FIXED = {
 }
 """Options of which a peer can follow only one value: that value, and why."""
 
-OF_PUBLISHED_ROUND = (
+PUBLISHED_ROUND_OPTIONS = (
     "fanout",
     "delta_ticks",
     "group_attempts",
@@ -69,7 +69,7 @@ def inexact_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[st
     """The user's options for which a peer runs HEAL's round as published."""
     if config.chosen.rule is not Heal:
         return []
-    names = [name for name in OF_PUBLISHED_ROUND if name in table.get("rule", {})]
+    names = [name for name in PUBLISHED_ROUND_OPTIONS if name in table.get("rule", {})]
     if config.rule.outer in (ADAM, YOGI):
         names.append("outer")
     return [f"rule.{name}" for name in names]
@@ -87,7 +87,7 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
         own.add("rule.codec")
         if config.rule.codec == TOPK:
             raise config.rule.refusal("codec", f"expected {BF16!r} or {INT8!r} in a Peer")
-    for title in table.keys() & {*COMMON, *TOPOLOGIES}:
+    for title in table.keys() & {*COMMON_OPTIONS, *TOPOLOGIES}:
         for name, value in table[title].items():
             _check_option(title, name, value, own, averages_exactly)
 
@@ -106,15 +106,15 @@ def _open_algorithms() -> list[str]:
 def _check_option(title: str, name: str, value: Any, own: set[str], averages_exactly: bool) -> None:
     """own: the options of the chosen topology and rule."""
     option = f"{title}.{name}"
-    fixed = FIXED.get(name)
+    fixed = FIXED_OPTIONS.get(name)
     if fixed is not None and value != fixed.value:
         allowed = str(fixed.value).lower()
         raise UsageError(option, value, f"expected {allowed} in a Peer: {fixed.why}")
     if name == "weighting" and value == BY_SAMPLES and not averages_exactly:
         why = "expected it in a Peer only with an algorithm that averages exactly, with hubs"
         raise UsageError(option, value, why)
-    if option not in own and name not in COMMON.get(title, ()):
-        free = sorted(taken for taken in own if taken.split(".")[1] not in FIXED)
+    if option not in own and name not in COMMON_OPTIONS.get(title, ()):
+        free = sorted(taken for taken in own if taken.split(".")[1] not in FIXED_OPTIONS)
         why = f"it has no effect in a Peer with this algorithm, which takes {', '.join(free)}"
         raise UsageError(option, value, f"{why} and rule.average")
 

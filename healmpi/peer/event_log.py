@@ -31,14 +31,14 @@ from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
-WRITING_S = 1.0
-RETRY_S = 20.0
+FLUSH_INTERVAL_S = 1.0
+RETRY_INTERVAL_S = 20.0
 """Time between two writes, and after one that has failed."""
 
-CLOSING_S = 60.0
+LAST_FLUSH_TIMEOUT_S = 60.0
 """Longest wait for the last write."""
 
-MOST_WAITING = 100_000
+MOST_BUFFERED_ROWS = 100_000
 """Rows of a table that wait in memory. Further ones are dropped, and counted."""
 
 MOST_NAMES = 1000
@@ -47,13 +47,13 @@ MOST_NAMES = 1000
 MOST_BITS = 1023
 """A longer whole number may not fit into a float."""
 
-EXAMPLES = {
+PATH_EXAMPLES = {
     "log": 'file, such as "logs/{peer}.h5"',
     "spent": 'file, such as "{peer}.spent"',
     "checkpoint": 'folder, such as "state/{peer}"',
 }
 
-_BLOCK = 2**16
+_BLOCK_VALUES = 2**16
 """Values that are subtracted at a time."""
 
 
@@ -63,7 +63,7 @@ def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> 
     is_folder = argument == "checkpoint"
     is_path = isinstance(text, str) and "\0" not in text
     if not (text and is_path and (is_folder or os.path.basename(text))):
-        raise UsageError(argument, log, f"expected the name of a {EXAMPLES[argument]}")
+        raise UsageError(argument, log, f"expected the name of a {PATH_EXAMPLES[argument]}")
     if is_shared and "{peer}" not in text:
         stem, ending = os.path.splitext(text)
         text = os.path.join(text, "{peer}") if is_folder else stem + "-{peer}" + ending
@@ -191,7 +191,7 @@ class EventLog:
 
     def close(self) -> None:
         self._closing.set()
-        self._thread.join(CLOSING_S)
+        self._thread.join(LAST_FLUSH_TIMEOUT_S)
 
     def _event(self, kind: bytes, detail: str) -> None:
         self._add("events", kind, detail.encode())
@@ -203,7 +203,7 @@ class EventLog:
     def _add(self, table: str, *values: Any) -> None:
         with self._lock:
             rows = self._waiting.setdefault(table, [])
-            if len(rows) < MOST_WAITING:
+            if len(rows) < MOST_BUFFERED_ROWS:
                 rows.append((*self._when(), *values))
             else:
                 self._dropped += 1
@@ -213,7 +213,7 @@ class EventLog:
     def _run(self) -> None:
         try:
             failure = ""
-            while not self._closing.wait(RETRY_S if failure else WRITING_S):
+            while not self._closing.wait(RETRY_INTERVAL_S if failure else FLUSH_INTERVAL_S):
                 had_failed = bool(failure)
                 failure = self._write()
                 if failure and not had_failed:
@@ -250,7 +250,9 @@ def _squared_distance(offered: np.ndarray, sent: np.ndarray) -> float:
     """It makes no further copy of a fragment."""
     if offered is sent:
         return 0.0
-    blocks = (slice(start, start + _BLOCK) for start in range(0, len(offered), _BLOCK))
+    blocks = (
+        slice(start, start + _BLOCK_VALUES) for start in range(0, len(offered), _BLOCK_VALUES)
+    )
     return sum(_squared_length(offered[block] - sent[block]) for block in blocks)
 
 

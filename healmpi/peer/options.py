@@ -44,7 +44,7 @@ PONG = kind("pong", carries_model=True)
 """See repair.py. number: when the PING was sent."""
 
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
-SINGLE = (
+SINGLE_OPTIONS = (
     "run.algorithm",
     "run.nodes",
     "learner.local_steps",
@@ -205,7 +205,7 @@ def _check_given(table: Mapping[str, Any]) -> None:
     from healmpi.config.configuration import Config
 
     Config.from_table(table)
-    known = ", ".join((*SINGLE, *(f"{title}.*" for title in SECTIONS)))
+    known = ", ".join((*SINGLE_OPTIONS, *(f"{title}.*" for title in SECTIONS)))
     why = f"your own loop has the data and the optimizer, so a Peer takes only {known}"
     for title, section in table.items():
         for name, value in section.items():
@@ -230,7 +230,7 @@ def _warn_of_unused(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
 
 
 def has_effect(title: str, name: str) -> bool:
-    return title in SECTIONS or f"{title}.{name}" in SINGLE
+    return title in SECTIONS or f"{title}.{name}" in SINGLE_OPTIONS
 
 
 def described(plan: Plan) -> Description:

@@ -30,7 +30,7 @@ from healmpi.peer.protocol.training_history import fingerprint_of
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.initial_state import model_info_of, steps_in
-from healmpi.peer.training.last_steps import Access, LastSteps
+from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of, needs_samples
@@ -102,7 +102,7 @@ class Session:
     """
 
     def __init__(
-        self, model: BorrowedModel, plan: Plan, given: Arguments, access: Access | None = None
+        self, model: BorrowedModel, plan: Plan, given: Arguments, access: ModelAccess | None = None
     ):
         usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
         usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
@@ -113,7 +113,7 @@ class Session:
         self.unit = plan.config.privacy.unit
         if given.spent is not None and self.unit == NONE:
             raise UsageError("spent", given.spent, "it needs privacy.unit = 'sample' or 'node'")
-        access = access or Access(model, model.read)
+        access = access or ModelAccess(model, model.read)
         self._last_model: np.ndarray | None = None  # the mean of all ranks
         self._process = os.getpid()
         with contextlib.ExitStack() as undo:

@@ -15,21 +15,21 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Protocol
 
-from healmpi.peer.signals import FURTHER, USUAL, further_endings
+from healmpi.peer.signals import OTHER_SIGNALS, STOP_SIGNALS, other_fatal_signals
 
-NEXT_STEP_S = 1.0
+NEXT_STEP_TIMEOUT_S = 1.0
 """How long a shutdown waits for the loop's next step, in which the model is known to be at rest."""
 
-NEEDED_STEP_S = 10.0
+NEEDED_STEP_TIMEOUT_S = 10.0
 """The same for sites, and for a model that has other weights at present."""
 
-SAVING_S = 20.0
+SAVE_TIMEOUT_S = 20.0
 """Longest wait for the team and the disk."""
 
-NAP_S = 0.005
+SHUTDOWN_POLL_S = 0.005
 
 
-class Leaver(Protocol):
+class Participant(Protocol):
     def shut_down(self, ends: bool) -> None:
         """Called by a thread of its own. ends: the process ends afterwards."""
 
@@ -59,7 +59,7 @@ class _Handler:
             raise SystemExit(128 + number)  # the first process of a container ignores the signal
 
 
-class _Children:
+class _ChildSignals:
     """A signal may kill the workers of a DataLoader too, and torch's handler of SIGCHLD then raises."""
 
     def __init__(self) -> None:
@@ -106,40 +106,40 @@ class Shutdown:
     """That of this process. Only its main thread can set a handler."""
 
     def __init__(self) -> None:
-        self._leavers: list[Leaver] = []
+        self._participants: list[Participant] = []
         self._thread: threading.Thread | None = None
         self._is_running = False
         self._pending: set[int] = set()  # the signals that come again
-        self._has_further = False  # whether it stands before those of FURTHER
-        self.children = _Children()
+        self._handles_others = False  # whether it stands before those of OTHER_SIGNALS
+        self.children = _ChildSignals()
 
-    def add(self, leaver: Leaver) -> None:
-        self._leavers.append(leaver)
+    def add(self, participant: Participant) -> None:
+        self._participants.append(participant)
         self.stay_first()
 
-    def remove(self, leaver: Leaver) -> None:
-        if leaver in self._leavers:
-            self._leavers.remove(leaver)
-        if not (self._leavers or self._pending):
-            self._step_aside()
+    def remove(self, participant: Participant) -> None:
+        if participant in self._participants:
+            self._participants.remove(participant)
+        if not (self._participants or self._pending):
+            self._uninstall()
 
     def stay_first(self) -> None:
         """The user may have set a handler since. One that Python has not set cannot be called."""
         if not _is_main_thread():
             return
-        for number in USUAL:
+        for number in STOP_SIGNALS:
             present = signal.getsignal(number)
             is_meant = present != signal.SIG_IGN or number == signal.SIGTERM
             if is_meant and present is not None and not isinstance(present, _Handler):
                 signal.signal(number, _Handler(self, present))
-        if not self._has_further:
-            self._has_further = True
-            for number in further_endings():
+        if not self._handles_others:
+            self._handles_others = True
+            for number in other_fatal_signals():
                 signal.signal(number, _Handler(self, signal.SIG_DFL))
 
-    def _step_aside(self) -> None:
-        self._has_further = False
-        for number in (*USUAL, *FURTHER):
+    def _uninstall(self) -> None:
+        self._handles_others = False
+        for number in (*STOP_SIGNALS, *OTHER_SIGNALS):
             present = signal.getsignal(number)
             if isinstance(present, _Handler) and _is_main_thread():
                 signal.signal(number, present.following)
@@ -151,7 +151,7 @@ class Shutdown:
         is_impatient = is_repeated and number == signal.SIGINT
         if self._is_running and not is_impatient:
             return False
-        if is_repeated or not self._leavers:
+        if is_repeated or not self._participants:
             self._pending.discard(number)
             return True
         self._is_running = True
@@ -164,8 +164,8 @@ class Shutdown:
 
     def _run(self, ends: bool) -> None:
         try:
-            for leaver in [*self._leavers]:
-                leaver.shut_down(ends)
+            for participant in [*self._participants]:
+                participant.shut_down(ends)
         finally:
             self._is_running = False
             for number in [*self._pending]:
@@ -174,15 +174,15 @@ class Shutdown:
     def hold(self) -> None:
         """Wait for a shutdown that has begun. Each of its own waits has a deadline."""
         while (thread := self._thread) is not None and thread.is_alive():
-            time.sleep(NAP_S)
+            time.sleep(SHUTDOWN_POLL_S)
 
     def forget(self) -> None:
         """A forked process, such as a worker of a DataLoader, has no peers."""
-        self._leavers = []
+        self._participants = []
         self._thread = None
         self._is_running = False
         self._pending = set()
-        self._step_aside()
+        self._uninstall()
 
 
 def _is_main_thread() -> bool:

@@ -7,9 +7,9 @@ import re
 import signal
 from pathlib import Path
 
-USUAL = (signal.SIGTERM, signal.SIGINT)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
-FURTHER = (
+OTHER_SIGNALS = (
     signal.SIGHUP,
     signal.SIGQUIT,
     signal.SIGUSR1,
@@ -19,12 +19,12 @@ FURTHER = (
 )
 
 
-def further_endings() -> list[signal.Signals]:
-    """Those of FURTHER that would end this process. With a handler they can mean anything."""
+def other_fatal_signals() -> list[signal.Signals]:
+    """Those of OTHER_SIGNALS that would end this process. With a handler they can mean anything."""
     caught = _caught_mask()
     return [
         number
-        for number in FURTHER
+        for number in OTHER_SIGNALS
         if signal.getsignal(number) == signal.SIG_DFL and not caught & (1 << (number - 1))
     ]
 

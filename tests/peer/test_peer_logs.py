@@ -164,8 +164,8 @@ def test_a_killed_peer_leaves_a_log_that_its_workers_do_not_keep_locked(tmp_path
 
 
 def test_a_full_disk_costs_rows_but_neither_the_log_nor_memory(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(event_log, "MOST_WAITING", 50_000)
-    monkeypatch.setattr(event_log, "WRITING_S", 0.01)
+    monkeypatch.setattr(event_log, "MOST_BUFFERED_ROWS", 50_000)
+    monkeypatch.setattr(event_log, "FLUSH_INTERVAL_S", 0.01)
     path, limits = tmp_path / "a.h5", resource.getrlimit(resource.RLIMIT_FSIZE)
     record(path, [7.0])
     with contextlib.closing(EventLog(path, "10.0.0.1:7460")) as log:

@@ -17,20 +17,20 @@ from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-USUAL_INTERVAL_S = 60
+DEFAULT_INTERVAL_S = 60
 SHORTEST_INTERVAL_S = 0.5
 
 LONGEST_INTERVAL_S = 1e9
 """As good as never. The ticks of a far longer one could overflow a float."""
 
-CLOSING_S = 600.0
+WRITE_TIMEOUT_S = 600.0
 """Longest wait for each of the last two writes."""
 
 
 def interval_of(argument: str, seconds: Any, folder: Any) -> int:
     """The ticks between two checkpoints. Raises UsageError."""
     if seconds is None:
-        return USUAL_INTERVAL_S * TICKS_IN_S
+        return DEFAULT_INTERVAL_S * TICKS_IN_S
     if type(seconds) not in (int, float) or not SHORTEST_INTERVAL_S <= seconds < math.inf:
         raise UsageError(argument, seconds, f"expected seconds, at least {SHORTEST_INTERVAL_S}")
     if folder is None:
@@ -132,6 +132,6 @@ class CheckpointWriter:
 
     def wait(self) -> None:
         if self._thread is not None:
-            self._thread.join(CLOSING_S)
+            self._thread.join(WRITE_TIMEOUT_S)
         if self.is_busy:
-            self._note_error(f"the disk has not answered for {CLOSING_S:g} s")
+            self._note_error(f"the disk has not answered for {WRITE_TIMEOUT_S:g} s")

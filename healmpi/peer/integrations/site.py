@@ -21,21 +21,21 @@ from typing import Any, cast
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
-from healmpi.peer.integrations.sites.commands import Orders, SiteModel
-from healmpi.peer.integrations.sites.parallelism import spread_of
+from healmpi.peer.integrations.sites.commands import CommandChannel, SiteModel
+from healmpi.peer.integrations.sites.parallelism import parallel_model_of
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
-from healmpi.peer.integrations.sites.store_gather import ShardGiver, gather
+from healmpi.peer.integrations.sites.store_gather import ShardPublisher, gather
 from healmpi.peer.options import Plan
 from healmpi.peer.session import Arguments, Session, Status
-from healmpi.peer.shutdown import NAP_S, NEEDED_STEP_S, SAVING_S, SHUTDOWN
+from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, SAVE_TIMEOUT_S, SHUTDOWN, SHUTDOWN_POLL_S
 from healmpi.peer.status import TeamStatus
-from healmpi.peer.training.last_steps import Access
+from healmpi.peer.training.last_steps import ModelAccess
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of, needs_samples
 from healmpi.settings import UsageError
 
-LATE_SIGNAL_S = 5.0
+SIGNAL_TIMEOUT_S = 5.0
 """How long a rank waits for its own signal after the first rank's shutdown."""
 
 
@@ -54,9 +54,9 @@ class Site:
         team: Mapping[str, str] | None = None,
     ):
         self._ranks = Ranks(group)
-        self._orders = Orders(self._ranks)
+        self._commands = CommandChannel(self._ranks)
         self._session: Session | None = None
-        self._giver: ShardGiver | None = None
+        self._publisher: ShardPublisher | None = None
         self._process = os.getpid()
         self._last_model: np.ndarray | None = None
         self.is_open = True
@@ -65,14 +65,18 @@ class Site:
         self._finished_steps = 0
         self._in_step = threading.Lock()
         self._is_shut_down = threading.Event()
-        terms = self._orders.together("Peer(...)", lambda: self._terms(read_plan, given))
-        self.unit: str = terms["unit"]
-        self.needs_samples: bool = terms["needs_samples"]
-        self._spread = spread_of(module, terms["local"], self._ranks, team)
-        self._orders.spread = self._spread
-        self._model = SiteModel(self._spread, self._orders)
+        settings = self._commands.together(
+            "Peer(...)", lambda: self._common_settings(read_plan, given)
+        )
+        self.unit: str = settings["unit"]
+        self.needs_samples: bool = settings["needs_samples"]
+        self._parallel = parallel_model_of(module, settings["local"], self._ranks, team)
+        self._commands.parallel = self._parallel
+        self._model = SiteModel(self._parallel, self._commands)
         try:
-            self._together("Peer(...)", lambda: self._join(given, terms["prefix"]), may_wait=True)
+            self._together(
+                "Peer(...)", lambda: self._join(given, settings["prefix"]), may_wait=True
+            )
         except BaseException:
             self.leave()
             raise
@@ -80,15 +84,15 @@ class Site:
         if self._session is not None:
             SHUTDOWN.remove(self._session)
         elif self.unit == NONE:  # whoever reaches the group's store can read the shards there
-            self._offer_shard(terms["prefix"])
+            self._offer_shard(settings["prefix"])
 
     def _offer_shard(self, prefix: str) -> None:
-        spread = self._spread
-        if not isinstance(spread, Replicas) and self._ranks.rank in spread.senders():
-            self._giver = ShardGiver(spread, self._ranks, prefix)
+        parallel = self._parallel
+        if not isinstance(parallel, Replicas) and self._ranks.rank in parallel.senders():
+            self._publisher = ShardPublisher(parallel, self._ranks, prefix)
             atexit.register(self.leave)
 
-    def _terms(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
+    def _common_settings(self, read_plan: Callable[[], Plan], given: Arguments) -> dict[str, Any]:
         """What the other ranks must know of the options."""
         if given.are_ranks:
             why = "expected HOST:PORT at which other peers reach the first rank of process_group"
@@ -106,17 +110,17 @@ class Site:
         }
 
     def _join(self, given: Arguments, prefix: str) -> None:
-        spread = self._spread
+        parallel = self._parallel
 
         def read() -> np.ndarray | None:
-            if isinstance(spread, Replicas):
-                return spread.own.read()
+            if isinstance(parallel, Replicas):
+                return parallel.own.read()
             if self.unit != NONE:
                 raise UsageError("the shards of a private site are gathered only in peer.step()")
-            return gather(spread, self._ranks, prefix, self._finished_steps)
+            return gather(parallel, self._ranks, prefix, self._finished_steps)
 
-        access = Access(
-            spread.own, read, is_site=True, has_lost_rank=lambda: self._orders.has_lost_rank
+        access = ModelAccess(
+            parallel.own, read, is_site=True, has_lost_rank=lambda: self._commands.has_lost_rank
         )
         self._session = Session(cast(BorrowedModel, self._model), self._plan, given, access)
 
@@ -132,7 +136,7 @@ class Site:
             # Each rank adds the steps itself, since only a status that has changed is broadcast.
             return status._replace(progress=status.progress - self._steps)
 
-        status = Status(*self._orders.together(call, with_status, may_wait))
+        status = Status(*self._commands.together(call, with_status, may_wait))
         self.status = status._replace(
             members=tuple(status.members), progress=status.progress + self._steps
         )
@@ -143,12 +147,12 @@ class Site:
     def shut_down(self, ends: bool) -> None:
         """See shutdown.py. If a step comes soon, the signal goes on at its end, on all ranks."""
         if self._session is None:
-            if not self._is_shut_down.wait(NEEDED_STEP_S) and self._giver:
-                self._giver.give()
+            if not self._is_shut_down.wait(NEEDED_STEP_TIMEOUT_S) and self._publisher:
+                self._publisher.publish()
         else:
             self._session.shut_down(ends)
         # A handler may end the process or use the group, so it must not come between two orders.
-        if self._in_step.acquire(timeout=SAVING_S):
+        if self._in_step.acquire(timeout=SAVE_TIMEOUT_S):
             self._in_step.release()
         self._is_shut_down.clear()
 
@@ -160,7 +164,10 @@ class Site:
     def step(self, samples: Any) -> None:
         total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
         self._steps += 1
-        with self._in_step, self._giver.stepping() if self._giver else contextlib.nullcontext():
+        with (
+            self._in_step,
+            self._publisher.stepping() if self._publisher else contextlib.nullcontext(),
+        ):
             self._together("step()", lambda: self._first.step(total))
             self._finished_steps += 1
         if self._is_shut_down.is_set():
@@ -168,9 +175,9 @@ class Site:
 
     def _await_signal(self) -> None:
         """The first rank's handler may be what sends it, as Lightning's is."""
-        deadline = time.monotonic() + LATE_SIGNAL_S
+        deadline = time.monotonic() + SIGNAL_TIMEOUT_S
         while self._is_shut_down.is_set() and time.monotonic() < deadline:
-            time.sleep(NAP_S)
+            time.sleep(SHUTDOWN_POLL_S)
         self._is_shut_down.clear()
 
     def _sum_of(self, samples: Any) -> int:
@@ -192,12 +199,12 @@ class Site:
             self._session.record(figures)
 
     def global_model(self) -> Any:
-        if not isinstance(self._spread, Replicas):
+        if not isinstance(self._parallel, Replicas):
             raise UsageError(
                 "global_model() cannot copy a sharded model. After close(), the model itself has "
                 "the last average"
             )
-        own = self._spread.own
+        own = self._parallel.own
         if self.is_open:
             self._together("global_model()", lambda: None)
             return own.copy_with(self._common())
@@ -209,7 +216,7 @@ class Site:
 
     def _common(self) -> np.ndarray:
         is_first = self._ranks.is_first
-        vector = self._first.common if is_first else np.empty(self._spread.size, np.float32)
+        vector = self._first.common if is_first else np.empty(self._parallel.size, np.float32)
         self._ranks.broadcast(vector)
         return vector
 
@@ -218,12 +225,12 @@ class Site:
             return
         try:
             self._together("close()", lambda: None)  # a rank with more steps is told so here
-            if not isinstance(self._spread, Replicas):
-                self._spread.renew_digests()
+            if not isinstance(self._parallel, Replicas):
+                self._parallel.renew_digests()
             self._together("close()", self._finish, may_wait=True)
-            if self._giver:
-                self._giver.close()
-            if isinstance(self._spread, Replicas):
+            if self._publisher:
+                self._publisher.close()
+            if isinstance(self._parallel, Replicas):
                 common = self._common()  # so that each rank can save it without the others
                 self._last_model = None if self._ranks.is_first else common
             self._ranks.conclude()
@@ -241,14 +248,14 @@ class Site:
     def leave(self) -> None:
         """It uses no collective, since the other ranks may be anywhere after an exception."""
         self.is_open = False
-        if self._giver and os.getpid() == self._process:
+        if self._publisher and os.getpid() == self._process:
             atexit.unregister(self.leave)
             with SHUTDOWN.children.ignored():
-                self._giver.give()
-                self._giver.close()
+                self._publisher.publish()
+                self._publisher.close()
         if self._session is None:
             self._is_shut_down.set()
-            self._spread.close()
+            self._parallel.close()
         else:
             self._session.leave()
         SHUTDOWN.remove(self)

@@ -17,11 +17,11 @@ import numpy as np
 from healmpi.learning.privacy.options import NODE, PrivacySettings
 from healmpi.learning.privacy.updates import private_update
 from healmpi.peer.privacy.budget import Budget
-from healmpi.peer.training.model.borrowed import BorrowedModel, Watch
+from healmpi.peer.training.model.borrowed import BorrowedModel, ChangeDetector
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.peer.privacy.dp_sgd.data_loader import PoissonBatches
+    from healmpi.peer.privacy.dp_sgd.data_loader import PoissonSampler
     from healmpi.peer.privacy.dp_sgd.optimizer import PrivateOptimizer
 
 LOG = logging.getLogger("healmpi.peer")
@@ -39,12 +39,12 @@ class Guard:
         self._settings = settings
         self._model = model
         self._is_node = settings.unit == NODE
-        self._watch = Watch(model, everything=not self._is_node)
+        self._detector = ChangeDetector(model, everything=not self._is_node)
         self.budget = Budget(settings, 1 if self._is_node else local_steps, spent)
         self._noise = self.budget.plan(1.0) if self._is_node else 0.0
         self._random = np.random.default_rng()  # 128 bits from the operating system
         self._optimizer: PrivateOptimizer | None = None
-        self._batches: PoissonBatches | None = None
+        self._batches: PoissonSampler | None = None
         self._steps = 0  # of the optimizer, at the last call of `step`
         self._has_warned = False
         if spent is None:
@@ -57,7 +57,7 @@ class Guard:
 
         if self._optimizer is not None:
             raise UsageError("make_private has been called already; use what it has returned")
-        self._watch.check()
+        self._detector.check()
         loader = poisson_loader(loader)
         batches = loader.batch_sampler
         if self._settings.delta * batches.samples >= 1:
@@ -72,9 +72,9 @@ class Guard:
     @contextlib.contextmanager
     def changing(self) -> Iterator[None]:
         """Allow a change of the model that depends on no private data, or has its noise."""
-        self._watch.check()
+        self._detector.check()
         yield
-        self._watch.note()
+        self._detector.note()
 
     def pay_for_step(self, skipped: int, step: Callable[[], None]) -> None:
         """Pay for the skipped batches and for the step, and make it if the budget allows that.
@@ -105,7 +105,7 @@ class Guard:
                 "peer.make_private(optimizer, loader)` before the first step"
             )
         else:
-            self._watch.check()
+            self._detector.check()
             steps_before = self._steps
             self._steps = self._optimizer.steps
             if steps_before == self._steps:  # the last step that the budget allows is no error
@@ -113,7 +113,7 @@ class Guard:
 
     def release(self, base: np.ndarray, steps: int) -> np.ndarray:
         """The values that may leave after these steps from `base`. The model then has them too."""
-        self._watch.check()
+        self._detector.check()
         trained = self._model.read()
         if not self._is_node:
             return trained
@@ -124,10 +124,10 @@ class Guard:
 
     def release_copy(self, base: np.ndarray, trained: np.ndarray, steps: int) -> np.ndarray:
         """The same for a copy of the values, while the loop may be using the model."""
-        self._watch.raise_failure()
+        self._detector.raise_failure()
         if self._is_node:
             return self._with_noise(base, trained, steps)
-        return self._watch.accepted(base)  # the copy may have changes without noise
+        return self._detector.accepted(base)  # the copy may have changes without noise
 
     def _with_noise(self, base: np.ndarray, trained: np.ndarray, steps: int) -> np.ndarray:
         released = base.copy()

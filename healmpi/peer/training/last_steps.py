@@ -16,7 +16,7 @@ import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
 from healmpi.peer.protocol.membership.member import Member
-from healmpi.peer.shutdown import NEEDED_STEP_S, NEXT_STEP_S, SAVING_S
+from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, NEXT_STEP_TIMEOUT_S, SAVE_TIMEOUT_S
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.trained_weights import TrainedWeights
@@ -24,13 +24,13 @@ from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
-LOOK_S = 0.05
+EVENT_POLL_S = 0.05
 
 OTHER_WEIGHTS = "the model has other weights than in the last peer.step(), such as a moving average"
 INTERRUPTED = "the peer was interrupted while it handed them over"
 
 
-class Access(NamedTuple):
+class ModelAccess(NamedTuple):
     """What a peer can do with its model between two steps, when other ranks may be anywhere.
 
     - own: the tensors that this process has
@@ -51,7 +51,7 @@ class LastSteps:
     - shutdowns: how many it has made in steps
     """
 
-    def __init__(self, loop: Loop, member: Member, access: Access, unit: str):
+    def __init__(self, loop: Loop, member: Member, access: ModelAccess, unit: str):
         self._loop = loop
         self._member = member
         self._shared = member.shared
@@ -115,7 +115,7 @@ class LastSteps:
         self._shutdown = shutdown
         self._loop.is_hurried = True
         self._await_step(shutdown)
-        if not self._in_loop.acquire(timeout=SAVING_S):
+        if not self._in_loop.acquire(timeout=SAVE_TIMEOUT_S):
             self._report_loss("peer.step() has not returned")
             return
         try:
@@ -128,12 +128,12 @@ class LastSteps:
             self._in_loop.release()
 
     def _await_step(self, shutdown: threading.Event) -> None:
-        if not self._is_training or shutdown.wait(NEXT_STEP_S) or not self._needs_step():
+        if not self._is_training or shutdown.wait(NEXT_STEP_TIMEOUT_S) or not self._needs_step():
             return
         self._member.save_soon()  # a kill may come before the step
-        deadline = time.monotonic() + NEEDED_STEP_S - NEXT_STEP_S
+        deadline = time.monotonic() + NEEDED_STEP_TIMEOUT_S - NEXT_STEP_TIMEOUT_S
         while self._needs_step() and time.monotonic() < deadline:
-            if shutdown.wait(LOOK_S):
+            if shutdown.wait(EVENT_POLL_S):
                 return
 
     def _needs_step(self) -> bool:
@@ -182,9 +182,9 @@ class LastSteps:
         flushed = threading.Event()
         self._shared.flushed = flushed
         self._member.wake()
-        deadline = time.monotonic() + SAVING_S
+        deadline = time.monotonic() + SAVE_TIMEOUT_S
         # A member that has ended saves when it stops.
-        while not (self._shared.has_ended.is_set() or flushed.wait(LOOK_S)):
+        while not (self._shared.has_ended.is_set() or flushed.wait(EVENT_POLL_S)):
             if time.monotonic() >= deadline:
                 LOG.warning(
                     "the state after %d steps is not saved yet, since the disk is slow",

@@ -22,9 +22,9 @@ from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
-NAP_S = 0.001
+SYNC_REQUEST_POLL_S = 0.001
 
-LATE_STEPS = 100
+WARMUP_AFTER_STEPS = 100
 """A loop that begins after so many steps of its team is eased in."""
 
 
@@ -181,7 +181,7 @@ class Loop:
         while not self._is_current(self._shared.sync_request):
             if time.monotonic() >= deadline or self._shared.failure is not None or self.is_hurried:
                 return False
-            time.sleep(NAP_S)
+            time.sleep(SYNC_REQUEST_POLL_S)
         return True
 
     def await_end(self) -> str:
@@ -262,7 +262,7 @@ class Loop:
             self._bases[index] = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
             self._model.load_carried(self._shared.carried)
-        if not self._shared.steps and self.progress >= LATE_STEPS:
+        if not self._shared.steps and self.progress >= WARMUP_AFTER_STEPS:
             self._model.ease_in()
 
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:

@@ -13,7 +13,7 @@ from torch.distributed.fsdp import FSDPModule
 from healmpi.peer.training.model.local_shards import part_of
 
 
-class Mirror:
+class LocalView:
     """Follows a module with parameters of the type DTensor.
 
     - module: the mirror; it has the state of the last `refresh`, and cannot be called

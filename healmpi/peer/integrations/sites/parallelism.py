@@ -21,23 +21,23 @@ if TYPE_CHECKING:
     from healmpi.peer.integrations.sites.shards import Shards
 
 
-def spread_of(
+def parallel_model_of(
     module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None = None
 ) -> Replicas | Shards:
     """All ranks call this together. If one refuses its model, all raise UsageError."""
     try:
-        spread = _of_this_rank(module, local, ranks, team)
+        parallel = _of_this_rank(module, local, ranks, team)
     except UsageError as error:
         ranks.exchange({"refusal": str(error)})
         raise
-    own = spread.description() | {
-        "the kind of the model": type(spread).__name__.lower(),
-        "the order of the tensors": ", ".join(spread.places),
+    own = parallel.description() | {
+        "the kind of the model": type(parallel).__name__.lower(),
+        "the order of the tensors": ", ".join(parallel.places),
     }
     _check_agreement(ranks.exchange({"description": own}))
-    if not isinstance(spread, Replicas):
-        spread.meet()
-    return spread
+    if not isinstance(parallel, Replicas):
+        parallel.exchange_layouts()
+    return parallel
 
 
 def _of_this_rank(

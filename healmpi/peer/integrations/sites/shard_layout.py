@@ -59,7 +59,7 @@ class Stripe(NamedTuple):
         return np.resize(np.roll(is_held, -start), stop - start)
 
 
-class Holding:
+class ShardLayout:
     """The stripes of one rank, for each tensor of the vector in its order."""
 
     def __init__(self, stripes: Sequence[Stripe]):

@@ -13,12 +13,12 @@ import torch
 from torch import nn
 from torch.distributed.tensor import DTensor, Replicate, Shard
 
-from healmpi.peer.integrations.sites.local_view import Mirror
+from healmpi.peer.integrations.sites.local_view import LocalView
 from healmpi.peer.integrations.sites.process_group import Ranks
-from healmpi.peer.integrations.sites.shard_layout import Holding, Span, Stripe
+from healmpi.peer.integrations.sites.shard_layout import ShardLayout, Span, Stripe
 from healmpi.peer.protocol.records import split
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.carried_state import Carried
+from healmpi.peer.training.model.carried_state import CarriedTensors
 from healmpi.peer.training.model.plain_names import PlainNames, distinct
 from healmpi.settings import UsageError
 
@@ -39,8 +39,8 @@ class Shards:
     ):
         self.module = module
         self._ranks = ranks
-        self._mirror = Mirror(module)
-        self.own = BorrowedModel(self._mirror.module, local, team)
+        self._local_view = LocalView(module)
+        self.own = BorrowedModel(self._local_view.module, local, team)
         self.close = self.own.close
         self.wants_pause = self.own.wants_pause
         self._tensors = PlainNames(module).tensors | self.own.roles.averaged
@@ -53,19 +53,21 @@ class Shards:
             self.size += tensor.numel()
         self.buffers = self.own.buffers
         self._is_float32 = all(self._tensors[name].dtype == torch.float32 for name in self.places)
-        self.holdings: list[Holding] = []
+        self.layouts: list[ShardLayout] = []
         self._sort_carried(local)
 
     def _sort_carried(self, local: Sequence[str]) -> None:
         names = self.own.names()
-        at_home = names.matching_ids(names.check_patterns(local))
-        parameters = distinct(names.parameters, but=at_home)
+        local_ids = names.matching_ids(names.check_patterns(local))
+        parameters = distinct(names.parameters, but=local_ids)
         frozen = {name: self._tensors[name] for name in parameters if name not in self.places}
         counters = self.own.roles.counters
         sharded = {name: tensor for name, tensor in frozen.items() if isinstance(tensor, DTensor)}
         whole = {name: tensor for name, tensor in frozen.items() if name not in sharded}
         self._frozen_stripes = {name: self._stripe_of(name) for name in sharded}
-        self._carried = Carried(counters | sharded, whole)  # it notes only the forms of `sharded`
+        self._carried = CarriedTensors(
+            counters | sharded, whole
+        )  # it notes only the forms of `sharded`
         self.most_carried = self._carried.most_bytes
         self._first_digests: dict[str, str] = {}
         self._last_digests: dict[str, str] = {}
@@ -106,18 +108,18 @@ class Shards:
 
     # All ranks call these together.
 
-    def meet(self) -> None:
+    def exchange_layouts(self) -> None:
         """Learn what the other ranks hold."""
         for stripes in self._ranks.exchange([*self._stripes.values()]):
-            self.holdings.append(Holding([Stripe(*numbers) for numbers in stripes]))
+            self.layouts.append(ShardLayout([Stripe(*numbers) for numbers in stripes]))
         for tensors in self._whole_frozen():
-            self._first_digests |= Carried({}, tensors).frozen_digests(tensors)
+            self._first_digests |= CarriedTensors({}, tensors).frozen_digests(tensors)
 
     def renew_digests(self) -> None:
         """Let `carried_digests` cover the present values of the sharded frozen parameters."""
-        self._mirror.refresh()
+        self._local_view.refresh()
         for tensors in self._whole_frozen():
-            self._last_digests |= Carried({}, tensors).digests(tensors)
+            self._last_digests |= CarriedTensors({}, tensors).digests(tensors)
 
     def _whole_frozen(self) -> Iterable[dict[str, torch.Tensor]]:
         """The sharded frozen parameters, gathered one at a time."""
@@ -128,9 +130,9 @@ class Shards:
 
     def read(self, span: Span) -> np.ndarray | None:
         """On the first rank, a read-only copy of the values of a span."""
-        self._mirror.refresh()
+        self._local_view.refresh()
         rank = self._ranks.rank
-        own_part = self.own.read(self.holdings[rank].own_span(span))
+        own_part = self.own.read(self.layouts[rank].own_span(span))
         senders = self.senders()
         if not self._ranks.is_first:
             if rank in senders:
@@ -139,16 +141,16 @@ class Shards:
         start, stop = span
         vector = np.empty(stop - start, np.float32)
         for sender in senders:
-            part_start, part_stop = self.holdings[sender].own_span(span)
+            part_start, part_stop = self.layouts[sender].own_span(span)
             part = self._ranks.receive(part_stop - part_start, sender)
-            self.holdings[sender].put(part, vector, start)
-        self.holdings[0].put(own_part, vector, start)  # last, since its buffers count
+            self.layouts[sender].put(part, vector, start)
+        self.layouts[0].put(own_part, vector, start)  # last, since its buffers count
         vector.flags.writeable = False
         return vector
 
     def senders(self) -> list[int]:
         """The further ranks, without those that only repeat the shards of another."""
-        stripes = [holding.stripes for holding in self.holdings]
+        stripes = [layout.stripes for layout in self.layouts]
         return [rank for rank in range(1, len(stripes)) if stripes.index(stripes[rank]) == rank]
 
     def load(self, vector: np.ndarray | None, span: Span, exactly: bool) -> np.ndarray | None:
@@ -157,29 +159,29 @@ class Shards:
         It gets the vector back if `read` would give the same now, and otherwise None.
         """
         start, _ = span
-        part_start, part_stop = self.holdings[self._ranks.rank].own_span(span)
+        part_start, part_stop = self.layouts[self._ranks.rank].own_span(span)
         if vector is None:
             part = self._ranks.receive(part_stop - part_start, sender=0)
         else:
             for receiver in range(1, self._ranks.count):
-                self._ranks.send(self.holdings[receiver].take(vector, start), receiver)
-            part = self.holdings[0].take(vector, start)
-        self._mirror.refresh()
+                self._ranks.send(self.layouts[receiver].take(vector, start), receiver)
+            part = self.layouts[0].take(vector, start)
+        self._local_view.refresh()
         stored = self.own.load(part, exactly, part_start)
         return vector if stored is part and self._is_float32 else None
 
     # These send nothing.
 
     def ease_in(self) -> None:
-        self._mirror.refresh()
+        self._local_view.refresh()
         self.own.ease_in()
 
     def after_step(self) -> None:
-        self._mirror.refresh()
+        self._local_view.refresh()
         self.own.after_step()
 
     def _whole_tensors(self) -> dict[str, torch.Tensor]:
-        tensors = PlainNames(self._mirror.module).tensors
+        tensors = PlainNames(self._local_view.module).tensors
         return {name: tensors[name] for name in tensors if name not in self._frozen_stripes}
 
     def frozen_digests(self) -> dict[str, str]:
@@ -187,20 +189,20 @@ class Shards:
 
     def carried(self) -> bytes:
         """It lacks the sharded frozen parameters, even if they have changed."""
-        return self.own.unlisted.pack() + self._carried.pack(self._whole_tensors())
+        return self.own.dynamic_state.pack() + self._carried.pack(self._whole_tensors())
 
     def carried_digests(self) -> dict[str, str]:
         whole = self._carried.digests(self._whole_tensors())
-        return self._last_digests | whole | self.own.unlisted.digests()
+        return self._last_digests | whole | self.own.dynamic_state.digests()
 
     def load_carried(self, data: bytes) -> None:
         """Raises ValueError, and has changed nothing then."""
-        self._mirror.refresh()
+        self._local_view.refresh()
         records = self._carried.records(data)
         named, _ = split(data)
-        decoded = self.own.unlisted.decode(named, self.own.names())
+        decoded = self.own.dynamic_state.decode(named, self.own.names())
         self._carried.unpack(data, self._whole_tensors())
-        self.own.unlisted.load(named, decoded, self.own.names())
+        self.own.dynamic_state.load(named, decoded, self.own.names())
         parts = self.own.names().tensors
         for name, stripe in self._frozen_stripes.items():
             if name in records:

@@ -25,16 +25,16 @@ if TYPE_CHECKING:
 PIECE_VALUES = 2**20
 """torch's store takes at most 8 MB at a time."""
 
-LOOK_S = 1.0
+REQUEST_POLL_S = 1.0
 """How often a rank looks whether the first one asks."""
 
-PIECE_S = 8.0
+PIECE_TIMEOUT_S = 8.0
 """Longest wait for each next piece."""
 
-NAP_S = 0.01
+PIECE_POLL_S = 0.01
 
 
-class ShardGiver:
+class ShardPublisher:
     """The part of a further rank. prefix: of the site's keys."""
 
     def __init__(self, shards: Shards, ranks: Ranks, prefix: str):
@@ -43,8 +43,8 @@ class ShardGiver:
         self._prefix = prefix
         self._trained = TrainedWeights(shards.own)
         self._steps = 0  # those that this rank has finished
-        self._given_steps = 0
-        self._giving = threading.Lock()
+        self._published_steps = 0
+        self._publishing = threading.Lock()
         self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._listen, name="healmpi.Peer shard", daemon=True)
         self._thread.start()
@@ -63,15 +63,15 @@ class ShardGiver:
 
     def _listen(self) -> None:
         with contextlib.suppress(RuntimeError):  # the store has ended
-            while not self._is_closed.wait(LOOK_S):
-                if self._ranks.store.check([_question(self._prefix, self._steps)]):
-                    self.give()
+            while not self._is_closed.wait(REQUEST_POLL_S):
+                if self._ranks.store.check([_request_key(self._prefix, self._steps)]):
+                    self.publish()
 
-    def give(self) -> None:
+    def publish(self) -> None:
         """If this fails, the first rank reports the lost steps."""
-        with self._giving, contextlib.suppress(RuntimeError, UsageError):
+        with self._publishing, contextlib.suppress(RuntimeError, UsageError):
             steps = self._steps
-            if steps == self._given_steps or self._is_closed.is_set():
+            if steps == self._published_steps or self._is_closed.is_set():
                 return
             own = self._shards.own
             for start in range(0, own.size, PIECE_VALUES):
@@ -81,11 +81,11 @@ class ShardGiver:
                     return
                 key = _piece_key(self._prefix, steps, self._ranks.rank, start)
                 self._ranks.store.set(key, piece.tobytes())
-            self._given_steps = steps
+            self._published_steps = steps
 
     def close(self) -> None:
         self._is_closed.set()
-        self._thread.join(PIECE_S)
+        self._thread.join(PIECE_TIMEOUT_S)
 
 
 def gather(shards: Shards, ranks: Ranks, prefix: str, steps: int) -> np.ndarray | None:
@@ -94,34 +94,34 @@ def gather(shards: Shards, ranks: Ranks, prefix: str, steps: int) -> np.ndarray 
     vector = np.empty(shards.size, np.float32)
     own_part = shards.own.read()
     try:
-        ranks.store.set(_question(prefix, steps), b"")
+        ranks.store.set(_request_key(prefix, steps), b"")
         for sender in shards.senders():
-            _, size = shards.holdings[sender].own_span(whole)
+            _, size = shards.layouts[sender].own_span(whole)
             part = np.empty(size, np.float32)
             for start in range(0, size, PIECE_VALUES):
                 key = _piece_key(prefix, steps, sender, start)
                 part[start : start + PIECE_VALUES] = _take(ranks, key)
-            shards.holdings[sender].put(part, vector, 0)
+            shards.layouts[sender].put(part, vector, 0)
     except (RuntimeError, TimeoutError):
         return None
-    shards.holdings[0].put(own_part, vector, 0)  # last, since its buffers count
+    shards.layouts[0].put(own_part, vector, 0)  # last, since its buffers count
     vector.flags.writeable = False
     return vector
 
 
 def _take(ranks: Ranks, key: str) -> np.ndarray:
     """The store's own wait would hold up all its other users in this process."""
-    deadline = time.monotonic() + PIECE_S
+    deadline = time.monotonic() + PIECE_TIMEOUT_S
     while not ranks.store.check([key]):
         if time.monotonic() >= deadline:
             raise TimeoutError
-        time.sleep(NAP_S)
+        time.sleep(PIECE_POLL_S)
     piece = np.frombuffer(ranks.store.get(key), np.float32)
     ranks.store.delete_key(key)
     return piece
 
 
-def _question(prefix: str, steps: int) -> str:
+def _request_key(prefix: str, steps: int) -> str:
     return f"{prefix}/{steps}/wanted"
 
 

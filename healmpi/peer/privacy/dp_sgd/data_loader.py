@@ -15,7 +15,7 @@ from healmpi.learning.privacy.accounting import sampling_rate
 from healmpi.peer.privacy.dp_sgd.penalties import as_samples
 from healmpi.settings import UsageError
 
-KEPT = (
+INHERITED_ARGUMENTS = (
     "num_workers",
     "pin_memory",
     "timeout",
@@ -27,7 +27,7 @@ KEPT = (
 """The arguments of a DataLoader that its private one takes over."""
 
 
-class PoissonBatches(data.Sampler[list[int]]):
+class PoissonSampler(data.Sampler[list[int]]):
     """Batches that have each sample with the probability `rate`, whatever else they have.
 
     - drawn: how many batches it has made
@@ -72,7 +72,7 @@ class PoissonBatches(data.Sampler[list[int]]):
 class PrivateLoader(data.DataLoader[Any]):
     """Marks the tensors of its batches as samples."""
 
-    batch_sampler: PoissonBatches
+    batch_sampler: PoissonSampler
 
     def __iter__(self) -> Iterator[Any]:  # type: ignore[override]
         sampler = self.batch_sampler
@@ -99,8 +99,8 @@ def poisson_loader(loader: Any) -> PrivateLoader:
     if not (is_plain and loader.batch_size and 0 < len(dataset) == length_hint(loader.sampler)):
         why = "expected one with samples, a batch_size and no sampler, since all samples are drawn"
         raise UsageError("loader", name, f"{why} alike; choose some with torch.utils.data.Subset")
-    batches = PoissonBatches(len(dataset), loader.batch_size)
+    batches = PoissonSampler(len(dataset), loader.batch_size)
     collate = wrap_collate_with_empty(collate_fn=loader.collate_fn)
     collate([dataset[0]])  # shows it the form of an empty batch
-    kept = {argument: getattr(loader, argument) for argument in KEPT}
+    kept = {argument: getattr(loader, argument) for argument in INHERITED_ARGUMENTS}
     return PrivateLoader(dataset, batch_sampler=batches, collate_fn=collate, **kept)

@@ -13,15 +13,15 @@ from opacus.optimizers import DPOptimizer
 from torch import nn
 
 from healmpi.learning.privacy.sample_gradients import Rows, SampleGradients
-from healmpi.peer.privacy.dp_sgd.data_loader import PoissonBatches
+from healmpi.peer.privacy.dp_sgd.data_loader import PoissonSampler
 from healmpi.peer.privacy.dp_sgd.penalties import Penalties
-from healmpi.peer.privacy.dp_sgd.validator import Calls
+from healmpi.peer.privacy.dp_sgd.validator import ForwardValidator
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
 
-class Account(Protocol):
+class Accountant(Protocol):
     """Where the steps are paid for. Its methods raise UsageError."""
 
     def pay_for_step(self, skipped: int, step: Callable[[], None]) -> None:
@@ -55,9 +55,9 @@ class PrivateOptimizer(DPOptimizer):
         self,
         module: nn.Module,
         optimizer: Any,
-        batches: PoissonBatches,
+        batches: PoissonSampler,
         mechanism: Mechanism,
-        account: Account,
+        accountant: Accountant,
     ):
         def refusal(why: str) -> UsageError:
             return UsageError("model", type(module).__name__, why)
@@ -82,13 +82,13 @@ class PrivateOptimizer(DPOptimizer):
         self.steps = 0
         self._batches = batches
         self._mechanism = mechanism
-        self._account = account
+        self._accountant = accountant
         self._random = np.random.default_rng()
         self._is_open = True
         self._warned: set[str] = set()
         self._drawn_at_last_pass = 0
-        # In this order, `Calls` sees which arguments are marked as samples.
-        self._calls = Calls(self._gradients, self._begin_pass, self._warn)
+        # In this order, `ForwardValidator` sees which arguments are marked as samples.
+        self._validator = ForwardValidator(self._gradients, self._begin_pass, self._warn)
         self._penalties = Penalties(self._gradients)
 
     def _begin_pass(self) -> None:
@@ -97,7 +97,7 @@ class PrivateOptimizer(DPOptimizer):
             return
         self._drawn_at_last_pass = self._batches.drawn
         self._gradients.forget_passes()
-        self._calls.forget()
+        self._validator.forget()
         if all(weight.grad is None for weight in self.params):  # the module's zero_grad
             self._gradients.take()
 
@@ -131,14 +131,14 @@ class PrivateOptimizer(DPOptimizer):
         total = self._clipped_sum(self._gradients.rows(stored, samples), samples, scale)
         del stored  # the trial needs as much memory again
         penalties = {name: gradient / scale for name, gradient in self._penalties.gradients.items()}
-        self._calls.check(samples)
+        self._validator.check(samples)
         skipped = self._batches.use(samples)
         if skipped:
             self._warn(
                 "the loop has skipped batches of the private loader, which spend epsilon all the "
                 "same; make a step with each, even an empty one, and evaluate with another loader"
             )
-        self._account.pay_for_step(skipped, lambda: self._noisy_step(total, penalties))
+        self._accountant.pay_for_step(skipped, lambda: self._noisy_step(total, penalties))
 
     def _size_of_batch(self, stored: Mapping[str, Any]) -> int:
         lengths = [len(rows) for rows in stored.values() if isinstance(rows, torch.Tensor)]

@@ -18,10 +18,10 @@ from healmpi.peer.privacy.dp_sgd.hooks import surround
 from healmpi.peer.privacy.dp_sgd.penalties import Samples, as_plain
 from healmpi.settings import UsageError
 
-TRIALS = 2
+VALIDATED_STEPS = 2
 """A layer that starts at zero hides the gradients of those before it, but only in the first step."""
 
-ROUNDINGS = 8
+TOLERANCE_ULPS = 8
 """A gradient may be off by so many of the smallest steps of its type."""
 
 NOT_TRIED = (
@@ -29,7 +29,7 @@ NOT_TRIED = (
 )
 
 
-class Call:
+class ForwardCall:
     """One call of the model, or of a part of it, by the loop."""
 
     def __init__(self, module: nn.Module, args: Any, kwargs: Any):
@@ -67,7 +67,7 @@ class Call:
         if self._device != "cpu":
             types.add(torch.float16)  # TF32 has as few digits
         steps = [torch.finfo(kind).eps for kind in types if kind.is_floating_point]
-        return max(TOLERANCE, ROUNDINGS * max(steps))
+        return max(TOLERANCE, TOLERANCE_ULPS * max(steps))
 
 
 def _detached(leaf: Any) -> Any:
@@ -105,7 +105,7 @@ def _any_loss(outputs: Any, places: torch.Tensor, counted: slice) -> torch.Tenso
     return torch.stack(terms).sum()
 
 
-class Calls:
+class ForwardValidator:
     """Watches the outermost calls of the model and its parts.
 
     - begins: is called before each of them that may lead to gradients
@@ -120,7 +120,7 @@ class Calls:
         self._warn = warn
         self._depth = 0
         self._passed = Counter[nn.Module]()
-        self._due: dict[nn.Module, Call] = {}
+        self._due: dict[nn.Module, ForwardCall] = {}
         inside = {
             part for layer in gradients.layers for part in layer.modules() if part is not layer
         }
@@ -132,8 +132,8 @@ class Calls:
         self._depth += 1
         if self._depth == 1 and module.training and torch.is_grad_enabled():
             self._begins()
-            if self._passed[module] < TRIALS:
-                self._due[module] = Call(module, args, kwargs)
+            if self._passed[module] < VALIDATED_STEPS:
+                self._due[module] = ForwardCall(module, args, kwargs)
 
     def _after(self, module: nn.Module, args: Any, kwargs: Any, output: Any) -> None:
         self._depth = max(0, self._depth - 1)

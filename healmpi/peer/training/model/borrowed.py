@@ -23,23 +23,23 @@ from torch.overrides import TorchFunctionMode
 from healmpi.peer.protocol import records
 from healmpi.peer.training.model.blocks import Block, blocks
 from healmpi.peer.training.model.buffer_roles import roles_of
-from healmpi.peer.training.model.carried_state import Carried
-from healmpi.peer.training.model.dynamic_state import Unlisted
+from healmpi.peer.training.model.carried_state import CarriedTensors
+from healmpi.peer.training.model.dynamic_state import DynamicState
 from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
 from healmpi.peer.training.model.staging import Staging
-from healmpi.peer.training.model.warmup import Ramp
-from healmpi.peer.training.model.weight_copies import OwnWeights
+from healmpi.peer.training.model.warmup import Warmup
+from healmpi.peer.training.model.weight_copies import WeightCopies
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
-ROUNDING = 1e-6
+BUFFER_RTOL = 1e-6
 """A buffer ignores relative changes up to this size. An average of constants may cause them."""
 
-SHARD_MARKS = ("device_mesh", "_fsdp_flattened", "ds_id")
+SHARD_ATTRIBUTES = ("device_mesh", "_fsdp_flattened", "ds_id")
 """Attributes of the parameters that DTensor, FSDP and DeepSpeed's ZeRO 3 spread over processes."""
 
-LOOK_PERIOD_S = 0.5
+NEW_TENSORS_POLL_S = 0.5
 """Time between two looks for tensors that the loop has added."""
 
 
@@ -82,18 +82,18 @@ class BorrowedModel:
         self._names = names
         self._check_parameters()
         self._local = names.check_patterns(local)
-        at_home = names.matching_ids(self._local)
-        parameters = distinct(names.parameters, but=at_home)
+        local_ids = names.matching_ids(self._local)
+        parameters = distinct(names.parameters, but=local_ids)
         trained = {name: tensor for name, tensor in parameters.items() if tensor.requires_grad}
         if not trained:
             why = "expected patterns that leave a trained parameter to share"
             raise UsageError("model.local", [*local], why)
         frozen = {name: tensor for name, tensor in parameters.items() if name not in trained}
-        saved = distinct(names.saved_buffers(), but=at_home)
+        saved = distinct(names.saved_buffers(), but=local_ids)
         self.roles = roles_of(saved, team)
         averaged = self.roles.averaged
         extra_states = [name for name in names.extra_states if not names.matches(name, self._local)]
-        self.unlisted = Unlisted(names, [*saved, *extra_states], self.roles)
+        self.dynamic_state = DynamicState(names, [*saved, *extra_states], self.roles)
 
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
         self.size = 0
@@ -105,10 +105,10 @@ class BorrowedModel:
         self._stops = [stop for _, stop, _ in self.places.values()]
         self._averaged_buffers = {*averaged}
         self._staging = Staging()
-        self._own_weights = OwnWeights(trained)
-        self._ramp: Ramp | None = None
+        self._copies = WeightCopies(trained)
+        self._warmup: Warmup | None = None
         self._frozen = [*frozen]
-        self._carried = Carried(self.roles.counters, frozen)
+        self._carried = CarriedTensors(self.roles.counters, frozen)
         self.most_carried = self._carried.most_bytes
         self._known = {*distinct(names.tensors, but=set()), *self.places}
         self._next_look = 0.0
@@ -121,7 +121,7 @@ class BorrowedModel:
                 raise self._refusal(f"{name} has no values yet; pass a batch through it first")
             if parameter.requires_grad and parameter.is_complex():
                 raise self._refusal(f"{name} is complex; expected real tensors")
-            if any(hasattr(parameter, mark) for mark in SHARD_MARKS):
+            if any(hasattr(parameter, mark) for mark in SHARD_ATTRIBUTES):
                 raise self._refusal(f"{name} is sharded; expected the whole model in this process")
         if not any(parameter.requires_grad for parameter in parameters.values()):
             raise self._refusal("it has no parameter that is trained")
@@ -172,19 +172,19 @@ class BorrowedModel:
 
     def carried(self) -> bytes:
         """The state that a newcomer gets beside the vector (dynamic_state.py, carried_state.py)."""
-        return self.unlisted.pack() + self._carried.pack(PlainNames(self.module).tensors)
+        return self.dynamic_state.pack() + self._carried.pack(PlainNames(self.module).tensors)
 
     def load_carried(self, data: bytes) -> None:
         """Take what `carried` has returned. Raises ValueError, and has changed nothing then."""
         names = self.names()
         named, numbered = records.split(data)
-        decoded = self.unlisted.decode(named, names)
+        decoded = self.dynamic_state.decode(named, names)
         self._carried.unpack(numbered, names.tensors)
-        self.unlisted.load(named, decoded, names)
+        self.dynamic_state.load(named, decoded, names)
 
     def carried_digests(self) -> dict[str, str]:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
-        return self._carried.digests(PlainNames(self.module).tensors) | self.unlisted.digests()
+        return self._carried.digests(PlainNames(self.module).tensors) | self.dynamic_state.digests()
 
     def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
         """A read-only float32 copy of the values, or of those from span's start to its stop.
@@ -198,7 +198,7 @@ class BorrowedModel:
                 why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
                 raise self._refusal(f"{name} {why}")
         if stop == self.size:
-            self.unlisted.capture(names)
+            self.dynamic_state.capture(names)
         return self._values(self._parts(names, start, stop), stop - start)
 
     def _values(self, parts: list[_Part], size: int) -> np.ndarray:
@@ -214,13 +214,13 @@ class BorrowedModel:
 
         Returns what `read` of that span would give now: `vector` itself if that is the same.
 
-        - exactly: buffers take changes within ROUNDING too, as they do in the first call
+        - exactly: buffers take changes within BUFFER_RTOL too, as they do in the first call
         """
         parts = self._parts(self.names(), start, start + len(vector))
         is_as_given = all(part.tensor.dtype == torch.float32 for part in parts)
         ignores_rounding = self._has_loaded and not exactly
         self._has_loaded = True
-        self._own_weights.before_load(exactly)
+        self._copies.before_load(exactly)
         for part in parts:
             if ignores_rounding and part.name in self._averaged_buffers:
                 present = self._values([part._replace(offset=-part.start)], part.stop - part.start)
@@ -228,9 +228,9 @@ class BorrowedModel:
                 if _is_rounding(present, given):
                     is_as_given = is_as_given and np.array_equal(present, given)
                     continue
-            with self._own_weights.undoing.loading(part.name, part.tensor):
+            with self._copies.detector.loading(part.name, part.tensor):
                 for block, values in part.blocks_in(vector):
-                    with self._own_weights.loading(part.name, part.tensor, block):
+                    with self._copies.loading(part.name, part.tensor, block):
                         self._staging.store(values, block.of(part.tensor))
         return vector if is_as_given else self._values(parts, len(vector))
 
@@ -240,27 +240,27 @@ class BorrowedModel:
 
     def ease_in(self) -> None:
         """The model is already trained: let a fresh Adam begin with smaller steps (warmup.py)."""
-        if self._ramp is None:
-            self._ramp = Ramp(self._all_placed().values())
+        if self._warmup is None:
+            self._warmup = Warmup(self._all_placed().values())
 
     def wants_pause(self) -> bool:
         """Whether loads should wait for a step, which then shows if the loop undoes them."""
-        return self._own_weights.undoing.wants_pause
+        return self._copies.detector.wants_pause
 
     def after_step(self) -> None:
         """Call this after each step of the loop, before `read` and `load`."""
-        self._own_weights.after_step(self._all_placed)
-        if self._ramp is not None:
-            self._ramp.after_step()
+        self._copies.after_step(self._all_placed)
+        if self._warmup is not None:
+            self._warmup.after_step()
         if time.monotonic() >= self._next_look:
-            self._next_look = time.monotonic() + LOOK_PERIOD_S
+            self._next_look = time.monotonic() + NEW_TENSORS_POLL_S
             self._warn_of_additions()
 
     def close(self) -> None:
         """Leave the loop as it was. `read`, `load` and `copy_with` still work."""
-        self._own_weights.close()
-        if self._ramp is not None:
-            self._ramp.close()
+        self._copies.close()
+        if self._warmup is not None:
+            self._warmup.close()
         self._warn_of_additions()
 
     def _warn_of_additions(self) -> None:
@@ -317,11 +317,11 @@ def _is_bound_to_its_group(layer: nn.Module) -> bool:
 
 def _is_rounding(present: np.ndarray, new: np.ndarray) -> bool:
     return bool(
-        np.isfinite(present).all() and (abs(new - present) <= ROUNDING * abs(present)).all()
+        np.isfinite(present).all() and (abs(new - present) <= BUFFER_RTOL * abs(present)).all()
     )
 
 
-class Watch:
+class ChangeDetector:
     """Notices changes of a private model that have no noise. Raises UsageError.
 
     - everything: watch all trained parameters and all buffers, not only the buffers of the vector

@@ -19,11 +19,11 @@ from healmpi.peer.protocol.schema import SHAPE
 from healmpi.peer.training.model.carried_state import Tensors, can_be_carried, is_dense
 from healmpi.peer.training.model.plain_names import PlainNames
 
-FORM = re.compile(r"\[((?:\d{1,15}(?:, \d{1,15})*)?)\](?: of \w+)?")
+SPEC_PATTERN = re.compile(r"\[((?:\d{1,15}(?:, \d{1,15})*)?)\](?: of \w+)?")
 """What a description says of a tensor."""
 
 
-class Roles(NamedTuple):
+class BufferRoles(NamedTuple):
     """Tensors by name, of the shapes that the description lists.
 
     - stand_ins: what takes the place of a placeholder in the vector once it has grown
@@ -36,9 +36,9 @@ class Roles(NamedTuple):
     adopted: set[str]
 
 
-def roles_of(buffers: Tensors, team: Mapping[str, str] | None) -> Roles:
+def roles_of(buffers: Tensors, team: Mapping[str, str] | None) -> BufferRoles:
     """team: a description that `can_follow` has accepted. Placeholders grow to its shapes."""
-    roles = Roles({}, {}, {}, set())
+    roles = BufferRoles({}, {}, {}, set())
     for name, buffer in buffers.items():
         own_shape = tuple(buffer.shape) if _is_listed(buffer) else None
         shape = own_shape if team is None else _shape_in(team.get(SHAPE + name, ""))
@@ -88,5 +88,5 @@ def _is_placeholder(shape: tuple[int, ...]) -> bool:
 
 
 def _shape_in(text: str) -> tuple[int, ...] | None:
-    form = FORM.fullmatch(text)
+    form = SPEC_PATTERN.fullmatch(text)
     return None if form is None else tuple(map(int, re.findall(r"\d+", form[1])))

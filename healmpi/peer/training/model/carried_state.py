@@ -18,19 +18,19 @@ import torch
 
 from healmpi.peer.protocol.records import split
 
-NUMBER = struct.Struct("<I")
+TENSOR_NUMBER = struct.Struct("<I")
 
-SAMPLED = 4096
+SAMPLED_VALUES = 4096
 """About so many values of a frozen parameter are compared to see whether it has changed."""
 
-COUNTER = "num_batches_tracked"
+BATCH_NORM_COUNTER = "num_batches_tracked"
 """The buffer in which BatchNorm counts its steps. Peers differ in it, and no result does."""
 
 Tensors = Mapping[str, torch.Tensor]
 
 
 @dataclass(frozen=True, slots=True)
-class Form:
+class TensorSpec:
     shape: torch.Size
     dtype: torch.dtype
 
@@ -39,7 +39,7 @@ class Form:
         return self.shape.numel() * self.dtype.itemsize
 
 
-class Carried:
+class CarriedTensors:
     """The carried tensors of one model. Each method takes the model's present tensors by name.
 
     - most_bytes: no result of `pack` is longer
@@ -48,25 +48,27 @@ class Carried:
     def __init__(self, buffers: Tensors, frozen: Tensors):
         tensors = {**buffers, **frozen}
         self._names = sorted(tensors)
-        self._forms = {name: Form(tensor.shape, tensor.dtype) for name, tensor in tensors.items()}
+        self._specs = {
+            name: TensorSpec(tensor.shape, tensor.dtype) for name, tensor in tensors.items()
+        }
         self._first_digests = {name: _digest(tensor) for name, tensor in frozen.items()}
         self._first_samples = {name: sample_of(tensor) for name, tensor in frozen.items()}
         self._changed = set(buffers)
-        self.most_bytes = sum(NUMBER.size + form.size_bytes for form in self._forms.values())
+        self.most_bytes = sum(TENSOR_NUMBER.size + spec.size_bytes for spec in self._specs.values())
 
     def description(self) -> dict[str, str]:
         """What two models must have in common to understand each other's records."""
         return {
-            f"the shape of {name}": f"{[*form.shape]} of {str(form.dtype).removeprefix('torch.')}"
-            for name, form in self._forms.items()
+            f"the shape of {name}": f"{[*spec.shape]} of {str(spec.dtype).removeprefix('torch.')}"
+            for name, spec in self._specs.items()
         }
 
     def _usable(self, tensors: Tensors) -> dict[str, torch.Tensor]:
         """The carried tensors that the loop has neither removed nor resized."""
         return {
             name: tensors[name].detach()
-            for name, form in self._forms.items()
-            if name in tensors and tensors[name].shape == form.shape
+            for name, spec in self._specs.items()
+            if name in tensors and tensors[name].shape == spec.shape
         }
 
     def _has_changed(self, name: str, tensor: torch.Tensor) -> bool:
@@ -89,7 +91,7 @@ class Carried:
         return {
             name: _digest(tensor) if self._has_changed(name, tensor) else self._first_digests[name]
             for name, tensor in self._usable(tensors).items()
-            if name.rpartition(".")[2] != COUNTER
+            if name.rpartition(".")[2] != BATCH_NORM_COUNTER
         }
 
     def pack(self, tensors: Tensors) -> bytes:
@@ -98,8 +100,8 @@ class Carried:
         parts: list[bytes] = []
         for number, name in enumerate(self._names):
             if name in usable and self._has_changed(name, usable[name]):
-                parts.append(NUMBER.pack(number))
-                parts.append(bytes_of(usable[name].to(self._forms[name].dtype)).tobytes())
+                parts.append(TENSOR_NUMBER.pack(number))
+                parts.append(bytes_of(usable[name].to(self._specs[name].dtype)).tobytes())
         return b"".join(parts)
 
     def unpack(self, data: bytes, tensors: Tensors) -> None:
@@ -117,14 +119,14 @@ class Carried:
         rest = memoryview(numbered)
         last_number = -1
         while rest:
-            if len(rest) < NUMBER.size:
+            if len(rest) < TENSOR_NUMBER.size:
                 raise ValueError("the carried state ends within the number of a tensor")
-            (number,) = NUMBER.unpack_from(rest)
+            (number,) = TENSOR_NUMBER.unpack_from(rest)
             if not last_number < number < len(self._names):
                 raise ValueError(f"the carried state has the unexpected tensor number {number}")
             name = self._names[number]
-            stop = NUMBER.size + self._forms[name].size_bytes
-            records[name] = tensor_of(rest[NUMBER.size : stop], self._forms[name], name)
+            stop = TENSOR_NUMBER.size + self._specs[name].size_bytes
+            records[name] = tensor_of(rest[TENSOR_NUMBER.size : stop], self._specs[name], name)
             rest = rest[stop:]
             last_number = number
         return records
@@ -139,20 +141,20 @@ def is_dense(tensor: torch.Tensor) -> bool:
     return tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_meta)
 
 
-def tensor_of(data: memoryview, form: Form, name: str) -> torch.Tensor:
-    if len(data) != form.size_bytes:
+def tensor_of(data: memoryview, spec: TensorSpec, name: str) -> torch.Tensor:
+    if len(data) != spec.size_bytes:
         raise ValueError(f"the carried state ends within {name}")
     octets = np.frombuffer(data, np.uint8)
-    if form.dtype == torch.bool and (octets > 1).any():
+    if spec.dtype == torch.bool and (octets > 1).any():
         raise ValueError(f"the carried {name} has values that are neither true nor false")
-    tensor = torch.empty(form.shape, dtype=form.dtype, device="cpu")
+    tensor = torch.empty(spec.shape, dtype=spec.dtype, device="cpu")
     tensor.view(-1).view(torch.uint8).numpy()[:] = octets
     return tensor
 
 
 def bytes_of(tensor: torch.Tensor) -> np.ndarray:
     values = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
-    if values.numel() <= SAMPLED:  # torch never resizes memory that numpy has seen
+    if values.numel() <= SAMPLED_VALUES:  # torch never resizes memory that numpy has seen
         values = values.clone()
     return values.as_strided([values.numel()], [1]).view(torch.uint8).numpy()
 
@@ -162,7 +164,7 @@ def _digest(tensor: torch.Tensor) -> str:
 
 
 def sample_of(tensor: torch.Tensor) -> torch.Tensor:
-    stride = max(1, tensor.numel() // SAMPLED)
+    stride = max(1, tensor.numel() // SAMPLED_VALUES)
     while stride > 1 and math.gcd(stride, tensor.numel()) > 1:  # or it would miss whole columns
         stride += 1
     return tensor.detach().reshape(-1)[::stride].to("cpu", copy=True)

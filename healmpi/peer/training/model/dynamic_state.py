@@ -18,26 +18,26 @@ from torch import nn
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.records import CHANGED, DIGEST, INHERITED, INITIAL, Record
 from healmpi.peer.training.model import serialization
-from healmpi.peer.training.model.buffer_roles import Roles
+from healmpi.peer.training.model.buffer_roles import BufferRoles
 from healmpi.peer.training.model.carried_state import bytes_of, is_dense, sample_of
 from healmpi.peer.training.model.plain_names import PlainNames, listed
 
 LOG = logging.getLogger("healmpi.peer")
 
-SMALL = 1024
+SMALL_BUFFER_VALUES = 1024
 """A buffer with more values, such as a mask, travels only once it has changed."""
 
 ZERO_POINT = "zero_point"
 """An integer buffer of torch's quantization. It follows from the ranges, so it goes with them."""
 
 
-class Unlisted:
+class DynamicState:
     """Only `pack` and `digests` may be called by another thread.
 
     - shared: the names of all buffers and extra states that are not local
     """
 
-    def __init__(self, names: PlainNames, shared: Collection[str], roles: Roles):
+    def __init__(self, names: PlainNames, shared: Collection[str], roles: BufferRoles):
         self._shared = [*shared]
         self._adopted = roles.adopted
         self._shapes = {
@@ -181,7 +181,9 @@ def _store(name: str, value: Any, names: PlainNames) -> None:
 
 def _stamp_of(value: Any) -> object:
     """What changes with a large tensor, and costs less than its digest. None for other values."""
-    if not (isinstance(value, torch.Tensor) and is_dense(value) and value.numel() > SMALL):
+    if not (
+        isinstance(value, torch.Tensor) and is_dense(value) and value.numel() > SMALL_BUFFER_VALUES
+    ):
         return None
     version = 0 if value.is_inference() else value._version
     return value.data_ptr(), version, bytes_of(sample_of(value)).tobytes()

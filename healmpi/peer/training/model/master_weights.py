@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import torch
 from torch import nn
 
-PROBES = 32
+PROBED_VALUES = 32
 """So many values narrow down the places in a flat buffer before any is compared in full."""
 
 MOST_PLACES = 8
@@ -38,7 +38,7 @@ class Place:
         return self.within(self.owner)
 
 
-class Search:
+class MasterSearch:
     """Looks for the masters of parameters among some tensors. Ask in the order of the model.
 
     claimed: places that are known to be masters of other parameters
@@ -98,7 +98,7 @@ def _starts(wanted: torch.Tensor, candidate: torch.Tensor) -> list[int]:
     rarest = int(values.abs().argmax())
     firsts = candidate[rarest : rarest + spare + 1].to(values.dtype)
     starts = (firsts == values[rarest]).nonzero().view(-1)
-    for index in range(0, len(values), max(1, len(values) // PROBES)):
+    for index in range(0, len(values), max(1, len(values) // PROBED_VALUES)):
         if len(starts) > 1:
             starts = starts[candidate[starts + index].to(values.dtype) == values[index]]
     return starts[:MOST_PLACES].tolist()

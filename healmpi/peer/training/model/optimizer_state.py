@@ -30,14 +30,14 @@ WEIGHT_KEYS = frozenset(
 )
 """Keys that mean weights. Under any other key they are known by being near the parameters."""
 
-OTHER_WORDS = ("exp_avg", "mom", "grad", "velocity", "anchor", "prox")
+NON_WEIGHT_WORDS = ("exp_avg", "mom", "grad", "velocity", "anchor", "prox")
 """Words in the keys of what must not move, but may be near the parameters."""
 
-NEAR = 0.25
+WEIGHT_RTOL = 0.25
 """Weights are at most so far from the parameters when they first appear, relative to their norm."""
 
 FEW_VALUES = 16
-NEAR_IF_FEW = 0.001
+WEIGHT_RTOL_IF_FEW = 0.001
 """The same for fewer than FEW_VALUES values, which a moment could come near by chance."""
 
 
@@ -48,7 +48,7 @@ class StateWeights:
         self._judged: set[Any] = set()
         self.keys: list[Any] = []
 
-    def judge(self, optimizer: Optimizer, missed: Mapping[int, torch.Tensor]) -> None:
+    def judge(self, optimizer: Optimizer, pending: Mapping[int, torch.Tensor]) -> None:
         """Decide on the keys that are new.
 
         - missed: by the id of a parameter, the change of it that its state may not have had
@@ -57,8 +57,8 @@ class StateWeights:
         for key in set().union(*states.values()) - self._judged:
             self._judged.add(key)
             is_of_torch = type(optimizer).__module__.startswith("torch.optim.")
-            may_be = not is_of_torch and not any(word in str(key) for word in OTHER_WORDS)
-            if key in WEIGHT_KEYS or (may_be and _is_near(states, key, missed)):
+            may_be = not is_of_torch and not any(word in str(key) for word in NON_WEIGHT_WORDS)
+            if key in WEIGHT_KEYS or (may_be and _is_near(states, key, pending)):
                 self.keys.append(key)
 
     def of(self, optimizer: Optimizer, parameter: torch.Tensor) -> Iterator[torch.Tensor]:
@@ -94,7 +94,7 @@ def _is_like(value: Any, parameter: torch.Tensor) -> bool:
 
 
 def _is_near(
-    states: dict[torch.Tensor, dict[Any, Any]], key: Any, missed: Mapping[int, torch.Tensor]
+    states: dict[torch.Tensor, dict[Any, Any]], key: Any, pending: Mapping[int, torch.Tensor]
 ) -> bool:
     count = 0
     squared_distance = 0.0
@@ -103,9 +103,9 @@ def _is_near(
         kept = part_of(state.get(key))
         if _is_like(kept, parameter):
             present = parameter.detach().float()
-            earlier = present - missed.get(id(parameter), 0.0)
+            earlier = present - pending.get(id(parameter), 0.0)
             count += parameter.numel()
             squared_distance += min(distance(kept, present), distance(kept, earlier)) ** 2
             squared_norm += float(kept.float().norm()) ** 2
-    near = NEAR if count >= FEW_VALUES else NEAR_IF_FEW
+    near = WEIGHT_RTOL if count >= FEW_VALUES else WEIGHT_RTOL_IF_FEW
     return squared_distance < near**2 * squared_norm

@@ -20,17 +20,17 @@ from torch.utils.hooks import RemovableHandle
 
 from healmpi.peer.training.model.local_shards import whole_of
 
-SAMPLE = 256
+SAMPLED_VALUES = 256
 """A trial looks at no more values."""
 
 TOLERANCE = 0.1
 """The share of a load that counts as nothing."""
 
-PROOF = 8
+SCORE_THRESHOLD = 8
 """The trials against a loop must outnumber the others by so many."""
 
-REST_STEPS = 4
-LONG_REST_STEPS = 256
+BACKOFF_STEPS = 4
+LONGEST_BACKOFF_STEPS = 256
 """The steps without a trial after one that has found nothing. They double with each vain pause."""
 
 IDLE_STEPS = 64
@@ -53,7 +53,7 @@ class _Trial:
             return float(change @ self.load / (self.load @ self.load))
 
 
-class Undoing:
+class OverwriteDetector:
     """Tries the parameters with these names in turn, and stays with one that is suspect.
 
     - name: of the present one
@@ -64,26 +64,26 @@ class Undoing:
         self.name = next(self._names, "")
         self._trial: _Trial | None = None
         self._score = 0
-        self._rest_steps = REST_STEPS  # weight_copies.py judges the first loads
-        self._rest_after_pause = REST_STEPS
+        self._backoff_steps = BACKOFF_STEPS  # weight_copies.py judges the first loads
+        self._backoff_after_pause = BACKOFF_STEPS
         self._hooks: list[RemovableHandle] = []
 
     @property
     def is_proven(self) -> bool:
-        return self._score >= PROOF
+        return self._score >= SCORE_THRESHOLD
 
     @property
     def wants_pause(self) -> bool:
         """Whether a load before the next step would spoil the trial."""
         trial = self._trial
-        return trial is not None and trial.is_undone and trial.idle_steps < REST_STEPS
+        return trial is not None and trial.is_undone and trial.idle_steps < BACKOFF_STEPS
 
     @contextlib.contextmanager
     def loading(self, name: str, tensor: torch.Tensor) -> Iterator[None]:
         """Surrounds each load into a tensor."""
         if name == self.name and self._trial is not None and self._trial.is_undone:
-            self._drop(self._rest_after(self._trial))
-        if name != self.name or self._rest_steps or self.is_proven:
+            self._drop(self._backoff_after(self._trial))
+        if name != self.name or self._backoff_steps or self.is_proven:
             yield
             return
         earlier = _sample_of(tensor)
@@ -107,13 +107,13 @@ class Undoing:
         def acquit(*_: object) -> None:
             if abs(1 + trial.share_in(_sample_of(trial.tensor) - earlier)) < TOLERANCE:
                 self._score = 0
-                self._drop(LONG_REST_STEPS)
+                self._drop(LONGEST_BACKOFF_STEPS)
 
         self._hooks.append(optimizer.register_step_post_hook(acquit))
 
     def after_step(self) -> None:
         self.remove_hooks()
-        self._rest_steps = max(0, self._rest_steps - 1)
+        self._backoff_steps = max(0, self._backoff_steps - 1)
         if (trial := self._trial) is None:
             return
         present = _sample_of(trial.tensor)
@@ -124,7 +124,7 @@ class Undoing:
         else:  # gradients may accumulate
             trial.idle_steps += 1
             if trial.idle_steps > IDLE_STEPS:
-                self._drop(self._rest_after(trial))
+                self._drop(self._backoff_after(trial))
 
     def _judge(self, trial: _Trial, present: np.ndarray) -> None:
         share = trial.share_in(present - trial.written)
@@ -136,19 +136,19 @@ class Undoing:
             self._score += 1
             self._trial = None
         else:
-            self._drop(self._rest_after(trial))
+            self._drop(self._backoff_after(trial))
 
-    def _rest_after(self, trial: _Trial) -> int:
+    def _backoff_after(self, trial: _Trial) -> int:
         if not trial.is_undone:
-            return REST_STEPS
-        self._rest_after_pause = min(2 * self._rest_after_pause, LONG_REST_STEPS)
-        return self._rest_after_pause
+            return BACKOFF_STEPS
+        self._backoff_after_pause = min(2 * self._backoff_after_pause, LONGEST_BACKOFF_STEPS)
+        return self._backoff_after_pause
 
-    def _drop(self, rest_steps: int) -> None:
+    def _drop(self, backoff_steps: int) -> None:
         self._trial = None
         self._score = max(0, self._score - 1)
         if not self._score:
-            self._rest_steps = rest_steps
+            self._backoff_steps = backoff_steps
             self.name = next(self._names)
 
     def remove_hooks(self) -> None:
@@ -165,7 +165,9 @@ def _is_torchs_for(optimizer: Optimizer, tensor: torch.Tensor) -> bool:
 
 def _sample_of(tensor: torch.Tensor) -> np.ndarray:
     """It is finite, and no tensor, which a search for masters could find."""
-    stride = math.ceil(tensor.numel() / SAMPLE) | 1  # an even one meets few columns of a matrix
+    stride = (
+        math.ceil(tensor.numel() / SAMPLED_VALUES) | 1
+    )  # an even one meets few columns of a matrix
     positions = torch.arange(0, tensor.numel(), stride, device=tensor.device)
     sample = tensor.detach().take(positions).float().nan_to_num()
     return sample.cpu().numpy().astype(np.float64)

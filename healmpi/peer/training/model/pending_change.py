@@ -12,11 +12,11 @@ import torch
 
 from healmpi.peer.training.model.blocks import Block
 
-SAMPLE = 4096
+SAMPLED_VALUES = 4096
 """A parameter with more values is judged by at most so many."""
 
 
-class Missed:
+class PendingChange:
     """The loads of one parameter since a step has last shown what becomes of them.
 
     - change: float32, of the parameter's shape; None after `keep_sample_only`
@@ -26,7 +26,9 @@ class Missed:
 
     def __init__(self, parameter: torch.Tensor):
         size = parameter.numel()
-        self._stride = math.ceil(size / SAMPLE) | 1  # an even one meets few columns of a matrix
+        self._stride = (
+            math.ceil(size / SAMPLED_VALUES) | 1
+        )  # an even one meets few columns of a matrix
         with torch.inference_mode(False):  # or they could be written in that mode only
             self._positions = torch.arange(0, size, self._stride, device=parameter.device)
             self.change: torch.Tensor | None = _zeros(parameter)
@@ -75,7 +77,7 @@ class Missed:
 
 
 def _zeros(parameter: torch.Tensor) -> torch.Tensor:
-    if parameter.is_cpu and parameter.numel() > SAMPLE:
+    if parameter.is_cpu and parameter.numel() > SAMPLED_VALUES:
         # Such pages cost nothing until they are written, and go back to the system. malloc kept 70 %.
         pages = mmap.mmap(-1, torch.float32.itemsize * parameter.numel(), flags=mmap.MAP_PRIVATE)
         return torch.frombuffer(pages, dtype=torch.float32).view(parameter.shape)

@@ -16,10 +16,10 @@ from torch import nn
 
 from healmpi.learning.local_names import local_names
 
-WRAPPED = ("_orig_mod", "_checkpoint_wrapped_module")
+WRAPPER_ATTRIBUTES = ("_orig_mod", "_checkpoint_wrapped_module")
 """The attributes in which torch.compile and activation checkpointing keep a module."""
 
-PARALLEL = (nn.DataParallel, nn.parallel.DistributedDataParallel)
+PARALLEL_WRAPPERS = (nn.DataParallel, nn.parallel.DistributedDataParallel)
 """The wrappers that keep it in `module`. Any other module may have a layer of that name."""
 
 EXTRA_STATE = "_extra_state"
@@ -136,10 +136,12 @@ def _walk(
     for key, child in [*layer._modules.items()]:
         if child is None or any(child is parent for parent in parents):
             continue
-        is_wrapped = key in WRAPPED or (key == "module" and isinstance(layer, PARALLEL))
+        is_wrapped = key in WRAPPER_ATTRIBUTES or (
+            key == "module" and isinstance(layer, PARALLEL_WRAPPERS)
+        )
         yield from _walk(child, plain if is_wrapped else f"{plain}{key}.", f"{full}{key}.", parents)
 
 
 def _without_wrappers(pattern: str) -> str:
-    words = [word for word in pattern.split(".") if word not in WRAPPED]
+    words = [word for word in pattern.split(".") if word not in WRAPPER_ATTRIBUTES]
     return ".".join(words).removeprefix("module.")

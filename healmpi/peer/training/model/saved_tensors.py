@@ -13,11 +13,11 @@ from torch import nn
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol import records
 from healmpi.peer.training.model import serialization
-from healmpi.peer.training.model.carried_state import Carried
+from healmpi.peer.training.model.carried_state import CarriedTensors
 
 SHAPE_OF = "the shape of "
-CARRIED_FORM = re.compile(r"(?P<shape>\[[0-9, ]*\]) of (?P<dtype>\w+)")
-"""The keys and values of Carried.description."""
+SPEC_PATTERN = re.compile(r"(?P<shape>\[[0-9, ]*\]) of (?P<dtype>\w+)")
+"""The keys and values of CarriedTensors.description."""
 
 
 class SavedTensors(nn.Module):
@@ -44,7 +44,7 @@ class SavedTensors(nn.Module):
             for name, (start, stop, shape) in places.items()
         }
         blanks = _carried_blanks(description)
-        self._tensors |= Carried(buffers=blanks, frozen={}).records(carried)
+        self._tensors |= CarriedTensors(buffers=blanks, frozen={}).records(carried)
         named, _ = records.split(carried)
         for name, record in named.items():
             if record.kind != records.DIGEST:
@@ -73,7 +73,7 @@ def _carried_blanks(description: Mapping[str, str]) -> dict[str, torch.Tensor]:
     """Tensors without memory that have the shapes and dtypes of the carried ones."""
     blanks = {}
     for key, text in description.items():
-        if key.startswith(SHAPE_OF) and (form := CARRIED_FORM.fullmatch(text)):
+        if key.startswith(SHAPE_OF) and (form := SPEC_PATTERN.fullmatch(text)):
             name = key.removeprefix(SHAPE_OF)
             try:
                 dtype = vars(torch)[form["dtype"]]

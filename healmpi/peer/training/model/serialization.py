@@ -13,7 +13,7 @@ from typing import Any
 import torch
 
 from healmpi.files.nesting import parse_json
-from healmpi.peer.training.model.carried_state import Form, bytes_of, is_dense, tensor_of
+from healmpi.peer.training.model.carried_state import TensorSpec, bytes_of, is_dense, tensor_of
 from healmpi.peer.training.model.local_shards import is_dtensor
 
 SCALARS = (type(None), bool, int, float, str)
@@ -65,5 +65,5 @@ def _built(description: Any, stream: io.BytesIO) -> Any:
     dtype = vars(torch).get(kind)
     if not isinstance(dtype, torch.dtype) or kind.startswith(("qint", "quint")):
         raise TypeError(kind)
-    form = Form(torch.Size(content), dtype)
-    return tensor_of(memoryview(stream.read(form.size_bytes)), form, kind).clone()
+    spec = TensorSpec(torch.Size(content), dtype)
+    return tensor_of(memoryview(stream.read(spec.size_bytes)), spec, kind).clone()

@@ -22,8 +22,8 @@ SAMPLED_TENSORS = 32
 """The tensors are spread evenly from the first to the last. Each costs a step some microseconds."""
 
 RECENT_STEPS = 16
-LEEWAY = 2
-"""Weights count as trained within LEEWAY times the longest of the RECENT_STEPS.
+STEP_LENGTH_FACTOR = 2
+"""Weights count as trained within STEP_LENGTH_FACTOR times the longest of the RECENT_STEPS.
 
 A loop may end after its optimizer's step and before the peer's, or clamp its weights after both.
 """
@@ -65,7 +65,7 @@ class TrainedWeights:
         longest = max(filter(math.isfinite, lengths), default=0.0)
         # Values that are not finite pass, since the peer has its own cure for those.
         distance = _distance(self._last, self._sample())
-        return distance <= LEEWAY * longest or not math.isfinite(distance)
+        return distance <= STEP_LENGTH_FACTOR * longest or not math.isfinite(distance)
 
     def _sample(self) -> Sample:
         parameters = self._model.names().parameters

@@ -18,10 +18,17 @@ from torch.utils.hooks import RemovableHandle
 from healmpi.peer.training.model.local_shards import whole_of
 from healmpi.peer.training.model.step_hook import STEP_HOOK
 
-RAMP_STEPS = 20
-"""Step n has n / RAMP_STEPS of the rate. With 10 the loss still rises, and 50 delay the learning."""
+WARMUP_STEPS = 20
+"""Step n has n / WARMUP_STEPS of the rate. With 10 the loss still rises, and 50 delay the learning."""
 
-ADAPTIVE = (optim.Adam, optim.AdamW, optim.Adamax, optim.NAdam, optim.SparseAdam, optim.RMSprop)
+ADAPTIVE_OPTIMIZERS = (
+    optim.Adam,
+    optim.AdamW,
+    optim.Adamax,
+    optim.NAdam,
+    optim.SparseAdam,
+    optim.RMSprop,
+)
 """Of other classes we cannot tell whether they are fresh: a wrapper's state may always be empty."""
 
 
@@ -33,7 +40,7 @@ class _Lowered(NamedTuple):
     lower_rate: float | torch.Tensor
 
 
-class Ramp:
+class Warmup:
     """Eases in the first optimizer that steps each of these parameters, until `close`.
 
     It depends only on the optimizer's count of steps, so the ranks of a site have the same rates.
@@ -58,7 +65,7 @@ class Ramp:
         if not self._is_rising[optimizer]:
             return
         self.after_step()  # the last step may have raised, or a subclass calls `super().step()`
-        factor = (_steps_of(optimizer) + 1) / RAMP_STEPS
+        factor = (_steps_of(optimizer) + 1) / WARMUP_STEPS
         if factor < 1:
             self._lower_rates(optimizer, factor)
         else:
@@ -73,7 +80,7 @@ class Ramp:
 
     def _admit(self, optimizer: optim.Optimizer) -> bool:
         """Returns whether it needs the ramp. A loop that renews its optimizer gets only one."""
-        if not isinstance(optimizer, ADAPTIVE):
+        if not isinstance(optimizer, ADAPTIVE_OPTIMIZERS):
             return False
         parameters = {tensor for group in optimizer.param_groups for tensor in group["params"]}
         if self._without_optimizer.isdisjoint(parameters):
@@ -102,5 +109,5 @@ class Ramp:
 
 def _steps_of(optimizer: optim.Optimizer) -> int:
     """Without those that a GradScaler has skipped. A subclass that does not count is not fresh."""
-    counts = [int(state.get("step", RAMP_STEPS)) for state in optimizer.state.values() if state]
+    counts = [int(state.get("step", WARMUP_STEPS)) for state in optimizer.state.values() if state]
     return max(counts, default=0)

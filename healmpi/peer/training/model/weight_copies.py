@@ -28,45 +28,45 @@ from torch.optim import Optimizer
 from healmpi.peer.training.model.blocks import Block
 from healmpi.peer.training.model.local_shards import part_of
 from healmpi.peer.training.model.master_weights import (
+    MasterSearch,
     Place,
-    Search,
     is_ordinary,
     living_tensors,
     memory_of,
 )
 from healmpi.peer.training.model.optimizer_state import StateWeights, distance
-from healmpi.peer.training.model.overwrite_detector import Undoing
-from healmpi.peer.training.model.pending_change import Missed
+from healmpi.peer.training.model.overwrite_detector import OverwriteDetector
+from healmpi.peer.training.model.pending_change import PendingChange
 from healmpi.peer.training.model.step_hook import STEP_HOOK, stepping_optimizers
 
 LOG = logging.getLogger("healmpi.peer")
 
-TRIALS = 4
+SEARCH_STEPS = 4
 """A parameter has no master if none shows in so many steps that follow a load."""
 
-TRIALS_IF_OVERWRITTEN = 16
+SEARCH_STEPS_IF_OVERWRITTEN = 16
 """The search for the master of an overwritten parameter ends after so many steps."""
 
 IDLE_STEPS = 16
 """Loads that so many steps have left alone are kept only if the process may have a copy of the
 parameter. That is looked at once in so many steps."""
 
-IDLE_LOOKS = 3
+IDLE_SCANS = 3
 """They stay if so many looks have seen what may be a copy."""
 
 MOST_SCANS = 8
 """Largest number of searches among all tensors of the process."""
 
-UNDONE = 0.05
+UNDO_TOLERANCE = 0.05
 """A step has undone a load if it takes all of it back, give or take this share."""
 
-SHORT = 0.5
+RESIDUAL_SHARE = 0.5
 """What is left of such a step is shorter than this share of the load, and of the values' spread."""
 
-DOUBTS = 2
+WARN_AFTER_SUSPECT_STEPS = 2
 """After so many doubtful steps the user is told. Nothing is changed on a doubt."""
 
-TELLING_VALUES = 4
+LEAST_SUSPECT_VALUES = 4
 """A parameter with fewer values raises no doubt, since other tensors have them by chance."""
 
 OVERWRITTEN = (
@@ -96,7 +96,7 @@ Tensors = Mapping[str, torch.Tensor]
 
 
 @dataclass(frozen=True, slots=True)
-class _Sighting:
+class _Candidate:
     """A place of no optimizer that has looked like a master, and the sum of its values then."""
 
     owner: weakref.ref[torch.Tensor]
@@ -104,8 +104,8 @@ class _Sighting:
     total: float
 
     @staticmethod
-    def of(place: Place) -> _Sighting:
-        return _Sighting(weakref.ref(place.owner), place.start, float(place.values.double().sum()))
+    def of(place: Place) -> _Candidate:
+        return _Candidate(weakref.ref(place.owner), place.start, float(place.values.double().sum()))
 
     def is_at(self, place: Place) -> bool:
         """A long tensor may have each value of a small parameter somewhere, so the start counts."""
@@ -126,26 +126,26 @@ class _Weight:
     name: str
     tensor: torch.Tensor
     master: Place | None = None
-    missed: Missed | None = None
+    pending: PendingChange | None = None
     idle_steps: int = 0
     trials: int = 0
     is_plain: bool = False
     is_overwritten: bool = False
-    sightings: list[_Sighting] = field(default_factory=list)
+    candidates: list[_Candidate] = field(default_factory=list)
 
     @property
-    def missed_change(self) -> torch.Tensor | None:
-        missed = self.missed  # `before_step` asks from any thread
-        return None if missed is None else missed.change
+    def pending_change(self) -> torch.Tensor | None:
+        pending = self.pending  # `before_step` asks from any thread
+        return None if pending is None else pending.change
 
     def follow(self, tensor: torch.Tensor) -> None:
         """The loop may have replaced the parameter, or moved it to another device."""
         self.tensor = tensor
-        if self.missed is not None:
-            self.missed.follow(tensor)
+        if self.pending is not None:
+            self.pending.follow(tensor)
 
     def forget_loads(self) -> None:
-        self.missed = None
+        self.pending = None
         self.idle_steps = 0
 
     def take_as_master(self, places: list[Place]) -> None:
@@ -157,13 +157,13 @@ class _Weight:
 
     def awaits_load(self) -> bool:
         """Whether it is still open what a step does to its loads, and it has none now."""
-        return self.missed is None and self.master is None and not self.is_plain
+        return self.pending is None and self.master is None and not self.is_plain
 
     def has_gone_back(self) -> bool:
-        return self.missed is not None and self.missed.has_gone_back(self.tensor)
+        return self.pending is not None and self.pending.has_gone_back(self.tensor)
 
 
-class OwnWeights:
+class WeightCopies:
     """Follows the trained parameters of one model, from its first load until `close`."""
 
     def __init__(self, trained: Tensors):
@@ -171,7 +171,7 @@ class OwnWeights:
             _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
         ]
         self._by_name = {weight.name: weight for weight in self._weights}
-        self.undoing = Undoing(self._by_name)
+        self.detector = OverwriteDetector(self._by_name)
         self._seen = weakref.WeakSet[Optimizer]()
         # The optimizers that have made their first step, in any thread, with the thread's id.
         self._arrivals = deque[tuple[weakref.ref[Optimizer], StateWeights, int]]()
@@ -186,10 +186,10 @@ class OwnWeights:
 
     def close(self) -> None:
         STEP_HOOK.remove(self)
-        self.undoing.remove_hooks()
+        self.detector.remove_hooks()
         self._has_started = True
         for weight in self._weights:
-            if weight.is_overwritten and weight.missed is not None:
+            if weight.is_overwritten and weight.pending is not None:
                 self._warn(OVERWRITTEN, weight)
 
     # Loads
@@ -226,10 +226,10 @@ class OwnWeights:
             for kept in self._copies_of(weight):
                 _move(block.of(kept), change, instead=block.of(weight.tensor))
             return
-        if weight.missed is None:
-            weight.missed = Missed(weight.tensor)
+        if weight.pending is None:
+            weight.pending = PendingChange(weight.tensor)
         change.nan_to_num_(nan=0.0, posinf=0.0, neginf=0.0)
-        weight.missed.add(weight.tensor, block, change)
+        weight.pending.add(weight.tensor, block, change)
         if self._is_in_first_load:
             self._has_jumped = True
 
@@ -245,7 +245,7 @@ class OwnWeights:
 
     def before_step(self, optimizer: Optimizer) -> None:
         """Note an optimizer's first step. Any thread may call this, for any model's optimizer."""
-        self.undoing.before_step(optimizer)
+        self.detector.before_step(optimizer)
         if optimizer in self._seen:
             return
         for stepping in (optimizer, *stepping_optimizers()):
@@ -261,15 +261,15 @@ class OwnWeights:
         behind = [
             (weight.tensor, change)
             for weight in self._weights
-            if id(weight.tensor) in own_ids and (change := weight.missed_change) is not None
+            if id(weight.tensor) in own_ids and (change := weight.pending_change) is not None
         ]
         if not behind:
             return
-        state.judge(optimizer, {id(tensor): missed for tensor, missed in behind})
-        for tensor, missed in behind:
+        state.judge(optimizer, {id(tensor): pending for tensor, pending in behind})
+        for tensor, pending in behind:
             for kept in state.of(optimizer, tensor):
-                if distance(kept, tensor.detach() - missed) < distance(kept, tensor):
-                    _move(Place(tensor, 0, tensor.shape).within(kept), missed, instead=tensor)
+                if distance(kept, tensor.detach() - pending) < distance(kept, tensor):
+                    _move(Place(tensor, 0, tensor.shape).within(kept), pending, instead=tensor)
 
     def _admit_optimizers(self) -> None:
         own_ids = {id(weight.tensor) for weight in self._weights}
@@ -298,9 +298,9 @@ class OwnWeights:
     def after_step(self, tensors: Callable[[], Tensors]) -> None:
         """Repair what the step has undone. tensors: returns the model's present ones."""
         self._repair_step(tensors)
-        self.undoing.after_step()
-        if self.undoing.is_proven:
-            self._warn(KEEPS_UNDOING, self._by_name[self.undoing.name])
+        self.detector.after_step()
+        if self.detector.is_proven:
+            self._warn(KEEPS_UNDOING, self._by_name[self.detector.name])
 
     def _repair_step(self, tensors: Callable[[], Tensors]) -> None:
         self._steps += 1
@@ -309,7 +309,7 @@ class OwnWeights:
         if is_new:
             self._admit_optimizers()
             self._judge_states()
-        if not is_new and all(weight.missed is None for weight in self._weights):
+        if not is_new and all(weight.pending is None for weight in self._weights):
             return
         present = tensors()
         optimized = {memory_of(tensor) for tensor in self._optimized()}
@@ -318,10 +318,10 @@ class OwnWeights:
         for weight in self._weights:
             weight.follow(present[weight.name])
             if memory_of(weight.tensor) in optimized:
-                _acquit(weight)
-            elif weight.missed is None:
+                _mark_plain(weight)
+            elif weight.pending is None:
                 continue
-            elif weight.missed.is_as_written(weight.tensor):
+            elif weight.pending.is_as_written(weight.tensor):
                 weight.idle_steps += 1
                 idle.append(weight)
             else:
@@ -334,7 +334,7 @@ class OwnWeights:
             self._examine(changed)
             for weight in changed:
                 self._repair(weight)
-        if changed or all(weight.missed is None for weight in self._weights):
+        if changed or all(weight.pending is None for weight in self._weights):
             self._has_jumped = False
 
     def _free_memory(self, idle: list[_Weight]) -> None:
@@ -342,16 +342,16 @@ class OwnWeights:
         due = [
             weight
             for weight in idle
-            if 1 <= weight.idle_steps // IDLE_STEPS <= IDLE_LOOKS
-            and weight.missed_change is not None
+            if 1 <= weight.idle_steps // IDLE_STEPS <= IDLE_SCANS
+            and weight.pending_change is not None
             and not weight.is_overwritten
         ]
         if not due:
             return
         search = _search_among(self._living_tensors())
         for weight in due:
-            if weight.missed is not None and not search.has_room_for(weight.tensor):
-                weight.missed.keep_sample_only()
+            if weight.pending is not None and not search.has_room_for(weight.tensor):
+                weight.pending.keep_sample_only()
 
     def _living_tensors(self) -> list[torch.Tensor]:
         padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
@@ -373,9 +373,9 @@ class OwnWeights:
         if self._has_jumped:
             for dtype in {weight.tensor.dtype for weight in unexplained}:
                 if _have_undone([weight for weight in unexplained if weight.tensor.dtype == dtype]):
-                    self._convict(dtype)
+                    self._mark_overwritten(dtype)
 
-    def _convict(self, dtype: torch.dtype) -> None:
+    def _mark_overwritten(self, dtype: torch.dtype) -> None:
         """A loop treats its parameters of one type alike, also those that the load did not change."""
         for weight in self._weights:
             if weight.tensor.dtype == dtype and not weight.is_plain and weight.master is None:
@@ -400,49 +400,49 @@ class OwnWeights:
             places = search.places_of(weight.tensor)
             # A copy that was taken from the model has no more digits than the model.
             places = [place for place in places if distance(place.values, weight.tensor) > 0]
-            if self._compare_sightings(weight, places):
+            if self._compare_candidates(weight, places):
                 doubted.append(weight)
         if doubted:
             self._doubts += 1
-            if self._doubts == DOUBTS:
+            if self._doubts == WARN_AFTER_SUSPECT_STEPS:
                 self._warn(MAY_BE_OVERWRITTEN, doubted[0])
 
-    def _compare_sightings(self, weight: _Weight, places: list[Place]) -> bool:
+    def _compare_candidates(self, weight: _Weight, places: list[Place]) -> bool:
         """Returns whether the step raises a doubt."""
-        earlier = weight.sightings
-        weight.sightings = [_Sighting.of(place) for place in places]
-        totals = {sighting.total for sighting in earlier}
-        changed = [place for place in places if _Sighting.of(place).total not in totals]
+        earlier = weight.candidates
+        weight.candidates = [_Candidate.of(place) for place in places]
+        totals = {candidate.total for candidate in earlier}
+        changed = [place for place in places if _Candidate.of(place).total not in totals]
         lasting = [place for place in changed if any(seen.is_at(place) for seen in earlier)]
-        is_telling = bool(earlier and changed) and weight.tensor.numel() >= TELLING_VALUES
+        is_telling = bool(earlier and changed) and weight.tensor.numel() >= LEAST_SUSPECT_VALUES
         if lasting:
             weight.take_as_master(lasting)
             return False
         return is_telling and not weight.is_overwritten and weight.has_gone_back()
 
     def _repair(self, weight: _Weight) -> None:
-        missed = weight.missed
-        assert missed is not None
+        pending = weight.pending
+        assert pending is not None
         parameter = weight.tensor.detach()
-        if missed.change is None:
+        if pending.change is None:
             if weight.is_overwritten and weight.has_gone_back():
                 self._warn(OVERWRITTEN_LATE, weight)
             weight.forget_loads()
         elif weight.master is not None:
             if weight.has_gone_back():
                 for kept in self._copies_of(weight):
-                    _move(kept, missed.change, instead=parameter)
+                    _move(kept, pending.change, instead=parameter)
                 parameter.copy_(weight.master.values)
             weight.is_overwritten = False
             weight.forget_loads()
         elif weight.is_overwritten and weight.has_gone_back():
-            parameter.copy_(parameter + missed.change)
-            missed.written = missed.sample_of(parameter)
-        elif weight.is_overwritten or weight.trials < TRIALS:
+            parameter.copy_(parameter + pending.change)
+            pending.written = pending.sample_of(parameter)
+        elif weight.is_overwritten or weight.trials < SEARCH_STEPS:
             weight.forget_loads()
         else:
-            _acquit(weight)
-        if weight.is_overwritten and weight.trials >= TRIALS_IF_OVERWRITTEN:
+            _mark_plain(weight)
+        if weight.is_overwritten and weight.trials >= SEARCH_STEPS_IF_OVERWRITTEN:
             self._warn(OVERWRITTEN, weight)
 
     def _warn(self, message: str, weight: _Weight) -> None:
@@ -451,18 +451,18 @@ class OwnWeights:
             LOG.warning(message, weight.name)
 
 
-def _search_among(tensors: list[torch.Tensor]) -> Search:
+def _search_among(tensors: list[torch.Tensor]) -> MasterSearch:
     """It leaves out the models of this process, their loads, and the masters of other parameters."""
-    models = [listener for listener in STEP_HOOK.listeners() if isinstance(listener, OwnWeights)]
+    models = [listener for listener in STEP_HOOK.listeners() if isinstance(listener, WeightCopies)]
     weights = [weight for model in models for weight in model._weights]
     known = {memory_of(weight.tensor) for weight in weights}
-    for missed in filter(None, [weight.missed for weight in weights]):
-        known.update(map(memory_of, missed.tensors()))
+    for pending in filter(None, [weight.pending for weight in weights]):
+        known.update(map(memory_of, pending.tensors()))
     candidates = [
         tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in known
     ]
     masters = [weight.master for weight in weights]
-    return Search(candidates, claimed=filter(None, masters))
+    return MasterSearch(candidates, claimed=filter(None, masters))
 
 
 def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
@@ -475,7 +475,7 @@ def _is_narrow(tensor: torch.Tensor) -> bool:
     return tensor.itemsize < torch.float32.itemsize
 
 
-def _acquit(weight: _Weight) -> None:
+def _mark_plain(weight: _Weight) -> None:
     weight.is_plain = True
     weight.is_overwritten = False
     weight.forget_loads()
@@ -483,7 +483,9 @@ def _acquit(weight: _Weight) -> None:
 
 def _is_due(trials: int) -> bool:
     """A search may read all masters for each parameter, so searches get rarer."""
-    return trials <= TRIALS or (trials <= TRIALS_IF_OVERWRITTEN and trials.bit_count() == 1)
+    return trials <= SEARCH_STEPS or (
+        trials <= SEARCH_STEPS_IF_OVERWRITTEN and trials.bit_count() == 1
+    )
 
 
 def _move(values: torch.Tensor, change: torch.Tensor, instead: torch.Tensor) -> None:
@@ -502,15 +504,18 @@ def _have_undone(weights: list[_Weight]) -> bool:
     squared_step = 0.0
     squared_spread = 0.0
     for weight in weights:
-        missed = weight.missed
-        assert missed is not None
-        start = missed.written - missed.sampled
-        step = missed.sample_of(weight.tensor) - start
-        along += float((step * missed.sampled).sum())
-        squared_load += float(missed.sampled.square().sum())
+        pending = weight.pending
+        assert pending is not None
+        start = pending.written - pending.sampled
+        step = pending.sample_of(weight.tensor) - start
+        along += float((step * pending.sampled).sum())
+        squared_load += float(pending.sampled.square().sum())
         squared_step += float(step.square().sum())
         squared_spread += float((start - start.mean()).square().sum())
-    is_back = abs(along) < UNDONE * squared_load and squared_step < SHORT**2 * squared_load
+    is_back = (
+        abs(along) < UNDO_TOLERANCE * squared_load
+        and squared_step < RESIDUAL_SHARE**2 * squared_load
+    )
     if squared_spread == 0:  # values that are all equal have no pattern to recognize
-        return is_back and any(weight.sightings for weight in weights)
-    return is_back and squared_step < SHORT**2 * squared_spread
+        return is_back and any(weight.candidates for weight in weights)
+    return is_back and squared_step < RESIDUAL_SHARE**2 * squared_spread

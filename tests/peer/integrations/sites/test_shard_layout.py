@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from healmpi.peer.integrations.sites.shard_layout import Holding, Stripe
+from healmpi.peer.integrations.sites.shard_layout import ShardLayout, Stripe
 
 SHAPES = st.lists(st.lists(st.integers(1, 5), min_size=1, max_size=3), min_size=1, max_size=4)
 
@@ -26,7 +26,7 @@ def test_a_rank_gets_the_values_of_a_span_that_torch_chunk_gives_it(shapes, coun
             for chunk in flat.view(shape).chunk(count, dimension)[rank : rank + 1]:
                 own += chunk.flatten().tolist()
             stripes.append(Stripe.of_chunk(shape, dimension, rank, count))
-        holding = Holding(stripes)
+        holding = ShardLayout(stripes)
         part = holding.take(vector[start:stop], start)
         assert part.tolist() == [value for value in own if start <= value < stop]
         assert part.tolist() == own[slice(*holding.own_span((start, stop)))]

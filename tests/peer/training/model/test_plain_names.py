@@ -7,7 +7,7 @@ from torch import distributed, nn
 from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
 from torch.nn.parallel import DistributedDataParallel
 
-from healmpi.peer.training.model.borrowed import BorrowedModel, Watch
+from healmpi.peer.training.model.borrowed import BorrowedModel, ChangeDetector
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
@@ -110,10 +110,10 @@ def test_a_pattern_that_matches_under_no_spelling_is_refused():
 
 def test_a_wrapper_hides_no_buffer_from_the_watch_of_a_private_peer():
     with pytest.raises(UsageError, match=r"add '1\.\*' to model\.local"):
-        Watch(BorrowedModel(nn.DataParallel(network())), everything=False)
+        ChangeDetector(BorrowedModel(nn.DataParallel(network())), everything=False)
     net = nn.Linear(1, 1)
     net.register_buffer("mean", torch.zeros(1))
-    watch = Watch(BorrowedModel(nn.DataParallel(net)), everything=False)
+    watch = ChangeDetector(BorrowedModel(nn.DataParallel(net)), everything=False)
     net.mean += 1
     with pytest.raises(UsageError, match="mean has changed without noise"):
         watch.check()

@@ -188,7 +188,7 @@ def test_a_master_that_waits_many_steps_keeps_the_load_or_the_user_is_told(is_fo
 
 
 def test_a_load_of_one_value_of_a_large_parameter_reaches_its_master():
-    net = nn.Embedding(pending_change.SAMPLE, 10)
+    net = nn.Embedding(pending_change.SAMPLED_VALUES, 10)
     master = net.weight.detach().clone()
     first = float(master[0, 1])
     optimizer = torch.optim.SGD([master])

@@ -33,7 +33,7 @@ def _loads(request, monkeypatch):
 
     monkeypatch.setattr(BorrowedModel, "load", load_in_spans)
     monkeypatch.setattr(blocks, "MOST_VALUES", 7)
-    monkeypatch.setattr(pending_change, "SAMPLE", 16)
+    monkeypatch.setattr(pending_change, "SAMPLED_VALUES", 16)
 
 
 def network(dtype, seed=0):
