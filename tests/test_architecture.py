@@ -33,7 +33,7 @@ COMPUTED_IMPORTS = {
 }
 """Files that import modules whose names they compute, which the graph cannot show."""
 
-# Modules of healmpi/results that the analysis package uses.
+# Modules of healmpi that the analysis package uses.
 SHARED = {
     f"healmpi.results.{name}"
     for name in (
@@ -48,7 +48,7 @@ SHARED = {
         "peer_log",
         "peer_events",
     )
-}
+} | {"healmpi.files.atomic", "healmpi.files.locks"}
 
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
@@ -60,6 +60,7 @@ ALLOWED_IMPORTERS = {
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "datasets/other_formats/advice.py"),
     "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
+    "fcntl": ("files/locks.py",),
     "zmq": ("transport/tcp/",),
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip
@@ -196,18 +197,18 @@ def test_protocol_code_imports_no_io_clock_torch_or_mpi():
 
 
 def test_analysis_imports_nothing_of_healmpi():
-    """Its results.py loads the shared modules by their path, and names them for mypy."""
+    """Its results.py and files.py load the shared modules by path, and name them for mypy."""
     assert_none(
         f"{path} imports {name}"
         for path in ALL_FILES
-        if path.parts[0] == "analysis" and path.parts[2:] != ("results.py",)
+        if path.parts[0] == "analysis" and path.parts[2:] not in (("results.py",), ("files.py",))
         for name in imports_of(path)
         if name.split(".")[0] == "healmpi"
     )
 
 
 def test_modules_that_the_analysis_uses_import_only_each_other():
-    allowed = SHARED | {"healmpi.results"}
+    allowed = SHARED | {"healmpi.results", "healmpi.files"}
     for module in SHARED:
         found = imports_of(Path(module.replace(".", "/") + ".py"))
         assert {name for name in found if name.startswith("healmpi")} <= allowed, module

@@ -363,18 +363,16 @@ def _write(path: Path, content: bytes, *, keep: bool = False) -> None:
     also create the folder, if its parent exists.
     """
     from healmpi_analysis.errors import AnalysisError
+    from healmpi_analysis.files import atomic
 
-    target = path.with_name(f".{path.name}.new") if keep else path
     try:
         if keep:
             path.parent.mkdir(exist_ok=True)
-        target.write_bytes(content)
-        if keep:
-            target.replace(path)
+            with atomic.replacing(path, path.with_name(f".{path.name}.new")) as temporary:
+                temporary.write_bytes(content)
+        else:
+            path.write_bytes(content)
     except OSError as error:
-        if keep:
-            with contextlib.suppress(OSError):
-                target.unlink()
         raise AnalysisError(f"{path} cannot be written ({error.strerror})") from None
 
 

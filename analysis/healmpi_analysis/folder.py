@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.files import atomic
 
 _UNFINISHED = ".unfinished-"
 
@@ -134,9 +135,8 @@ class Folder:
     # The manifest.
 
     def _write_manifest(self, names: list[str]) -> None:
-        new = self._new / self._manifest
-        new.write_text("\n".join(names) + "\n", encoding="utf-8", errors="surrogateescape")
-        os.replace(new, self.out / self._manifest)
+        with atomic.replacing(self.out / self._manifest, self._new / self._manifest) as new:
+            new.write_text("\n".join(names) + "\n", encoding="utf-8", errors="surrogateescape")
 
     def _listed(self) -> set[str]:
         path, text = self.out / self._manifest, ""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from healmpi.bench import pattern
 from healmpi.bench.simgrid import Trace
-from healmpi.results.folder import write_whole
+from healmpi.files.atomic import write_whole
 from healmpi.settings import UsageError, plural
 
 PLATFORMS, PLATFORM_HOSTS = ("ethernet.xml", "fat-tree.xml"), 4096

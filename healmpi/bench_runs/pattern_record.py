@@ -18,9 +18,9 @@ from healmpi.clocks.lockstep.host import LockstepHost
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
 from healmpi.engine.guard import RunFailed
+from healmpi.files.atomic import write_whole
 from healmpi.messages import GROUP_REDUCTION
 from healmpi.results import final_models, info, preflight
-from healmpi.results.folder import write_whole
 from healmpi.results.schema import ResultsError
 from healmpi.runs import process
 from healmpi.runs.preparation import prepare

@@ -141,9 +141,9 @@ def _whole(path: Path) -> tuple[LedgerFolder, Verified]:
 
 
 def _export(options: argparse.Namespace) -> int:
+    from healmpi.files.atomic import write_whole
     from healmpi.ledger.blocks import text_of
     from healmpi.ledger.verify import exported
-    from healmpi.results.folder import write_whole
 
     out = options.out
     if out.suffix != ".car" or out.is_dir() or not out.parent.is_dir():

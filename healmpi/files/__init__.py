@@ -1,1 +1,8 @@
-"""Safe ways to read, lock and replace files."""
+"""Safe ways to read, lock and replace files.
+
+    atomic   replaces a file, so that readers see all of the old contents or all of the new
+    locks    advisory locks between processes
+    nesting  refuses input that is nested too deeply to parse
+
+The analysis loads this folder as `healmpi_analysis.files`, so it imports nothing of healmpi.
+"""

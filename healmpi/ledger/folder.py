@@ -23,6 +23,7 @@ from typing import BinaryIO
 
 import numpy as np
 
+from healmpi.files.atomic import replacing
 from healmpi.ledger import blocks
 from healmpi.ledger.blocks import CID_BYTES, Cid, Damaged, is_cid, list_of, or_none
 from healmpi.ledger.open_files import OpenFiles
@@ -226,9 +227,9 @@ class LedgerFolder:
 
     def store_proof(self, cid: Cid, data: bytes, finder: int) -> None:
         """Write a proof. Nodes of several ranks can write the same one. Raises OSError."""
-        temporary = self.proof_path(cid).with_suffix(f".car.{finder}")
-        temporary.write_bytes(data)
-        temporary.replace(self.proof_path(cid))
+        path = self.proof_path(cid)
+        with replacing(path, path.with_suffix(f".car.{finder}")) as temporary:
+            temporary.write_bytes(data)
 
     # The root.
 

@@ -23,14 +23,13 @@
     bench_file      files of `healmpi bench`
     peer_log        the log of a healmpi.Peer, which peer_log_writer writes
     peer_events     the kinds of events in that log
-    whole_files     writes a file completely or not at all
     commit          finds the git commit of the source
 
 Only this package imports h5py. It imports neither torch nor MPI.
 
 The analysis loads this folder as `healmpi_analysis.results`, so that it can read results where
 healmpi is not installed. It uses `scores`, `commit`, `peer_log`, `peer_events` and the first five
-modules. These use relative imports and import nothing else from healmpi.
+modules. These use relative imports and import nothing else from healmpi but `files`.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from typing import Any
 import h5py
 import numpy as np
 
-from healmpi.results.folder import write_whole
+from healmpi.files.atomic import write_whole
 from healmpi.results.integrity import damage_of, plain_objects, root_text, storable
 from healmpi.results.reader import open_unchecked
 from healmpi.results.schema import ResultsError

@@ -21,24 +21,25 @@ Only the analysis, which writes nothing here, follows links to parts.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import shutil
 import socket
 import stat
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from healmpi.files import locks
 from healmpi.results.parts import OWN_FILE, is_locked, part_files
 from healmpi.results.schema import PART_FILES
-from healmpi.results.whole_files import write_whole as write_whole
 from healmpi.settings import UsageError
 
 LONGEST_WAIT_S = 60.0
 """Longest wait for another run to create or delete its folder. That takes milliseconds."""
+
+PROBE_WAIT_S = 0.15
+"""Wait for the lock of a run, whose holder may only be checking whether a run is active."""
 
 _SUFFIX = ".parts"
 _CONVERTED = "converted"
@@ -222,9 +223,10 @@ class PartsFolder:
 
     def refuse_running(self) -> None:
         """Raise UsageError if a run is writing to the folder."""
-        # OSError: there is no lock file, so no run is writing, or the file system has no locks.
+        # OSError: there is no lock file, so no run is writing.
         with contextlib.suppress(OSError), self._open_lock(os.O_RDONLY) as lock:
-            self._lock(lock, fcntl.LOCK_SH)
+            if not locks.acquire(lock.fileno(), locks.Kind.SHARED):
+                raise self._in_use(lock)
 
     def hold(self, force: bool = False) -> IO[str]:
         """Lock the folder until the returned file is closed or this process ends.
@@ -239,8 +241,8 @@ class PartsFolder:
             if force and os.path.lexists(self.lock) and not _is_own_file(self.lock.lstat()):
                 _delete(self.lock)
             lock = undo.enter_context(self._open_lock(os.O_RDWR | os.O_CREAT))
-            with contextlib.suppress(OSError):  # a file system without locks
-                self._lock(lock, fcntl.LOCK_EX)
+            if not locks.acquire(lock.fileno(), wait_s=PROBE_WAIT_S):
+                raise self._in_use(lock)
             lock.truncate(0)
             lock.write(f"pid {os.getpid()} on {socket.gethostname()}")
             lock.flush()
@@ -255,20 +257,8 @@ class PartsFolder:
             raise OSError(f"{self.lock} is not a regular file, or has several hard links")
         return os.fdopen(number, "r+" if flags & os.O_RDWR else "r")
 
-    def _lock(self, lock: IO[str], how: int) -> None:
-        """Take the lock.
-
-        Raises UsageError if another process holds it, and OSError on file systems without locks.
-        """
-        for last in (False, False, False, True):
-            try:
-                return fcntl.flock(lock, how | fcntl.LOCK_NB)
-            except BlockingIOError:
-                if last or how == fcntl.LOCK_SH:
-                    raise UsageError(
-                        "OUT.h5", str(self.out), f"a run is writing there ({lock.read()})"
-                    ) from None
-            time.sleep(0.05)  # the holder may only be checking whether a run is active
+    def _in_use(self, lock: IO[str]) -> UsageError:
+        return UsageError("OUT.h5", str(self.out), f"a run is writing there ({lock.read()})")
 
 
 @contextlib.contextmanager
@@ -278,23 +268,12 @@ def alone_in(folder: Path, out: Path) -> Iterator[None]:
     Raises UsageError about OUT if another process holds it for longer than LONGEST_WAIT_S.
     """
     with contextlib.ExitStack() as undo:
-        with contextlib.suppress(OSError):  # a file system without locks
+        with contextlib.suppress(OSError):  # a folder that cannot be read is not locked
             place = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
             undo.callback(os.close, place)
-            if not _wait_for(place):
+            if not locks.acquire(place, wait_s=LONGEST_WAIT_S):
                 raise refusal(out, f"{folder} is locked by another process")
         yield
-
-
-def _wait_for(place: int) -> bool:
-    """Whether the open folder `place` could be locked in time. Raises OSError without locks."""
-    deadline = time.monotonic() + LONGEST_WAIT_S
-    while time.monotonic() <= deadline:
-        with contextlib.suppress(BlockingIOError):
-            fcntl.flock(place, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return True
-        time.sleep(0.01)
-    return False
 
 
 def _is_own_file(found: os.stat_result) -> bool:

@@ -21,6 +21,7 @@ import h5py
 import numpy as np
 
 from healmpi.config.identity import Identity, text_of
+from healmpi.files.atomic import replacing
 from healmpi.results import merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import identity_of
@@ -85,20 +86,17 @@ def merge(
             run = collect(folder.path)
         except EarlierVersion:
             run = collect(until_written.enter_context(_in_this_version(folder, complain)).path)
-        temporary = folder.temporary
         for path, what in [*run.damage.values(), *run.nobodys]:
             complain(f"{path} {what}")
         _check_room(out, run)
         try:
-            merged_file.write(temporary, run)
-            os.replace(temporary, out)
+            with replacing(out, folder.temporary) as temporary:
+                merged_file.write(temporary, run)
         except FAULTS as error:
             why = getattr(error, "strerror", None) or first_line(error)
             raise ResultsError(
                 f"{out} cannot be created from its parts ({why}); the parts are kept"
             ) from error
-        finally:
-            temporary.unlink(missing_ok=True)
     if remove_parts and not wrong and (run.states == FINISHED).all():
         folder.remove()
     return out

@@ -12,7 +12,6 @@ Parts of earlier versions have fewer tables, and before schema 1.5 no digests.
 
 from __future__ import annotations
 
-import fcntl
 import io
 import os
 import re
@@ -26,6 +25,7 @@ from typing import Any
 import h5py
 import numpy as np
 
+from ..files import locks
 from . import Damage, ResultsError, Unreachable, hosting
 from .integrity import BLOCK_BYTES, Opened, Wrong, damage_of, is_utf8, plain_objects, storable
 from .part_integrity import (
@@ -216,14 +216,9 @@ def is_locked(lock: Path) -> bool:
     except OSError:
         return False
     try:
-        fcntl.flock(number, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    except OSError:
-        return False
+        return not locks.acquire(number, locks.Kind.SHARED)
     finally:
         os.close(number)
-    return False
 
 
 # Examine a part.

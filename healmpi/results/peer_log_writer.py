@@ -7,8 +7,6 @@ counted in COMMITTED. When a table is full, a larger file replaces the old one.
 from __future__ import annotations
 
 import contextlib
-import errno
-import fcntl
 import io
 import os
 import zlib
@@ -19,17 +17,15 @@ from typing import Any
 import h5py
 import numpy as np
 
+from healmpi.files.atomic import write_whole
+from healmpi.files.locks import ProcessLock, Taken
 from healmpi.results import ResultsError, peer_log
-from healmpi.results.folder import write_whole
 from healmpi.results.peer_log import COMMITTED, TABLES
 from healmpi.results.schema import PEER_SCHEMA
 
 SPARE_ROWS = 256
 
 _ZEROS = memoryview(bytes(2**16))
-
-_locked: set[Path] = set()
-"""The locks that this process holds. The system only keeps other processes out."""
 
 
 class LogWriter:
@@ -114,24 +110,17 @@ class LogWriter:
     def _unlock(self) -> None:
         with contextlib.suppress(OSError):
             self._lock_path.unlink()
-        os.close(self._lock)
-        _locked.discard(self._lock_path)
+        self._lock.close()
 
 
-def _lock(path: Path) -> int:
-    """Lock a file with lockf. Unlike flock, this is not inherited by a DataLoader's workers."""
-    taken = ResultsError("another peer is writing it ({peer} in a name gives each its own file)")
-    if path in _locked:
-        raise taken
-    number = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666)
-    try:
-        fcntl.lockf(number, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        if error.errno in (errno.EACCES, errno.EAGAIN):  # otherwise the file system has no locks
-            os.close(number)
-            raise taken from None
-    _locked.add(path)
-    return number
+def _lock(path: Path) -> ProcessLock:
+    """Take the lock of a log, without waiting. Raises ResultsError and OSError."""
+    with contextlib.suppress(Taken):
+        lock = ProcessLock(path)
+        if lock.acquire():
+            return lock
+        lock.close()
+    raise ResultsError("another peer is writing it ({peer} in a name gives each its own file)")
 
 
 class _Layout(io.RawIOBase):

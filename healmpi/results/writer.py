@@ -28,6 +28,7 @@ import numpy as np
 from h5py import h5d, h5p, h5s
 
 from healmpi.config.configuration import hash_of
+from healmpi.files.atomic import replacing
 from healmpi.messages import Kind
 from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import (
@@ -406,12 +407,12 @@ class PartWriter:
 
         If the process is killed meanwhile, the part has either the old or the new contents.
         """
-        place, copy = self._path, self._path.with_name(f"{self._path.name}.new")
+        place = self._path
         self._file.close()
-        shutil.copyfile(place, copy)
-        yield copy
-        self._file.close()
-        os.replace(copy, place)
+        with replacing(place) as copy:
+            shutil.copyfile(place, copy)
+            yield copy
+            self._file.close()
         self._open_again(place, self._done, self._last_cycle)
 
     def _open_again(self, path: Path, done: Mapping[str, int], last_cycle: int | None) -> None:
@@ -713,9 +714,8 @@ class DeadPart:
 
     def __init__(self, path: Path, last_cycle: int):
         # A rank that was only cut off may still have the file open. It must not write to ours.
-        copy = path.with_name(f"{path.name}.new")
-        shutil.copyfile(path, copy)
-        os.replace(copy, path)
+        with replacing(path) as copy:
+            shutil.copyfile(path, copy)
         part = examine(path)
         self._path, self._nodes = path, part.hosted
         with open_file(path, "r") as file:

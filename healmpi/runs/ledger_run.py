@@ -9,12 +9,13 @@ from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
+from healmpi.files.atomic import write_whole
 from healmpi.ledger import blocks, records
 from healmpi.ledger.blocks import Damaged
 from healmpi.ledger.folder import LedgerFolder, read
 from healmpi.ledger.members import Members
 from healmpi.ledger.open_files import OpenFiles, usable_descriptors, wanted_limit
-from healmpi.results.folder import PartsFolder, refusal, refusing, write_whole
+from healmpi.results.folder import PartsFolder, refusal, refusing
 from healmpi.results.preflight import size_text
 from healmpi.results.reader import allow_open_files
 from healmpi.runs.preparation import Prepared

@@ -17,8 +17,8 @@ from healmpi.config.catalogue import DIGEST
 from healmpi.config.configuration import hash_of
 from healmpi.config.identity import Identity, changed, decides
 from healmpi.config.sections import REALTIME
+from healmpi.files.atomic import write_whole
 from healmpi.results import info
-from healmpi.results.folder import write_whole
 from healmpi.results.integrity import damage_of
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import scores_of

@@ -14,6 +14,7 @@ import numpy as np
 from healmpi.config.sections import LOCKSTEP, SECTIONS
 from healmpi.engine.goal import hardest_goal
 from healmpi.engine.stop_conditions import STOP_FILE, Limits
+from healmpi.files.atomic import replacing
 from healmpi.results import info
 from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
@@ -173,8 +174,8 @@ def _store(best: Mapping[str, Choice], out: Path) -> None:
     try:
         with alone_in(out, out):  # other processes add their choices too
             choices = tuning_file.stored(out) | dict(best)
-            draft.write_text(tuning_file.as_toml(choices), encoding="utf-8")
-            draft.replace(out / tuning_file.FILE)
+            with replacing(out / tuning_file.FILE, draft):
+                draft.write_text(tuning_file.as_toml(choices), encoding="utf-8")
     except OSError as error:
         raise UsageError("-o", str(out), f"it cannot be written ({error.strerror})") from None
 

@@ -14,10 +14,10 @@ and MLflow change this: they take precedence over DEFAULTS.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import importlib.util
 import itertools
 import json
+import math
 import os
 import re
 import runpy
@@ -259,11 +259,16 @@ def _mlflow(run: dict[str, Any]) -> Opened:
 TRACKERS = {"tensorboard": _tensorboard, "wandb": _wandb, "mlflow": _mlflow}
 
 
+def _function_of_healmpi(file: str, name: str) -> Any:
+    """Load a function by the path of its file: this program need not be able to import healmpi."""
+    return runpy.run_path(str(Path(__file__).parents[1] / file))[name]
+
+
 def _earlier_lines(history: int) -> list[str]:
     """The whole lines that the first rank has written into this open file so far."""
     # The program of a killed run may still be writing to the trackers. It ends on its own.
-    with contextlib.suppress(OSError):  # a file system without locks
-        fcntl.flock(history, fcntl.LOCK_EX)
+    acquire = _function_of_healmpi("files/locks.py", "acquire")
+    acquire(history, wait_s=math.inf)
     lines = os.pread(history, os.fstat(history).st_size, 0).decode(errors="replace").split("\n")
     return [line for line in lines if _LINE.fullmatch(line)]
 
@@ -275,10 +280,8 @@ def main() -> None:
     output, nowhere = os.fdopen(os.dup(2), "w"), os.open(os.devnull, os.O_WRONLY)
     for number in (1, 2):
         os.dup2(nowhere, number)
-    # The URL of a server can hold a password. This program need not be able to import healmpi.
-    without_secrets = runpy.run_path(str(Path(__file__).parents[1] / "network/urls.py"))[
-        "without_secrets"
-    ]
+    # The URL of a server can hold a password.
+    without_secrets = _function_of_healmpi("network/urls.py", "without_secrets")
 
     def attempt(name: str, step: Callable[..., Any], *arguments: Any) -> Any:
         try:

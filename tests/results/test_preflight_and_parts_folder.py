@@ -15,8 +15,9 @@ from results_sample import (
     write_run,
 )
 
+from healmpi.files.atomic import write_whole
 from healmpi.results import folder, info, merge, preflight
-from healmpi.results.folder import PartsFolder, write_whole
+from healmpi.results.folder import PartsFolder
 from healmpi.results.schema import (
     ResultsError,
 )
@@ -148,7 +149,7 @@ def test_locks_are_skipped_if_the_file_system_has_none(tmp_path, monkeypatch):
     def unsupported(*_) -> None:
         raise OSError(95, "Operation not supported")
 
-    monkeypatch.setattr(folder.fcntl, "flock", unsupported)
+    monkeypatch.setattr("fcntl.flock", unsupported)
     out = tmp_path / "out.h5"
     PartsFolder(out).prepare(False)
     with PartsFolder(out).hold():

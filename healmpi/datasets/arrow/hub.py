@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from healmpi.datasets.arrow import libraries
+from healmpi.files.atomic import replacing
 from healmpi.files.nesting import parse_json
 from healmpi.settings import UsageError, error_text
 
@@ -66,7 +66,8 @@ class Download:
             commit, self._trouble = self._commit(datasets)
         trouble = self._trouble
         record.parent.mkdir(parents=True, exist_ok=True)
-        # The wait ends with the download of another process, or with that process.
+        # The wait ends with the download of another process, or with that process. This cache
+        # belongs to the package datasets, so it is locked with the library that datasets uses.
         with FileLock(record.with_suffix(".lock")):
             if recorded := _recorded(record):
                 return recorded
@@ -78,8 +79,8 @@ class Download:
             ]
             self.require(files, "expected a data set with samples")
             if not trouble:
-                record.with_suffix(".new").write_text(json.dumps(files))
-                os.replace(record.with_suffix(".new"), record)
+                with replacing(record, record.with_suffix(".new")) as temporary:
+                    temporary.write_text(json.dumps(files))
         return [(str(name), Path(path)) for name, path in files]
 
     def _commit(self, datasets: Any) -> tuple[str, str]:

@@ -28,8 +28,9 @@ from typing import Any
 from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.engine.checkpoints import state_file
 from healmpi.engine.checkpoints.state_file import Damaged
+from healmpi.files.atomic import write_whole
 from healmpi.files.nesting import parse_json
-from healmpi.results.folder import PartsFolder, write_whole
+from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import table_of
 from healmpi.results.merge import PartsState, state_of_parts
 from healmpi.results.parts import Part, examine

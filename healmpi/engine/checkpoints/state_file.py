@@ -27,7 +27,8 @@ from typing import IO, Any
 import numpy as np
 
 from healmpi import state
-from healmpi.results.folder import OWN_FILE, write_whole
+from healmpi.files.atomic import write_whole
+from healmpi.results.folder import OWN_FILE
 
 MAGIC = b"healmpi state 3\n"
 HEAD = struct.Struct("<16sQQ")

@@ -1,9 +1,9 @@
-"""Keeps the state of a team in a folder, so that it outlives all members (docs/formats.md).
+"""The folder of checkpoints, from which a team restarts after all have died (docs/formats.md).
 
     team-00000041.npz   the checkpoint before the newest
     team-00000042.npz   the newest; the number counts the saves in this folder
     team.lock           locked by the process that saves
-    given-up/           a folder like this one for each state that another has replaced
+    given-up/           a folder like this one for each model that was dropped for another team's
 
 A file gets its name only when it is whole and on the disk, and never changes after that. So readers
 need no lock. Hubs use this module, so it imports no torch.
@@ -14,13 +14,14 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
-import os
 import re
 import secrets
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from healmpi.files import atomic
+from healmpi.files.locks import Taken
 from healmpi.peer.checkpoint.file_format import (
     VERSION,
     Damaged,
@@ -31,7 +32,7 @@ from healmpi.peer.checkpoint.file_format import (
     remove_snapshot,
     write_snapshot,
 )
-from healmpi.peer.checkpoint.lock import LEASE_S, Lock, Taken
+from healmpi.peer.checkpoint.lock import LEASE_S, take_lock
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -43,12 +44,14 @@ GIVEN_UP = "given-up"
 
 
 class Folder:
-    """The checkpoints of one member. Makes the folder and locks it. Raises UsageError.
+    """The checkpoint folder of one peer or hub, created and locked until `close`.
 
-    - argument: the name by which errors refer to the path
-    - path: absolute, since the loop may change the working directory
-    - key: the fingerprint of the member's key
-    - lease_s: see Lock
+    - path: the folder; it is made absolute, since the training loop may change directory
+    - argument: the name of the user's argument that gave the path, for error messages
+    - key: the fingerprint of the team's secret key, which is stored in each checkpoint
+    - lease_s: the longest wait for a lock that another machine holds
+
+    Raises UsageError if the folder is in use or cannot be written.
     """
 
     def __init__(
@@ -61,8 +64,8 @@ class Folder:
         try:
             with contextlib.ExitStack() as undo:
                 _make_folder(self.path)
-                self._lock = Lock(self.path / LOCK_NAME, lease_s)
-                undo.callback(self._lock.release)
+                self._lock = take_lock(self.path / LOCK_NAME, lease_s)
+                undo.callback(self._lock.close)
                 self._temporary().touch()  # shows that the folder is writable
                 self._remove_temporaries()
                 undo.pop_all()
@@ -92,33 +95,27 @@ class Folder:
         self._last_saved = _Stamp.of(path)
 
     def new_place(self, given_up: Snapshot) -> Path:
-        """A name for `set_aside`."""
+        """A new path under given-up/, in which `set_aside` can save this checkpoint."""
         return self.path / GIVEN_UP / f"{given_up.progress}-steps-{secrets.token_hex(4)}"
 
     def set_aside(self, given_up: Snapshot, place: Path) -> None:
-        """Save a state in a folder from which nothing is ever removed. Raises OSError."""
+        """Save a model that is dropped for another team's. It is never deleted. Raises OSError."""
         _make_folder(place)
         self._write(given_up, place / _name_of(1))
 
     def _write(self, snapshot: Snapshot, path: Path) -> None:
-        temporary = self._temporary()
-        try:
-            with temporary.open("xb") as file:
+        with atomic.replacing(path, self._temporary()) as temporary:
+            with atomic.synced_file(temporary) as file:
                 write_snapshot(file, snapshot._replace(key=snapshot.key or self.key))
-                file.flush()
-                os.fsync(file.fileno())
             self._check_open()
-            temporary.replace(path)
-        finally:
-            temporary.unlink(missing_ok=True)
         _sync_folder(path.parent)
 
     def close(self) -> None:
         """Let others use the folder. A save that is still writing fails."""
-        self._lock.release()
+        self._lock.close()
 
     def _check_open(self) -> None:
-        if not self._lock.is_held:
+        if not self._lock.is_open:
             raise OSError(errno.EBADF, "the folder of checkpoints is closed", str(self.path))
 
     def _temporary(self) -> Path:
@@ -141,7 +138,7 @@ class Folder:
                     remove_snapshot(path)
 
     def _is_good(self, path: Path) -> bool:
-        """Reads the file, unless it is untouched since the last save."""
+        """Whether a checkpoint is undamaged. The one saved last is read only if it has changed."""
         if _Stamp.of(path) == self._last_saved:
             return True
         try:
@@ -152,7 +149,7 @@ class Folder:
 
 
 class _Stamp(NamedTuple):
-    """What differs after a file has been written to."""
+    """The metadata of a file that show whether it has been written to."""
 
     name: str
     size_bytes: int
@@ -174,7 +171,7 @@ def read_latest(path: Path, argument: str) -> Snapshot:
 
 
 def read_latest_head(path: Path, argument: str) -> Snapshot | None:
-    """The same without vectors and records; None if there is no file. Raises UsageError."""
+    """The metadata of the newest checkpoint; None if there is no file. Raises UsageError."""
     return _newest(path, argument, read_head)
 
 
@@ -217,7 +214,7 @@ def _first_that_opens(
 
 
 def _checkpoints_in(folder: Path) -> list[Path]:
-    """The newest comes first."""
+    """The checkpoint files in a folder, the newest first."""
     paths = [path for path in folder.iterdir() if NAME.fullmatch(path.name)]
     return sorted(paths, key=_number_of, reverse=True)
 
@@ -238,12 +235,8 @@ def _make_folder(path: Path) -> None:
 
 
 def _sync_folder(path: Path) -> None:
-    """Make the names in a folder survive a loss of power."""
-    descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        atomic.sync_folder(path)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # some file systems sync only files
             raise
-    finally:
-        os.close(descriptor)

@@ -1,28 +1,32 @@
-"""What a private peer has spent and may still spend, and the file that keeps it over restarts."""
+"""The differential privacy budget of a peer, and the file that keeps it over restarts."""
 
 from __future__ import annotations
 
 import bisect
 import json
 import math
-import os
 from pathlib import Path
 
+from healmpi.files.atomic import sync_folder, write_whole
 from healmpi.files.nesting import parse_json
 from healmpi.learning.privacy.accounting import Spending, epsilon_of, noise_for
 from healmpi.learning.privacy.options import PrivacySettings
-from healmpi.results.whole_files import write_whole
 from healmpi.settings import UsageError
 
 FORMAT = "healmpi spent 1"
 
 
 class Budget:
-    """Counts the uses of the Gaussian mechanism. Its methods raise UsageError.
+    """The privacy accountant of a peer, which counts the uses of the Gaussian mechanism.
 
-    - uses: how many of them make one training. The file is written for so many in advance, so it
-      is never behind what has happened
-    - left: how many more are allowed, once `plan` has been called
+    A use is one addition of noise: to a gradient in DP-SGD, or else to an update.
+
+    - uses: the number of uses between two syncs. So many are written to the file in advance, so
+      after a crash it never shows less than was spent
+    - path: that file; None: nothing is stored
+    - left: the number of uses that are still allowed, once `plan` has been called
+
+    The constructor and the methods raise UsageError.
     """
 
     def __init__(self, settings: PrivacySettings, uses: int, path: Path | None):
@@ -40,10 +44,11 @@ class Budget:
 
     @property
     def epsilon(self) -> float:
+        """The epsilon spent so far, including that from before a restart."""
         return self._epsilon(self._made)
 
     def plan(self, rate: float) -> float:
-        """The noise for uses in which a unit takes part with this probability."""
+        """Return the noise multiplier for this sampling rate, and compute `left`."""
         settings = self._settings
         planned = self._settings.trainings * self._uses
         self._noise = noise_for(settings, rate, planned)
@@ -51,13 +56,13 @@ class Budget:
         if settings.epsilon:
             rest = max(0, planned - self._earlier.get((self._noise, rate), 0))
             self.left = rest
-            if self._epsilon(rest) > settings.epsilon:  # earlier lives had other options
+            if self._epsilon(rest) > settings.epsilon:  # earlier starts had other options
                 counts = range(1, rest + 1)
                 self.left = bisect.bisect_right(counts, settings.epsilon, key=self._epsilon)
         return self._noise
 
     def require(self) -> None:
-        """Raise if nothing is left."""
+        """Raise UsageError if the budget is used up."""
         if not self.left:
             raise UsageError(
                 f"the privacy budget is used up: this peer has spent {self.epsilon:.4g} of "
@@ -66,7 +71,7 @@ class Budget:
             )
 
     def spend(self) -> None:
-        """Count one use. Call this before it."""
+        """Count one use of the mechanism. Call this before the noise is added."""
         self.require()
         if self._made >= self._written:
             self._write(self._made + int(min(self._uses, self.left)))
@@ -74,7 +79,7 @@ class Budget:
         self.left -= 1
 
     def close(self) -> None:
-        """Take back what was written in advance."""
+        """Remove the uses from the file that were written in advance and never made."""
         if self._written > self._made:
             self._write(self._made)
 
@@ -126,11 +131,7 @@ class Budget:
             try:
                 write_whole(self._path, data)
                 self._stored = data
-                folder = os.open(self._path.parent, os.O_RDONLY)
-                try:
-                    os.fsync(folder)  # or a power failure could bring back the earlier file
-                finally:
-                    os.close(folder)
+                sync_folder(self._path.parent)  # or a power failure could bring back the old file
             except OSError as error:
                 raise self._refusal(f"it cannot be written ({error.strerror})") from None
         self._written = count

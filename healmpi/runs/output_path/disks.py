@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from healmpi.files.atomic import replacing
 from healmpi.runs.ranks import Ranks, Refused, refresh
 from healmpi.settings import UsageError
 from healmpi.transport.interface import FOLDER_S
@@ -43,25 +44,31 @@ class Disks:
         Called on all ranks together. Raises RunFailed.
         """
         for sender in self.apart:
-            path, place, is_last = path_of(sender), 0, False
-            new = path.with_name(f"{path.name}.new")
-            while not is_last:
-                piece = b""
-                with ranks.fail_together():
-                    if ranks.rank == sender:
-                        with path.open("rb") as file:
-                            piece = os.pread(file.fileno(), PIECE_BYTES, place)
-                piece = ranks.of_all(piece)[sender]
-                is_last = len(piece) < PIECE_BYTES
-                with ranks.fail_together():
-                    if ranks.rank == 0:
-                        if not place:
-                            new.unlink(missing_ok=True)
-                        with new.open("ab") as copy:
-                            copy.write(piece)
-                        if is_last:
-                            new.replace(path)
-                place += len(piece)
+            _send_file(ranks, sender, path_of(sender))
+
+
+def _send_file(ranks: Ranks, sender: int, path: Path) -> None:
+    """Copy a file to rank 0, piece by piece. Called on all ranks together. Raises RunFailed."""
+    place = 0
+    is_last = False
+    with contextlib.ExitStack() as replacement:
+        while not is_last:
+            piece = b""
+            with ranks.fail_together():
+                if ranks.rank == sender:
+                    with path.open("rb") as file:
+                        piece = os.pread(file.fileno(), PIECE_BYTES, place)
+            piece = ranks.of_all(piece)[sender]
+            is_last = len(piece) < PIECE_BYTES
+            with ranks.fail_together():
+                if ranks.rank == 0:
+                    if not place:
+                        temporary = replacement.enter_context(replacing(path))
+                    with temporary.open("ab") as copy:
+                        copy.write(piece)
+                    if is_last:
+                        replacement.close()  # here, so that all ranks learn if the rename fails
+            place += len(piece)
 
 
 def found_at(folder: Path, ranks: Ranks, why_shared: str | None = "") -> Disks:

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.sections import LOCKSTEP, REALTIME
+from healmpi.files.atomic import write_whole
 from healmpi.files.nesting import parse_json
-from healmpi.results.folder import write_whole
 from healmpi.runs.trace.alignment import Anchor, converter
 from healmpi.runs.trace.timeline import ACTIVITIES
 from healmpi.transport.clock import TICKS_IN_S

@@ -12,6 +12,7 @@ import stat
 from pathlib import Path
 from typing import Any
 
+from healmpi.files.atomic import replacing
 from healmpi.files.nesting import parse_json
 from healmpi.settings import UsageError
 
@@ -42,14 +43,10 @@ class Notes:
 
 def write(path: Path, note: dict[str, Any]) -> None:
     """Replace a file at once. Raises OSError."""
-    new = path.with_name(f"{path.name}.new")
-    new.unlink(missing_ok=True)
-    try:
-        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with replacing(path) as temporary:
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with open(descriptor, "wb") as file:
             file.write(json.dumps(note).encode())
-        new.replace(path)
-    finally:
-        new.unlink(missing_ok=True)
 
 
 def read(path: Path) -> dict[str, Any] | None:

@@ -22,6 +22,8 @@ from torch.distributed.elastic.multiprocessing import DefaultLogsSpecs
 from torch.distributed.elastic.rendezvous import c10d_rendezvous_backend, dynamic_rendezvous
 from torch.distributed.launcher.api import LaunchConfig, elastic_launch
 
+from healmpi.files.atomic import replacing
+
 POLL_S = 0.05
 HEARTBEAT_S = 0.2
 LAST_CALL = timedelta(seconds=0.2)
@@ -112,7 +114,6 @@ def _work(board: Board, machine: Machine) -> None:
                 "model": student.model.state_dict(),
                 "optimizer": student.optimizer.state_dict(),
             }
-            draft = checkpoint.with_suffix(f".{machine.number}")
-            torch.save(state, draft)
-            draft.replace(checkpoint)
+            with replacing(checkpoint, checkpoint.with_suffix(f".{machine.number}")) as draft:
+                torch.save(state, draft)
             board.show(student.model)

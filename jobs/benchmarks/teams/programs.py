@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import torch
 
 import healmpi
+from healmpi.files.atomic import replacing
 
 HOST, LIGHTHOUSE_PORT, FIRST_PORT = "127.0.0.1", 7459, 7460
 
@@ -154,8 +155,8 @@ def swarm(model: torch.nn.Module, optimizer: torch.optim.SGD, place: Place) -> I
         nat_port_map=False,
         use_relay=False,
     )
-    own.with_suffix(".new").write_text(str(dht.get_visible_maddrs()[0]))
-    own.with_suffix(".new").replace(own)
+    with replacing(own) as draft:
+        draft.write_text(str(dht.get_visible_maddrs()[0]))
     every = place.local_steps // 4
     shared = hivemind.Optimizer(
         dht=dht,

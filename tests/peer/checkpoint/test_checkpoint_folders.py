@@ -342,7 +342,7 @@ def test_the_lock_of_another_machine_is_waited_for_as_long_as_a_lease(tmp_path, 
 
 
 def test_a_file_system_without_locks_works(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock.fcntl, "lockf", failing(errno.ENOLCK))
+    monkeypatch.setattr("fcntl.lockf", failing(errno.ENOLCK))
     with contextlib.closing(Folder(tmp_path)) as folder:
         folder.save(numbered(1))
         assert checked_progress(folder.load()) == 1
