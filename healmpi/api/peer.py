@@ -58,7 +58,7 @@ class Peer:
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count
 
-    After an exception, and on a signal such as SIGTERM, it hands over its last steps and saves.
+    After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.
     Raises UsageError, also if the team has another model, other options or an unrelated training.
     """
 
@@ -175,7 +175,7 @@ class Peer:
         """The steps of all peers together, with those before any restart.
 
         Use it for your scheduler, and to end the loop. Steps of others count about a second after
-        they are handed over. A step of a `process_group` counts once.
+        they are submitted. A step of a `process_group` counts once.
         """
         return self._part.status.progress
 

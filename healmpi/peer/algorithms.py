@@ -18,7 +18,7 @@ from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
 
 ALL_REDUCE = AllReduce.name
-"""In a Peer it is the exact round with all peers as equal hubs."""
+"""The name of all-reduce, which a Peer runs as the exact round with all peers as equal hubs."""
 
 PLUGIN_OPTIONS = "name", "factory", "options"
 AVERAGES = "average", "hub_average", "client_average"
@@ -59,7 +59,10 @@ PUBLISHED_ROUND_OPTIONS = (
 
 
 def is_exact(config: ProtocolConfig, table: Mapping[str, Any]) -> bool:
-    """Whether each step counts once (exact.py). table: what the user has set."""
+    """Whether peers run the exact round, in which each step counts once.
+
+    - table: the options that the user has set
+    """
     chosen = config.chosen
     is_heal = chosen.rule is Heal and isinstance(chosen.topology, Elevator)
     return chosen.rule is HealFast or (is_heal and not inexact_options(config, table))
@@ -104,7 +107,10 @@ def _open_algorithms() -> list[str]:
 
 
 def _check_option(title: str, name: str, value: Any, own: set[str], averages_exactly: bool) -> None:
-    """own: the options of the chosen topology and rule."""
+    """Raise UsageError if a peer cannot follow an option.
+
+    - own: the options of the chosen topology and rule
+    """
     option = f"{title}.{name}"
     fixed = FIXED_OPTIONS.get(name)
     if fixed is not None and value != fixed.value:

@@ -1,4 +1,7 @@
-"""Collects the rows of a peer's log. A thread of its own writes them, so a disk delays nobody."""
+"""A peer's log of events, rounds and the user's figures (docs/formats.md).
+
+Rows are buffered, and a thread of its own writes them, so a slow disk delays nobody.
+"""
 
 from __future__ import annotations
 
@@ -42,10 +45,10 @@ MOST_BUFFERED_ROWS = 100_000
 """Rows of a table that wait in memory. Further ones are dropped, and counted."""
 
 MOST_NAMES = 1000
-"""Names of figures in one log. They all stay in memory."""
+"""Limit of the different names of figures in one log. They all stay in memory."""
 
 MOST_BITS = 1023
-"""A longer whole number may not fit into a float."""
+"""Limit of the bits of an integer figure. A longer one may not fit into a float."""
 
 PATH_EXAMPLES = {
     "log": 'file, such as "logs/{peer}.h5"',
@@ -58,7 +61,12 @@ _BLOCK_VALUES = 2**16
 
 
 def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> Path:
-    """The file of a peer. is_shared: whether all peers have the same `log`. Raises UsageError."""
+    """The path that an argument of `Peer` names, with the address in place of `{peer}`.
+
+    Raises UsageError.
+
+    - is_shared: all peers have the same argument, so a missing `{peer}` is added
+    """
     text = os.fspath(log) if isinstance(log, str | os.PathLike) else None
     is_folder = argument == "checkpoint"
     is_path = isinstance(text, str) and "\0" not in text
@@ -91,11 +99,11 @@ def figures_of(given: Mapping[str, Any]) -> dict[bytes, float]:
 
 
 class EventLog:
-    """The log of one life of a peer. Raises UsageError if the file cannot be its log.
+    """Appends one run of a peer to its log. Raises UsageError if the file cannot be its log.
 
-    The member's thread tells what happens, and the user's thread calls `record` and `close`.
+    The background thread reports what happens, and the user's thread calls `record` and `close`.
 
-    - bytes_sent, bytes_received: since the last round; the member adds to them
+    - bytes_sent, bytes_received: since the last round; the background thread adds to them
     """
 
     def __init__(self, path: Path, address: str):
@@ -129,7 +137,7 @@ class EventLog:
         self._thread.start()
 
     def entered(self, team: int, age_s: float, round: int, through: str | None) -> None:
-        """The peer has founded a team, or has joined one through an address."""
+        """Log that the peer has founded a team, or has joined one through an address."""
         with self._lock:
             self._team = team
             self._founded = time.monotonic() - age_s
@@ -140,24 +148,24 @@ class EventLog:
             self._event(FOUNDED if through is None else JOINED, through or "")
 
     def saw(self, members: Sequence[str]) -> None:
-        """These peers are live now, with this one."""
+        """Log who has come or gone. members: the live peers, including this one."""
         before = self._members
         self._members = set(members)
         for address in sorted(before ^ self._members):
             self._event(WENT if address in before else CAME, address)
 
     def trained(self, values: np.ndarray, steps: int, fragment: int = 0) -> None:
-        """The loop has handed over a fragment."""
+        """Note the values of a fragment that the loop has submitted."""
         self._sent[fragment] = values
         self._steps += steps
 
     def offered(self, values: np.ndarray, fragment: int = 0) -> None:
-        """The loop is offered the answer."""
+        """Note the team's answer to a submitted fragment, and how far it is from that."""
         if (sent := self._sent.pop(fragment, None)) is not None:
             self._squares.append(_squared_distance(values, sent))
 
     def ended(self, round: int, is_average: bool, is_hub: bool) -> None:
-        """A round has ended. It gets a row if it had an answer."""
+        """Log the end of a round, if any submitted fragment was answered in it."""
         self._round = round
         if not self._squares:
             return
@@ -208,7 +216,7 @@ class EventLog:
             else:
                 self._dropped += 1
 
-    # The thread.
+    # The writing thread.
 
     def _run(self) -> None:
         try:
@@ -224,7 +232,7 @@ class EventLog:
             self._writer.close()
 
     def _write(self, is_last: bool = False) -> str:
-        """Write what waits, and maybe a last event. Returns why that has failed, or ''."""
+        """Flush the buffered rows, and LEFT if `is_last`. Returns why that has failed, or ''."""
         with self._lock:
             rows = {table: [*waiting] for table, waiting in self._waiting.items()}
             dropped = self._dropped
@@ -247,7 +255,7 @@ class EventLog:
 
 
 def _squared_distance(offered: np.ndarray, sent: np.ndarray) -> float:
-    """It makes no further copy of a fragment."""
+    """The squared Euclidean distance, computed in blocks so that no fragment is copied."""
     if offered is sent:
         return 0.0
     blocks = (

@@ -32,16 +32,16 @@ LOG = logging.getLogger("healmpi.peer")
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
 PROTOCOL = "5"
-"""The version of what peers say to each other. Those that differ in it refuse each other."""
+"""The version of the wire protocol. Peers that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
 CALL = kind("call")
-"""The sender has begun a round, see sync_schedule.py."""
+"""The message that its sender has begun a round (protocol/averaging/sync_schedule.py)."""
 
 PING = kind("ping", carries_model=True)
 PONG = kind("pong", carries_model=True)
-"""See repair.py. number: when the PING was sent."""
+"""The probes of protocol/averaging/repair.py. Their `number` is when the PING was sent."""
 
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
 SINGLE_OPTIONS = (
@@ -65,10 +65,10 @@ Description = dict[str, str]
 
 
 class Cadence(NamedTuple):
-    """How often a loop hands over.
+    """How often a loop submits an update.
 
-    - steps, period: the steps and the ticks after which it begins a round
-    - is_fixed: they count from the last answer, and no other peer can shorten them
+    - steps, period: the steps and the ticks (microseconds) after which it begins a round
+    - is_fixed: both count from the last average, and no other peer can shorten them
     - pauses: a peer waits longer if averaging would otherwise take too much of its time
     """
 
@@ -79,7 +79,11 @@ class Cadence(NamedTuple):
 
 
 class Exact(NamedTuple):
-    """The parts of an exact round. elevator: elects the hubs; None: the leader chooses them."""
+    """The settings of an exact round: one in which each step of each peer counts once.
+
+    - rosters: the topology that tells all peers which hub averages which slice of the model
+    - elevator: the topology that elects the hubs; None if the leader chooses them
+    """
 
     settings: FastSettings
     rosters: Topology
@@ -88,7 +92,12 @@ class Exact(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What a peer does. exact: None if it follows the round of its rule. table: the user's options."""
+    """A peer's options, checked and resolved.
+
+    - exact: None if the peer runs its rule's own round instead of the exact one
+    - kinds: the messages that the round uses
+    - table: the options as the user has given them
+    """
 
     config: ProtocolConfig
     cadence: Cadence
@@ -98,7 +107,10 @@ class Plan(NamedTuple):
 
     @property
     def has_fragments(self) -> bool:
-        """Other rules need the whole model at once, and so does the noise of a private peer."""
+        """Whether the model may be averaged in fragments.
+
+        Rounds other than the exact one need the whole model at once, and so does privacy's noise.
+        """
         return self.exact is not None and self.config.privacy.unit == NONE
 
     @property
@@ -142,7 +154,7 @@ def require_exact(plan: Plan, when: str) -> None:
 
 
 def _free(usual: Cadence, config: ProtocolConfig, table: Mapping[str, Any]) -> Cadence:
-    """As many rounds as a peer can afford, unless the user has said how many."""
+    """The cadence with as many rounds as a peer can afford, unless the user has set it."""
     has_steps = "local_steps" in table.get("learner", {})
     has_period = "period_s" in table.get("clock", {})
     # An outer optimizer needs rounds that are long beside the time in which they are answered.
@@ -219,7 +231,7 @@ def _is_for_peers(title: str, section: Any) -> bool:
 
 
 def _warn_of_unused(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
-    """Log the notes of a run on the user's options for the algorithm."""
+    """Warn of the user's options that have no effect with this algorithm, as a run does."""
     given = {f"{title}.{name}" for title in table if title in SECTIONS for name in table[title]}
     given.discard("rule.newcomers_ask")  # Peers join without a plan of churn.
     unmet = {
@@ -250,7 +262,7 @@ def described(plan: Plan) -> Description:
 
 
 def renewed(saved: Description, plan: Plan) -> Description:
-    """The options that any release has described, as this one describes them."""
+    """A description that any release has saved, with the entries and protocol of this release."""
     present = described(plan)
     kept = present.keys() - {PROTOCOL_NAME, KINDS_NAME}
     return present | {name: text for name, text in saved.items() if name in kept}
@@ -265,12 +277,12 @@ def has_protocol(description: Mapping[str, str]) -> bool:
 
 
 def schema_hash_of(description: Description) -> str:
-    """A short text that is the same for equal descriptions. Their order counts."""
+    """A short hash of a description. The order of the entries counts."""
     return hashlib.sha256(json.dumps(description).encode()).hexdigest()[:16]
 
 
 def differences(ours: Description, theirs: Description) -> str:
-    """What differs, as part of a sentence."""
+    """How two descriptions differ, as part of a sentence."""
     if ours.get(PROTOCOL_NAME) != theirs.get(PROTOCOL_NAME):
         return OTHER_PROTOCOL
     clauses = [

@@ -1,7 +1,8 @@
-"""A signal that ends the process waits until its peers have handed over their steps, and saved.
+"""Graceful shutdown: SIGTERM and similar signals wait until all peers have submitted and saved.
 
-A handler can interrupt anything, also a peer's own locks. So it only starts a thread, which sees the
-peers off and then sends the signal again. That one goes to the user's handler, or ends the process.
+A handler can interrupt anything, also a peer's own locks. So it only starts a thread, which shuts
+down the peers of this process and then sends the signal again. The second signal goes to the user's
+handler, or ends the process.
 """
 
 from __future__ import annotations
@@ -18,24 +19,27 @@ from typing import Any, Protocol
 from healmpi.peer.signals import OTHER_SIGNALS, STOP_SIGNALS, other_fatal_signals
 
 NEXT_STEP_TIMEOUT_S = 1.0
-"""How long a shutdown waits for the loop's next step, in which the model is known to be at rest."""
+"""Longest wait for the next `peer.step()`, in which the model is known to be at rest."""
 
 NEEDED_STEP_TIMEOUT_S = 10.0
-"""The same for sites, and for a model that has other weights at present."""
+"""Longest wait for that step in a process group, or while the model has swapped-in weights."""
 
 SAVE_TIMEOUT_S = 20.0
-"""Longest wait for the team and the disk."""
+"""Longest wait until the last steps have reached the team and the disk."""
 
 SHUTDOWN_POLL_S = 0.005
 
 
 class Participant(Protocol):
     def shut_down(self, ends: bool) -> None:
-        """Called by a thread of its own. ends: the process ends afterwards."""
+        """Submit and save, in the shutdown thread. ends: the process ends afterwards."""
 
 
 class _Handler:
-    """Stands before another handler. A later one of the user may keep it, and call it."""
+    """A signal handler that delays the `following` one until the shutdown is over.
+
+    If the user replaces it and chains to it, it passes the signal on at once.
+    """
 
     def __init__(self, shutdown: Shutdown, following: Any):
         self._shutdown = shutdown
@@ -60,7 +64,10 @@ class _Handler:
 
 
 class _ChildSignals:
-    """A signal may kill the workers of a DataLoader too, and torch's handler of SIGCHLD then raises."""
+    """Defers SIGCHLD during a shutdown.
+
+    A signal may kill the workers of a DataLoader too, and torch's handler of SIGCHLD then raises.
+    """
 
     def __init__(self) -> None:
         self._handler: Any = None
@@ -75,7 +82,10 @@ class _ChildSignals:
 
     @contextlib.contextmanager
     def ignored(self) -> Iterator[None]:
-        """The death of one worker has ended the loop, and that of the next must not end the save."""
+        """Ignore SIGCHLD inside.
+
+        The death of one worker has ended the loop, and that of the next must not end the save.
+        """
         is_first = self._handler is None and _is_main_thread()
         if is_first:
             self.defer()
@@ -92,7 +102,7 @@ class _ChildSignals:
 
     @contextlib.contextmanager
     def resuming(self) -> Iterator[None]:
-        """Unless its body raises, the handler is told of what it has missed."""
+        """Restore the handler afterwards, and deliver a deferred SIGCHLD unless the body raises."""
         try:
             yield
         finally:
@@ -103,14 +113,17 @@ class _ChildSignals:
 
 
 class Shutdown:
-    """That of this process. Only its main thread can set a handler."""
+    """The signal handlers and open peers of this process.
+
+    Only the main thread can set a handler.
+    """
 
     def __init__(self) -> None:
         self._participants: list[Participant] = []
         self._thread: threading.Thread | None = None
         self._is_running = False
         self._pending: set[int] = set()  # the signals that come again
-        self._handles_others = False  # whether it stands before those of OTHER_SIGNALS
+        self._handles_others = False  # whether the handlers for OTHER_SIGNALS are installed
         self.children = _ChildSignals()
 
     def add(self, participant: Participant) -> None:
@@ -124,7 +137,10 @@ class Shutdown:
             self._uninstall()
 
     def stay_first(self) -> None:
-        """The user may have set a handler since. One that Python has not set cannot be called."""
+        """Install the handlers, in front of any that the user has set meanwhile.
+
+        A handler that was set outside Python cannot be chained to, so it stays.
+        """
         if not _is_main_thread():
             return
         for number in STOP_SIGNALS:
@@ -145,7 +161,7 @@ class Shutdown:
                 signal.signal(number, present.following)
 
     def lets_pass(self, number: int, ends: bool) -> bool:
-        """Whether this signal shall take its course. Otherwise it comes again after the shutdown."""
+        """Whether a signal takes its course now. Otherwise it comes again after the shutdown."""
         is_repeated = number in self._pending
         self._pending.add(number)
         is_impatient = is_repeated and number == signal.SIGINT
@@ -177,7 +193,7 @@ class Shutdown:
             time.sleep(SHUTDOWN_POLL_S)
 
     def forget(self) -> None:
-        """A forked process, such as a worker of a DataLoader, has no peers."""
+        """Reset everything in a forked process, such as a DataLoader's worker: it has no peers."""
         self._participants = []
         self._thread = None
         self._is_running = False

@@ -20,7 +20,7 @@ OTHER_SIGNALS = (
 
 
 def other_fatal_signals() -> list[signal.Signals]:
-    """Those of OTHER_SIGNALS that would end this process. With a handler they can mean anything."""
+    """The OTHER_SIGNALS that would end this process. With a handler they can mean anything."""
     caught = _caught_mask()
     return [
         number
@@ -30,7 +30,10 @@ def other_fatal_signals() -> list[signal.Signals]:
 
 
 def _caught_mask() -> int:
-    """Python does not know the handlers of libraries, such as MPI's and faulthandler's."""
+    """The kernel's bit mask of the signals that have a handler.
+
+    Python does not know the handlers of libraries, such as MPI's and faulthandler's.
+    """
     with contextlib.suppress(OSError):
         if line := re.search(rb"^SigCgt:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.M):
             return int(line[1], 16)

@@ -1,1 +1,8 @@
-"""Saves the state of a team, and resumes from it."""
+"""Saves the state of a team, and resumes from it.
+
+resume.py        chooses the state with which a peer begins
+writer.py        saves asynchronously, at an interval
+folder.py        the numbered checkpoints of one member, of which the last two are kept
+lock.py          keeps two members from saving in the same folder
+file_format.py   reads and writes one checkpoint
+"""

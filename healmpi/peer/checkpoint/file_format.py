@@ -93,7 +93,7 @@ class _Summing(io.RawIOBase):
 
 
 def write_snapshot(file: IO[bytes], snapshot: Snapshot) -> None:
-    """Copies no array. Summing and writing both release the GIL."""
+    """Write a checkpoint without copying an array. Summing and writing both release the GIL."""
     head = _head_of(snapshot)
     _parse_head(head)  # or a file that cannot be read would replace those that can
     members: dict[str, Iterable[Any]] = {HEAD: [head], CARRIED: [snapshot.carried]}
@@ -142,7 +142,10 @@ def _vector_parts(fragments: Sequence[np.ndarray], schema: Schema) -> Iterator[b
 
 
 def _npy_header(size: int) -> bytes:
-    """128 bytes. They are compared and not parsed, so they must not depend on numpy's version."""
+    """The 128 bytes that begin a .npy file.
+
+    They are compared and not parsed, so they must not depend on numpy's version.
+    """
     fields = f"{{'descr': '<f4', 'fortran_order': False, 'shape': ({size},), }}"
     line = f"{fields:<117}\n".encode()
     return b"\x93NUMPY\x01\x00" + struct.pack("<H", len(line)) + line
@@ -152,7 +155,7 @@ def _npy_header(size: int) -> bytes:
 
 
 def read_snapshot(path: Path, keeps_values: bool = True) -> Snapshot:
-    """Raises Damaged, LaterVersion and OSError.
+    """Read and verify a checkpoint. Raises Damaged, LaterVersion and OSError.
 
     - keeps_values: if false, the vectors are only checked, and take no memory
     """
@@ -174,7 +177,7 @@ def read_snapshot(path: Path, keeps_values: bool = True) -> Snapshot:
 
 
 def read_head(path: Path) -> Snapshot:
-    """Like `read_snapshot`, but it neither reads nor checks vectors and records."""
+    """Read only the metadata of a checkpoint. Vectors and carried state are not verified."""
     with _opened(path) as (_, archive):
         return _parse_head(archive.read(HEAD))
 
@@ -196,7 +199,7 @@ def _opened(path: Path) -> Iterator[tuple[IO[bytes], zipfile.ZipFile]]:
 
 
 def _check_directory(archive: zipfile.ZipFile, size_bytes: int) -> None:
-    """After this, no member takes more memory than the file has bytes."""
+    """Check the zip directory, so that no member takes more memory than the file has bytes."""
     for member in archive.infolist():
         if member.compress_type != zipfile.ZIP_STORED or member.compress_size != member.file_size:
             raise ValueError("a member is compressed")
@@ -218,7 +221,7 @@ def _check_sum(file: IO[bytes]) -> None:
 
 
 def _parse_head(text: bytes) -> Snapshot:
-    """A snapshot without vectors and records. Raises ValueError and LaterVersion."""
+    """A snapshot without vectors and carried state. Raises ValueError and LaterVersion."""
     fields = parse_json(text)
     if type(fields) is not dict or fields.get("format") != FORMAT:
         raise ValueError("it is no checkpoint of a team")
@@ -249,7 +252,7 @@ def _parse_head(text: bytes) -> Snapshot:
 
 
 def _training_in(fields: dict[str, Any]) -> Training:
-    """Raises ValueError."""
+    """The id and history of the training that a head names. Raises ValueError."""
     if fields["version"] == 1:
         return Training.of_origin(fields["origin"], fields["progress"])
     if not _is_count(fields.get("training")):
@@ -262,7 +265,7 @@ def _is_count(value: Any) -> bool:
 
 
 def _fragments(archive: zipfile.ZipFile, name: str, schema: Schema) -> Iterator[np.ndarray]:
-    """Each is read-only and has its own memory, so that it can be freed alone."""
+    """The fragments of a stored vector. Each is read-only, and can be freed alone."""
     header = _npy_header(schema.size)
     size_bytes = len(header) + schema.size * FLOAT.itemsize
     with archive.open(name) as member:
@@ -273,7 +276,7 @@ def _fragments(archive: zipfile.ZipFile, name: str, schema: Schema) -> Iterator[
 
 
 def remove_snapshot(path: Path) -> None:
-    """Raises LaterVersion instead of removing what this version cannot judge."""
+    """Delete a checkpoint. Raises LaterVersion instead if this version cannot judge it."""
     with contextlib.suppress(Damaged):
         read_head(path)
     path.unlink()

@@ -31,7 +31,11 @@ def start_of(
     writer: CheckpointWriter | None,
     neighbours: Sequence[Path] = (),
 ) -> Snapshot:
-    """steps: those of the model. neighbours: the folders of other addresses. Raises UsageError."""
+    """The most trained state among a peer's model and its checkpoints. Raises UsageError.
+
+    - steps: how many the model has been trained for
+    - neighbours: the checkpoint folders of other addresses
+    """
     if writer is None:
         return state_of(model, own, steps)
     folder = writer.folder
@@ -98,7 +102,7 @@ def _further_beside(saved: Snapshot | None, heads: dict[Path, Snapshot]) -> Snap
 def _heads_in(
     neighbours: Sequence[Path], model: BorrowedModel, own: ModelInfo
 ) -> dict[Path, Snapshot]:
-    """Those of the newest checkpoints of this model, by folder."""
+    """The metadata of each folder's newest checkpoint, if that is of this model."""
     heads = {}
     for path in neighbours:
         try:

@@ -1,4 +1,4 @@
-"""Saves the team's state now and then. A thread of its own writes it, so a disk delays nobody."""
+"""Asynchronous checkpoints: a thread of its own writes each, so a slow disk delays nobody."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEFAULT_INTERVAL_S = 60
 SHORTEST_INTERVAL_S = 0.5
 
 LONGEST_INTERVAL_S = 1e9
-"""As good as never. The ticks of a far longer one could overflow a float."""
+"""Longer intervals are cut to this one, since their ticks could overflow a float."""
 
 WRITE_TIMEOUT_S = 600.0
 """Longest wait for each of the last two writes."""
@@ -46,7 +46,7 @@ class Saved(NamedTuple):
 
 
 class CheckpointWriter:
-    """For the member's thread. Times are ticks.
+    """Writes one checkpoint at a time for the background thread. Times are ticks (microseconds).
 
     - saved: its last good checkpoint
     - error: why its last save has failed, or ''
@@ -68,7 +68,7 @@ class CheckpointWriter:
 
     @property
     def has_given_up(self) -> bool:
-        """Whether such a state is still to be written."""
+        """Whether a state that was passed to `give_up` is still to be written."""
         return bool(self._given_up)
 
     def is_due(self, now: int) -> bool:
@@ -79,7 +79,10 @@ class CheckpointWriter:
         self._due = 0
 
     def give_up(self, state: Snapshot) -> Path:
-        """Keep a state that is replaced, and return where. No save succeeds before that has."""
+        """Queue a backup of a state that another replaces, and return the backup's folder.
+
+        No later save succeeds before the backup is written.
+        """
         if state.folder is not None and state.folder != self.folder.path:  # it stays there
             return state.folder
         place = self.folder.new_place(state)
@@ -88,7 +91,7 @@ class CheckpointWriter:
         return place
 
     def save(self, now: int, version: Hashable, state: Callable[[], Snapshot]) -> None:
-        """Begin to write, unless this version is saved. With None, only what is given up."""
+        """Begin to write `state()`, unless this version is saved. Version None: only backups."""
         is_new = version not in (None, self._version)
         if self.is_busy or not (is_new or self._given_up):
             return

@@ -13,7 +13,9 @@ from healmpi.peer.integrations.sites.process_group import default_group
 
 
 class PeerCallback(Callback):
-    """It takes the arguments of `healmpi.Peer` except the model. All processes are one peer.
+    """A callback that makes all processes of a Lightning trainer one peer.
+
+    It takes the arguments of `healmpi.Peer` except the model.
 
     Lightning's checkpoints keep `peer.progress`, which is the default of `progress` after resuming.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
@@ -44,7 +46,7 @@ class PeerCallback(Callback):
         self._loaded_progress = state_dict["progress"]
 
     def on_train_start(self, trainer: Trainer, module: LightningModule) -> None:
-        """The trainer has loaded its checkpoint by now."""
+        """Join the team. The trainer has loaded its checkpoint by now."""
         defaults = {"process_group": default_group(module)}
         if trainer.global_step:
             # A checkpoint that was written without this callback has only the trainer's count.
@@ -84,7 +86,7 @@ class PeerCallback(Callback):
 
 
 def _move_to_front(callback: Callback, trainer: Any) -> None:
-    """It makes a new list, since the trainer is walking through the present one."""
+    """Make a callback the first, in a new list: the trainer is iterating over the present one."""
     trainer.callbacks = sorted(trainer.callbacks, key=lambda other: other is not callback)
 
 

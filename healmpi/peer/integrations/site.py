@@ -1,7 +1,7 @@
-"""A peer that consists of the ranks of a torch process group (docs/sites.md).
+"""A site: a peer that consists of the ranks of a torch process group (docs/sites.md).
 
-Only the first rank has a Session. It gives the others orders (peer/integrations/sites/commands.py), so all
-change their model in the same call. Each call ends with its Status, which all ranks then show.
+Only the first rank has a Session. It broadcasts commands (sites/commands.py), so all ranks change
+their model in the same call. Each call ends with the Session's Status, which all ranks then show.
 
 A step in which nothing is due costs one small broadcast. Waiting for the team may take longer than
 the group's timeout. An error of the first rank's peer, such as a refusal, is raised on all ranks.
@@ -40,9 +40,10 @@ SIGNAL_TIMEOUT_S = 5.0
 
 
 class Site:
-    """Has the methods of a Session. Only the first rank's plan and arguments count.
+    """One rank of a site, with the methods of a Session. Raises UsageError.
 
-    All ranks call `step`, `close`, and `global_model` before that, together. Raises UsageError.
+    Only the first rank's plan and arguments count. `step` and `close` are collective calls, and so
+    is `global_model` while the site is open.
     """
 
     def __init__(
@@ -145,13 +146,16 @@ class Site:
             self._is_shut_down.set()
 
     def shut_down(self, ends: bool) -> None:
-        """See shutdown.py. If a step comes soon, the signal goes on at its end, on all ranks."""
+        """Submit and save after a signal (shutdown.py).
+
+        If a step comes soon, all ranks handle the signal at its end.
+        """
         if self._session is None:
             if not self._is_shut_down.wait(NEEDED_STEP_TIMEOUT_S) and self._publisher:
                 self._publisher.publish()
         else:
             self._session.shut_down(ends)
-        # A handler may end the process or use the group, so it must not come between two orders.
+        # A handler may end the process or use the group, so it must not run between two commands.
         if self._in_step.acquire(timeout=SAVE_TIMEOUT_S):
             self._in_step.release()
         self._is_shut_down.clear()
@@ -174,14 +178,14 @@ class Site:
             self._await_signal()
 
     def _await_signal(self) -> None:
-        """The first rank's handler may be what sends it, as Lightning's is."""
+        """Wait for this rank's signal. The first rank's handler may send it, as in Lightning."""
         deadline = time.monotonic() + SIGNAL_TIMEOUT_S
         while self._is_shut_down.is_set() and time.monotonic() < deadline:
             time.sleep(SHUTDOWN_POLL_S)
         self._is_shut_down.clear()
 
     def _sum_of(self, samples: Any) -> int:
-        """If one rank has no proper number, all raise."""
+        """The samples of all ranks in this step. If one has no proper number, all raise."""
         try:
             count = count_of(samples, is_needed=True)
         except UsageError:
@@ -246,7 +250,7 @@ class Site:
         model.load_carried(model.carried())
 
     def leave(self) -> None:
-        """It uses no collective, since the other ranks may be anywhere after an exception."""
+        """Leave without a collective, since the other ranks may be anywhere after an exception."""
         self.is_open = False
         if self._publisher and os.getpid() == self._process:
             atexit.unregister(self.leave)

@@ -13,7 +13,9 @@ from healmpi.peer.integrations.sites.process_group import default_group
 
 
 class PeerCallback(TrainerCallback):
-    """It takes the arguments of `healmpi.Peer` except the model. All processes are one peer.
+    """A callback that makes all processes of a Hugging Face Trainer one peer.
+
+    It takes the arguments of `healmpi.Peer` except the model.
 
     The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
@@ -33,7 +35,7 @@ class PeerCallback(TrainerCallback):
     def on_train_begin(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
     ) -> None:
-        """The Trainer has loaded its checkpoint by now."""
+        """Join the team. The Trainer has loaded its checkpoint by now."""
         if self.peer is not None:  # the Trainer tells no callback of an exception
             self.peer.__exit__(Exception)
         model = objects["model"]
@@ -45,7 +47,10 @@ class PeerCallback(TrainerCallback):
             self._surround_others(handler)
 
     def _surround_others(self, handler: CallbackHandler) -> None:
-        """It makes a new list, since the handler is walking through the present one."""
+        """Put this callback before the user's others, and an _EarlyStop after them.
+
+        The list is new, since the handler is iterating over the present one.
+        """
         callbacks = [other for other in handler.callbacks if not isinstance(other, _EarlyStop)]
         callbacks.sort(key=lambda other: other is not self)
         callbacks.sort(key=lambda other: not isinstance(other, DefaultFlowCallback))
@@ -63,7 +68,7 @@ class PeerCallback(TrainerCallback):
     def on_epoch_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
     ) -> None:
-        """Another callback may have stopped the training."""
+        """Close the peer if another callback has stopped the training."""
         if control.should_training_stop:
             self.on_train_end()
 
@@ -86,7 +91,7 @@ class _EarlyStop(TrainerCallback):
 
 
 def _calling_handler() -> CallbackHandler | None:
-    """The Trainer passes neither itself nor its list of callbacks to them."""
+    """The Trainer's handler, from the call stack. Callbacks get neither it nor the Trainer."""
     frame = inspect.currentframe()
     while frame is not None:
         caller = frame.f_locals.get("self")

@@ -1,7 +1,10 @@
 """Decides which values may leave the loop of a private peer (docs/privacy.md).
 
-The member's thread sees only the first model and what is released here. So slices, the model for a
-newcomer and the one to which a peer returns are all computed from values that have their noise.
+With the unit "node", each update is clipped and gets noise here. With "sample", DP-SGD has added
+the noise, and any other change of the model is refused.
+
+The background thread sees only the first model and what is released here. So all that it sends or
+saves is computed from values that have their noise.
 """
 
 from __future__ import annotations
@@ -28,9 +31,9 @@ LOG = logging.getLogger("healmpi.peer")
 
 
 class Guard:
-    """The privacy of one peer. Its methods raise UsageError.
+    """Enforces the privacy of one peer. Its methods raise UsageError.
 
-    - spent: the file of its budget
+    - spent: the file that keeps the spent budget
     """
 
     def __init__(
@@ -51,7 +54,7 @@ class Guard:
             LOG.warning("without `spent=FILE`, a restart forgets the epsilon that was spent")
 
     def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
-        """See Peer.make_private."""
+        """Wrap an optimizer and a loader for DP-SGD, like Opacus' `PrivacyEngine.make_private`."""
         from healmpi.peer.privacy.dp_sgd.data_loader import poisson_loader
         from healmpi.peer.privacy.dp_sgd.optimizer import Mechanism, PrivateOptimizer
 
@@ -93,7 +96,7 @@ class Guard:
             self.budget.spend()
 
     def step(self, base: np.ndarray) -> None:
-        """Raise if the loop's last step is not allowed. base: its model without its own progress."""
+        """Raise if the loop's last step is not allowed. base: the model without unsent steps."""
         if self._is_node:
             if not self.budget.left:
                 with self.changing():
@@ -112,7 +115,7 @@ class Guard:
                 self.budget.require()
 
     def release(self, base: np.ndarray, steps: int) -> np.ndarray:
-        """The values that may leave after these steps from `base`. The model then has them too."""
+        """The values that may leave after these steps from `base`. The model gets them too."""
         self._detector.check()
         trained = self._model.read()
         if not self._is_node:
@@ -123,7 +126,7 @@ class Guard:
         return released
 
     def release_copy(self, base: np.ndarray, trained: np.ndarray, steps: int) -> np.ndarray:
-        """The same for a copy of the values, while the loop may be using the model."""
+        """Like `release`, but for a copy of the values, while the loop may be using the model."""
         self._detector.raise_failure()
         if self._is_node:
             return self._with_noise(base, trained, steps)

@@ -1,1 +1,8 @@
-"""The part of a peer that runs in the user's training loop."""
+"""The part of a peer that runs in the thread of the user's training loop.
+
+loop.py            submits the model's changes to the background thread, and loads averages
+last_steps.py      submits and saves the last steps after an exception or a signal
+initial_state.py   describes the model to the protocol, and fits a checkpoint to it
+samples.py         checks the number of samples that a step reports
+model/             reads and loads the user's model as one float32 vector
+"""

@@ -1,4 +1,4 @@
-"""Describes the user's model to the thread, and fits a checkpoint to it."""
+"""Describes the user's model to the protocol, and fits a checkpoint to that model."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LOG = logging.getLogger("healmpi.peer")
 
 
 def steps_in(progress: Any) -> int | None:
-    """The argument `progress` as a plain number. Raises UsageError."""
+    """The argument `progress` of `Peer` as a plain number. Raises UsageError."""
     if progress is None:
         return None
     try:
@@ -38,7 +38,7 @@ def steps_in(progress: Any) -> int | None:
 
 
 def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
-    """Raises UsageError."""
+    """What the protocol, which has no torch, must know of the model. Raises UsageError."""
     count = None if plan.has_fragments else 1
     layout = Layout.of(model.size, model.buffers, model.places, count)
     if layout.longest > LARGEST_FRAGMENT:
@@ -71,7 +71,7 @@ def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
 
 
 def _withhold_digests(model: BorrowedModel) -> dict[str, str]:
-    """A private peer shows none at its end. It tells its user what the team lacks."""
+    """A private peer's digests of its carried state: none. Warns of what the team lacks."""
     named, _ = records.split(model.carried())
     if changed := [name for name, record in named.items() if record.kind == records.CHANGED]:
         LOG.warning(
@@ -93,7 +93,7 @@ def _tied_names(model: BorrowedModel) -> dict[str, str]:
 
 
 def state_of(model: BorrowedModel, own: ModelInfo, steps: int) -> Snapshot:
-    """The user's model, which has had so many steps."""
+    """A snapshot of the user's model, which has been trained for `steps` steps."""
     fragments = [model.read(span) for span in own.layout.fragments]
     origin = origin_of(own.layout, fragments)
     return Snapshot(
@@ -118,7 +118,7 @@ def misfit(saved: Snapshot, own: ModelInfo) -> str:
 
 
 def adapted(saved: Snapshot, own: ModelInfo) -> Snapshot:
-    """The options may have changed since, and with them the fragments and the outer optimizer."""
+    """A checkpoint with the fragments and the outer optimizer of the present options."""
     keeps_momentum = own.has_momentum and len(saved.momentum) > 0
     return saved._replace(
         schema=own.schema,

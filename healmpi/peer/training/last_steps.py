@@ -1,7 +1,7 @@
 """Brings a loop's last steps to its team and its checkpoint, however the loop ends.
 
 In `peer.step()` the model is known to have the trained weights, so a signal first waits for that.
-At any other moment the model is read only if it has not moved far since (model/trained.py).
+At any other moment the model is read only if it has not moved far since (model/trained_weights.py).
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ INTERRUPTED = "the peer was interrupted while it handed them over"
 
 
 class ModelAccess(NamedTuple):
-    """What a peer can do with its model between two steps, when other ranks may be anywhere.
+    """How a peer reads its model between two steps, when no collective can be used.
 
     - own: the tensors that this process has
     - read: returns the whole vector; None if ranks do not answer
-    - is_site: further ranks take part in each step
-    - has_lost_rank: whether that has interrupted a step, which leaves the model in order
+    - is_site: the peer is a process group, whose other ranks take part in each step
+    - has_lost_rank: whether a rank's death has interrupted a step, which leaves the model intact
     """
 
     own: BorrowedModel
@@ -46,9 +46,10 @@ class ModelAccess(NamedTuple):
 
 
 class LastSteps:
-    """Stands between the user's calls and the Loop. unit: that of the privacy.
+    """Wraps a Loop, so that the user's thread and the shutdown thread can both end it.
 
-    - shutdowns: how many it has made in steps
+    - unit: the option `privacy.unit`
+    - shutdowns: how many shutdowns have been carried out inside `step`
     """
 
     def __init__(self, loop: Loop, member: Member, access: ModelAccess, unit: str):
@@ -60,14 +61,14 @@ class LastSteps:
         self._trained = TrainedWeights(access.own)
         self._in_loop = threading.RLock()  # held by the thread that uses the Loop
         self._is_training = False
-        self._shutdown: threading.Event | None = None  # is set once a step has made it
+        self._shutdown: threading.Event | None = None  # set by the step that carries it out
         self._reported_step = 0
         self.shutdowns = 0
 
     # The user's thread.
 
     def join(self, timeout_s: float) -> bool:
-        """See Loop.join."""
+        """Wait for the model of a team. Returns whether it has come."""
         self._is_training = self._loop.join(timeout_s)
         self._trained.accept()
         return self._is_training
@@ -87,7 +88,10 @@ class LastSteps:
                 shutdown.set()
 
     def finish(self, linger_s: float, patience_s: float) -> bool:
-        """See Loop.submit_last. Returns whether the model has the trained weights."""
+        """End the loop normally, as Loop.submit_last does.
+
+        Returns whether the model has the trained weights. Other weights are not submitted.
+        """
         with self._in_loop:
             # With this unit the guard refuses any other change.
             is_trained = self._unit == SAMPLE or self._trained.are_present()
@@ -100,17 +104,17 @@ class LastSteps:
             return is_trained
 
     def break_off(self) -> None:
-        """An exception has ended the loop, or the program ends."""
+        """Submit and save the last steps after an exception, or when the program ends."""
         with self._in_loop:
             if self._is_training:
                 self._is_training = False
                 self._report_loss(self._submit())
                 self._deliver_and_save()
 
-    # The thread of a shutdown.
+    # The shutdown thread (shutdown.py).
 
     def shut_down(self) -> None:
-        """See shutdown.py. The loop's next step does the work, if it comes soon."""
+        """Submit and save after a signal. The loop's next step does that, if it comes soon."""
         shutdown = threading.Event()
         self._shutdown = shutdown
         self._loop.is_hurried = True
@@ -143,10 +147,10 @@ class LastSteps:
             return True
         return self._loop.unsent_steps > 0 and not self._trained.are_present()
 
-    # Both.
+    # Either thread.
 
     def _submit(self) -> str:
-        """Hand over between two steps. Returns why that has failed, or ''."""
+        """Submit the unsent steps outside `peer.step()`. Returns why that has failed, or ''."""
         if not self._loop.unsent_steps:
             return ""
         if self._shared.failure is not None:

@@ -1,7 +1,9 @@
-"""The part of a peer that runs in the user's training loop. It waits only to join and to end.
+"""The training loop's side of averaging: it submits updates, and loads the team's averages.
 
-The loop never stops for its team. When it is a fragment's turn, the loop hands over its values, and
-trains on. When values are offered, it continues from them, plus the steps that it has not handed over.
+The model is one vector, cut into fragments as in Streaming DiLoCo. When the background thread
+requests a fragment, the loop submits its values and trains on. When that thread offers the team's
+values, the loop continues from them, plus the steps that it has not submitted yet. The loop waits
+only to join and to end. protocol/shared_state.py has what the two threads exchange.
 """
 
 from __future__ import annotations
@@ -25,17 +27,17 @@ LOG = logging.getLogger("healmpi.peer")
 SYNC_REQUEST_POLL_S = 0.001
 
 WARMUP_AFTER_STEPS = 100
-"""A loop that begins after so many steps of its team is eased in."""
+"""A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
 
 
 class Loop:
-    """Keeps the user's model and the team in touch. Its methods raise the failure of the thread.
+    """Keeps the user's model in sync with the team. Raises the background thread's failure.
 
-    - wake: makes the thread look at the shared state
-    - guard: of a private peer, which has only one fragment
-    - loads: how often it has changed the model
-    - is_interrupted: an exception has come while it changed the model or handed it over
-    - is_hurried: the last fragments wait for no turn. Any thread may set it
+    - wake: makes the background thread look at the shared state
+    - guard: adds the noise of a private peer, which has only one fragment
+    - loads: how often values have been loaded into the model
+    - is_interrupted: an exception has come while the model was being loaded or submitted
+    - is_hurried: the last fragments wait for no sync request. Any thread may set it
     """
 
     def __init__(
@@ -62,14 +64,17 @@ class Loop:
         self._last_taken = 0
         self._other_steps = 0
         # By fragment:
-        self._bases: dict[int, np.ndarray] = {}  # without the steps that are not handed over
+        self._bases: dict[int, np.ndarray] = {}  # without the steps that are not submitted
         self._seen: list[Offer] = []  # the last offers that it has looked at
         self._serials: list[int] = []  # of the last updates
         self._submitted_steps: list[int] = []
 
     @property
     def progress(self) -> int:
-        """The steps of the team whose model the loop has. The thread may be in another one already."""
+        """The steps of the team whose model the loop has.
+
+        The background thread may be in another team already.
+        """
         others = self._shared.progress
         if others.team == self._team:
             self._other_steps = others.steps
@@ -77,11 +82,11 @@ class Loop:
 
     @property
     def unsent_steps(self) -> int:
-        """The steps that it has not handed over in all fragments."""
+        """The number of steps that have not been submitted in all fragments."""
         return self._shared.steps - min(self._submitted_steps)
 
     def join(self, timeout_s: float) -> bool:
-        """Wait for the model of a team, as long as pieces of it arrive. Returns whether it has come."""
+        """Wait for a team's model, as long as pieces of it arrive. Returns whether it has come."""
         shared = self._shared
         pieces = -1
         while pieces < shared.pieces and not shared.has_joined.is_set():
@@ -92,7 +97,10 @@ class Loop:
         return bool(self._team)
 
     def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
-        """note_step: called when the model has the result of the step, and no new average yet."""
+        """Count a step of the optimizer, load what is offered, and submit what is requested.
+
+        - note_step: called when the model has the result of the step, and no new average yet
+        """
         shared = self._shared
         self._raise_failure()
         self._model.after_step()
@@ -124,14 +132,17 @@ class Loop:
         self._cost_ns += time.thread_time_ns() - begun_ns
 
     def flush(self) -> None:
-        """Hand over all fragments out of turn."""
+        """Submit all fragments without waiting for a sync request."""
         self.is_interrupted = True
         for index in range(len(self._layout.fragments)):
             self._submit(index, self._new_offers().get(index))
         self.is_interrupted = False
 
     def submit_copy(self, vector: np.ndarray) -> bool:
-        """The same with the model's values, and without touching it. False: they are not finite."""
+        """Submit a copy of the model's values, and leave the model alone.
+
+        Returns False, and submits nothing, if they are not finite.
+        """
         if self._guard:
             vector = self._guard.release_copy(self._bases[0], vector, self.unsent_steps)
         with np.errstate(over="ignore", invalid="ignore"):
@@ -142,7 +153,7 @@ class Loop:
         return True
 
     def end_without_model(self, linger_s: float) -> None:
-        """End the loop with what it has handed over so far. See `submit_last`."""
+        """End the loop like `submit_last`, but only with the steps submitted so far."""
         self._raise_failure()
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
@@ -150,10 +161,10 @@ class Loop:
             self._put_unloaded(index, self._bases[index], self._submitted_steps[index], linger)
 
     def submit_last(self, linger_s: float, patience_s: float = 0) -> None:
-        """End the loop.
+        """Submit all fragments for the last time.
 
-        - linger_s: how long the thread shall wait for other loops
-        - patience_s: how long a fragment waits for its turn. After that all others follow at once
+        - linger_s: how long the background thread shall wait for other peers to finish
+        - patience_s: longest wait for a fragment's sync request. After that the rest follow at once
         """
         self._raise_failure()
         self.is_interrupted = True
@@ -169,7 +180,7 @@ class Loop:
                 del self._bases[index]  # or the last round would need a further model
 
     def _is_current(self, sync_request: SyncRequest | None) -> bool:
-        """Whether the thread had seen the last update when it gave this turn."""
+        """Whether the background thread had seen the last update when it made this request."""
         return (
             sync_request is not None
             and sync_request.team == self._team
@@ -185,13 +196,13 @@ class Loop:
         return True
 
     def await_end(self) -> str:
-        """Returns what the last model lacks, or ''."""
+        """Wait for the team's last model. Returns what that lacks, or ''."""
         self._shared.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
         self._raise_failure()
         return self._shared.missing or ""
 
     def take_last(self) -> str:
-        """The same, but it loads that model."""
+        """Wait for the team's last model, and load it. Returns what it lacks, or ''."""
         missing = self.await_end()
         for index, offer in self._offers().items():
             self._seen[index] = offer
@@ -204,7 +215,7 @@ class Loop:
         return missing
 
     def release(self) -> np.ndarray:
-        """The model's values as others may see them."""
+        """The model's values as other peers may see them: with noise, if the peer is private."""
         if self._guard:
             return self._guard.release(
                 self._bases[0], self._shared.steps - self._submitted_steps[0]
@@ -234,7 +245,7 @@ class Loop:
         return self._new_offers()
 
     def _new_offers(self) -> dict[int, Offer]:
-        """Those of its team by fragment, from the one after the last taken."""
+        """The unseen offers of the loop's team by fragment, in round-robin order."""
         offers = self._shared.offers
         if not offers or offers[0].team != self._team:
             return {}
@@ -243,7 +254,7 @@ class Loop:
         return {index: offers[index] for index in order if offers[index] is not self._seen[index]}
 
     def _has_trained_unseen(self) -> bool:
-        """Whether it has changed the model in a team, and has handed over nothing there."""
+        """Whether the loop has changed the model in its team, and has submitted nothing there."""
         if not self._team or self._serial or not self.unsent_steps:
             return False
         return not np.array_equal(self._model.read(self._layout.fragments[0]), self._bases[0])
@@ -266,7 +277,10 @@ class Loop:
             self._model.ease_in()
 
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
-        """Continue from an offer. Returns the fragment then, but with the buffers that it had."""
+        """Load an offer plus the unsent steps.
+
+        Returns the fragment's new parameters with its former buffers; None if the offer is stale.
+        """
         self._seen[index] = offer
         if offer.serial != self._serials[index]:  # it has crossed an update; another one follows
             return None
@@ -287,7 +301,7 @@ class Loop:
     def _submit(
         self, index: int, offer: Offer | None, kept: float = 1.0, linger: int | None = None
     ) -> None:
-        """offer: one to continue from before that."""
+        """Submit a fragment, after loading `offer`. The model keeps `kept` of its change."""
         values = None if offer is None else self._take(index, offer)
         if self._guard:
             values = self.release()
@@ -306,7 +320,7 @@ class Loop:
             self._bases[index] = self._load(index, damped)
 
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
-        """Hand over these values as if the model had taken the last offer."""
+        """Submit these values as if the model had loaded the last offer."""
         base = self._bases[index]
         values = own
         offer = self._new_offers().get(index)
@@ -323,7 +337,7 @@ class Loop:
     def _put(
         self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
     ) -> None:
-        """See Update."""
+        """Queue an Update, and wake the background thread."""
         now_ns = time.thread_time_ns()
         self._serial += 1
         update = Update(
@@ -358,7 +372,10 @@ class Loop:
         return has_diverged
 
     def _reset(self, index: int) -> np.ndarray:
-        """Undo the steps in all fragments, since any would spoil the others. Returns one of them."""
+        """Undo the unsent steps in all fragments, since any would spoil the others.
+
+        Returns the values of fragment `index`.
+        """
         for other, base in self._bases.items():
             if other != index:
                 self._load(other, base, exactly=True)

@@ -9,7 +9,7 @@ from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.settings import UsageError
 
 MOST_SAMPLES = 2**22
-"""In a step. The sum over the peers is sent as a number of 31 bits."""
+"""Limit of the samples in one step. The sum over the peers is sent as a number of 31 bits."""
 
 
 def needs_samples(config: Any) -> bool:
@@ -17,7 +17,7 @@ def needs_samples(config: Any) -> bool:
 
 
 def count_of(samples: Any, is_needed: bool) -> int:
-    """What the user has given, or 0 for None. Raises UsageError."""
+    """The argument `samples` of `Peer.step` as a plain number; 0 for None. Raises UsageError."""
     if samples is None and not is_needed:
         return 0
     count = samples.item() if getattr(samples, "shape", None) == () else samples

@@ -1,10 +1,11 @@
 """A model that the ranks of a torch process group train together, seen as one vector.
 
-commands.py     lets the first rank read and change it, and the others help
-process_group.py      what the ranks send each other
-parallelism.py     finds out how the model is spread over them:
-replicas.py     each rank has all of it, as with DistributedDataParallel
-shards.py       each rank has a part, as after `fully_shard`; it uses
-                local_view.py, a module with this rank's parts, and shard_layout.py, where these belong
-store_gather.py     gathers these parts when no further step comes
+commands.py        the first rank reads and loads the model, by commands to the others
+process_group.py   collectives on numpy arrays
+parallelism.py     finds out whether the model is replicated or sharded
+replicas.py        each rank has all of the model, as with DistributedDataParallel
+shards.py          each rank has a shard, as after `fully_shard`
+local_view.py      a module whose parameters are this rank's shards
+shard_layout.py    where a rank's shards lie in the whole vector
+store_gather.py    gathers the shards through the group's store, when no further step comes
 """

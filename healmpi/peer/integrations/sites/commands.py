@@ -1,10 +1,10 @@
-"""The first rank of a site changes the model of all, by orders that the other ranks carry out.
+"""The commands by which the first rank of a site reads and loads the model of all ranks.
 
-All ranks make the same calls of their Peer. In each call the first rank does the work,
-with a SiteModel in the place of its BorrowedModel. The others carry out its orders, until
-DONE or FAILED. An order is one broadcast of a few numbers, which data may follow.
+All ranks make the same calls of their Peer. In each call the first rank does the work, with a
+SiteModel in the place of its BorrowedModel. The others carry out its commands, until DONE or
+FAILED. A command is one broadcast of a few numbers, which data may follow.
 
-Only the user's thread gives orders, except for WAIT. The member's thread never does.
+Only the user's thread sends commands, except for HEARTBEAT. The background thread never does.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from healmpi.peer.integrations.sites.shards import Shards
 
 HEARTBEAT_INTERVAL_S = 0.5
-"""While the first rank waits for its team, it says so this often, or the group would time out."""
+"""Time between heartbeats while the first rank waits for its team, or the group would time out."""
 
 CALLS = ("Peer(...)", "step()", "global_model()", "close()")
 
@@ -48,9 +48,9 @@ class Command(NamedTuple):
     """What the other ranks shall do.
 
     - call: where in CALLS the first rank is
-    - has_stepped: it has called `after_step` since its last order
+    - has_stepped: it has called `after_step` since its last command
     - start, stop: the span of READ and LOAD
-    - has_news: DONE is followed by a result, since that is not the last one again
+    - has_result: DONE is followed by a result, which differs from the previous one
     """
 
     kind: int
@@ -63,11 +63,11 @@ class Command(NamedTuple):
 
 
 class CommandChannel:
-    """The orders among some ranks.
+    """Sends commands on the first rank, and carries them out on the others.
 
-    - spread: the model, as soon as the ranks have agreed on it
-    - has_stepped: see Command
-    - has_lost_rank: an order has not reached all ranks, so the first has not begun its part
+    - parallel: the replicated or sharded model, as soon as the ranks have agreed on it
+    - has_stepped: the next command tells the other ranks to call `after_step`
+    - has_lost_rank: a command has not reached all ranks, so the first has not begun its part
     """
 
     def __init__(self, ranks: Ranks):
@@ -77,11 +77,11 @@ class CommandChannel:
         self.has_lost_rank = False
         self._call = 0
         self._result = b"null"
-        self._lock = threading.Lock()  # a WAIT must not come between an order and its data
-        self._is_in_command = False  # the others are not waiting for an order
+        self._lock = threading.Lock()  # no HEARTBEAT may come between a command and its data
+        self._is_in_command = False  # the others are not waiting for a command
 
     def together(self, call: str, work: Callable[[], Any], may_wait: bool = False) -> Any:
-        """Only the first rank does the work. All get its result, as JSON has it, or its error."""
+        """Run `work` on the first rank. All ranks get its result, through JSON, or its error."""
         self._call = CALLS.index(call)
         if self.ranks.is_first:
             self._lead(work, may_wait)
@@ -97,7 +97,7 @@ class CommandChannel:
             with self._sending_heartbeats() if may_wait else contextlib.nullcontext():
                 result = json.dumps(work()).encode()
         except Exception as error:
-            # Within an order, a rank has died, or all have met the same error.
+            # Within a command, a rank has died, or all have met the same error.
             if not self._is_in_command:
                 with self.command(Command(Kind.FAILED)):
                     self.ranks.broadcast_bytes(_report_of(error))
@@ -109,7 +109,7 @@ class CommandChannel:
 
     @contextlib.contextmanager
     def command(self, command: Command) -> Iterator[None]:
-        """Give an order. Inside, the first rank does its own part of it."""
+        """Broadcast a command. Inside, the first rank does its own part of it."""
         with self._lock:
             if self._is_in_command:
                 raise RuntimeError("a rank of process_group has ended, or does not answer")
@@ -130,7 +130,7 @@ class CommandChannel:
         is_over = threading.Event()
 
         def repeat() -> None:
-            with contextlib.suppress(RuntimeError):  # the next order of the user's thread raises
+            with contextlib.suppress(RuntimeError):  # the user's next command raises
                 while not is_over.wait(HEARTBEAT_INTERVAL_S):
                     with self.command(Command(Kind.HEARTBEAT)):
                         pass
@@ -185,7 +185,7 @@ class CommandChannel:
 
 
 class SiteModel:
-    """On the first rank, what a BorrowedModel of the whole model would be. See there."""
+    """A site's whole model on its first rank, with the interface of a BorrowedModel."""
 
     def __init__(self, parallel: Replicas | Shards, commands: CommandChannel):
         self._parallel = parallel

@@ -1,6 +1,6 @@
-"""A module with the names of a sharded one, whose parameters are this rank's parts.
+"""A module with the names of a sharded one, whose parameters are this rank's local shards.
 
-They share their memory with the shards, so a BorrowedModel of the mirror reads and changes these.
+They share their memory with the DTensors, so a BorrowedModel of the view reads and changes those.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from healmpi.peer.training.model.local_shards import part_of
 
 
 class LocalView:
-    """Follows a module with parameters of the type DTensor.
+    """The local view of a module whose parameters are DTensors.
 
-    - module: the mirror; it has the state of the last `refresh`, and cannot be called
+    - module: the view; it has the tensors of the last `refresh`, and cannot be called
     """
 
     def __init__(self, original: nn.Module):
@@ -26,7 +26,7 @@ class LocalView:
         self.module = self._layers[original]
 
     def refresh(self) -> None:
-        """Call this before each use."""
+        """Point the view at the original's present shards. Call this before each use."""
         layers = [*self._original.modules()]
         for layer in layers:
             if isinstance(layer, FSDPModule):

@@ -1,8 +1,8 @@
-"""Finds out how a model is spread over the ranks of a process group, and whether they agree.
+"""Finds out whether a model is replicated or sharded, and whether all ranks have the same.
 
-Replicas and Shards both have the attributes of a BorrowedModel of the whole model, and those of its
-methods that send nothing: `after_step`, `close`, `ease_in`, `load_carried`, and the four for
-another thread.
+Replicas and Shards both have the attributes of a BorrowedModel of the whole model, and its methods
+that need no communication, such as `after_step`, `description` and `load_carried`. Their `load` is
+a collective call.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 def parallel_model_of(
     module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None = None
 ) -> Replicas | Shards:
-    """All ranks call this together. If one refuses its model, all raise UsageError."""
+    """Wrap the model, in a collective call. If one rank refuses its model, all raise UsageError."""
     try:
         parallel = _of_this_rank(module, local, ranks, team)
     except UsageError as error:

@@ -1,4 +1,4 @@
-"""The ranks of the user's process group, and what they send each other.
+"""Collectives on numpy arrays over the user's process group, and checks of a model's wrappers.
 
 Each wait ends at the group's own timeout, or when a rank's process ends; torch raises then.
 """
@@ -29,7 +29,7 @@ class Ranks:
     """A process group. Arrays are flat, and lie in host memory. Raises UsageError.
 
     - rank, count: this process's number in the group, and the size of the group
-    - numbers: those of the group's ranks in the default group
+    - numbers: the global ranks of the group's members
     """
 
     def __init__(self, group: Any):
@@ -56,7 +56,7 @@ class Ranks:
 
     @property
     def store(self) -> Any:
-        """The keys and values through which the ranks have found each other."""
+        """The group's rendezvous store."""
         return self._group.get_group_store()
 
     def broadcast(self, array: np.ndarray, sender: int = 0) -> None:
@@ -68,7 +68,7 @@ class Ranks:
                 _store(tensor, piece)
 
     def broadcast_bytes(self, data: bytes, sender: int = 0) -> bytes:
-        """The sender's data."""
+        """Broadcast bytes of any length, and return the sender's."""
         length = np.array([len(data)], np.int64)
         self.broadcast(length, sender)
         if self.rank == sender:
@@ -79,7 +79,7 @@ class Ranks:
         return octets.tobytes()
 
     def exchange(self, value: Any) -> list[Any]:
-        """The value of each rank, as JSON has it."""
+        """All-gather a value through JSON."""
         data = json.dumps(value).encode()
         return [json.loads(self.broadcast_bytes(data, sender)) for sender in range(self.count)]
 
@@ -103,7 +103,7 @@ class Ranks:
             distributed.send(self._tensor_of(piece), self.numbers[receiver], self._group)
 
     def receive(self, length: int, sender: int) -> np.ndarray:
-        """So many float32 values."""
+        """Receive `length` float32 values."""
         array = np.empty(length, np.float32)
         for piece in _pieces(array):
             tensor = self._tensor_of(piece)
@@ -142,14 +142,14 @@ def default_group(model: nn.Module) -> Any:
 
 
 def is_sharded(model: nn.Module) -> bool:
-    """Whether it has parameters of the type DTensor. A forward pass hides those of FSDP."""
+    """Whether a model has DTensor parameters, or FSDP layers, whose forward pass hides them."""
     has_dtensors = any(map(is_dtensor, model.parameters()))
     kinds = {kind.__name__ for layer in model.modules() for kind in type(layer).__mro__}
     return has_dtensors or "FSDPModule" in kinds
 
 
 def ranks_of_replicas(model: nn.Module) -> set[int]:
-    """The ranks of each DistributedDataParallel in the model, by their default numbers."""
+    """The global ranks of each DistributedDataParallel in the model."""
     return {
         number
         for layer in model.modules()

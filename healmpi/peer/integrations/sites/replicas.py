@@ -9,7 +9,7 @@ from healmpi.peer.training.model.borrowed import BorrowedModel
 
 
 class Replicas:
-    """See parallelism.py.
+    """One rank's access to a replicated model. parallelism.py describes the interface.
 
     - own: this rank's copy
     """

@@ -1,8 +1,8 @@
 """Where the values that one rank holds lie in the vector of the whole model.
 
 A tensor that is cut along a dimension is seen as rows, each with all values from that dimension on.
-A rank holds the same columns of each row. So its values keep their order, and those of a span of the
-whole vector are a span of its own vector too.
+A rank holds the same columns of each row. So its values keep their order, and those of a span of
+the whole vector are a span of its own vector too.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class ShardLayout:
         return np.concatenate(parts) if parts else np.empty(0, np.float32)
 
     def put(self, part: np.ndarray, vector: np.ndarray, start: int) -> None:
-        """The reverse of `take`."""
+        """Copy the rank's part into the values that begin at `start`: the reverse of `take`."""
         for values, selection in self._views(vector, start):
             count = len(values[selection])
             values[selection] = part[:count]

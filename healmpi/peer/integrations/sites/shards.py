@@ -24,10 +24,12 @@ from healmpi.settings import UsageError
 
 
 class Shards:
-    """See parallelism.py. Making it sends nothing; all ranks then call `meet`. Raises UsageError.
+    """One rank's access to a sharded model. parallelism.py describes the interface.
 
-    - own: this rank's parts
-    - holdings: what each rank has
+    The constructor sends nothing; all ranks then call `exchange_layouts`. Raises UsageError.
+
+    - own: this rank's local shards
+    - layouts: by rank, where its shards lie in the whole vector
     """
 
     def __init__(
@@ -65,9 +67,7 @@ class Shards:
         sharded = {name: tensor for name, tensor in frozen.items() if isinstance(tensor, DTensor)}
         whole = {name: tensor for name, tensor in frozen.items() if name not in sharded}
         self._frozen_stripes = {name: self._stripe_of(name) for name in sharded}
-        self._carried = CarriedTensors(
-            counters | sharded, whole
-        )  # it notes only the forms of `sharded`
+        self._carried = CarriedTensors(counters | sharded, whole)  # of `sharded`, only the specs
         self.most_carried = self._carried.most_bytes
         self._first_digests: dict[str, str] = {}
         self._last_digests: dict[str, str] = {}
@@ -149,7 +149,7 @@ class Shards:
         return vector
 
     def senders(self) -> list[int]:
-        """The further ranks, without those that only repeat the shards of another."""
+        """The ranks that send shards to the first: all but those that replicate an earlier one."""
         stripes = [layout.stripes for layout in self.layouts]
         return [rank for rank in range(1, len(stripes)) if stripes.index(stripes[rank]) == rank]
 
@@ -188,7 +188,7 @@ class Shards:
         return self._first_digests | self._carried.frozen_digests(self._whole_tensors())
 
     def carried(self) -> bytes:
-        """It lacks the sharded frozen parameters, even if they have changed."""
+        """The carried state, without sharded frozen parameters, even if they have changed."""
         return self.own.dynamic_state.pack() + self._carried.pack(self._whole_tensors())
 
     def carried_digests(self) -> dict[str, str]:
@@ -196,7 +196,7 @@ class Shards:
         return self._last_digests | whole | self.own.dynamic_state.digests()
 
     def load_carried(self, data: bytes) -> None:
-        """Raises ValueError, and has changed nothing then."""
+        """Load a carried state. Raises ValueError, and has changed nothing then."""
         self._local_view.refresh()
         records = self._carried.records(data)
         named, _ = split(data)

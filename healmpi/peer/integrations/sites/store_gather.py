@@ -1,8 +1,8 @@
 """Gathers a sharded model when no further step comes, as after an exception.
 
 The ranks may then be anywhere, also in a collective that never ends. So their shards travel through
-the store of the process group. A rank puts its shard there when it ends, or when the first one asks.
-The keys have the count of steps, so shards of different steps are never mixed.
+the store of the process group. A rank puts its shard there when it ends, or when the first one
+asks. The keys have the count of steps, so shards of different steps are never mixed.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from healmpi.peer.integrations.sites.shards import Shards
 
 PIECE_VALUES = 2**20
-"""torch's store takes at most 8 MB at a time."""
+"""The values under one key. torch's store takes at most 8 MB at a time."""
 
 REQUEST_POLL_S = 1.0
-"""How often a rank looks whether the first one asks."""
+"""Time between two checks whether the first rank has requested the shards."""
 
 PIECE_TIMEOUT_S = 8.0
 """Longest wait for each next piece."""
@@ -35,7 +35,7 @@ PIECE_POLL_S = 0.01
 
 
 class ShardPublisher:
-    """The part of a further rank. prefix: of the site's keys."""
+    """Puts the shard of a rank other than the first into the store, under keys with `prefix`."""
 
     def __init__(self, shards: Shards, ranks: Ranks, prefix: str):
         self._shards = shards
@@ -68,7 +68,7 @@ class ShardPublisher:
                     self.publish()
 
     def publish(self) -> None:
-        """If this fails, the first rank reports the lost steps."""
+        """Put the shard into the store. If that fails, the first rank reports the lost steps."""
         with self._publishing, contextlib.suppress(RuntimeError, UsageError):
             steps = self._steps
             if steps == self._published_steps or self._is_closed.is_set():
@@ -110,7 +110,10 @@ def gather(shards: Shards, ranks: Ranks, prefix: str, steps: int) -> np.ndarray 
 
 
 def _take(ranks: Ranks, key: str) -> np.ndarray:
-    """The store's own wait would hold up all its other users in this process."""
+    """Pop a piece from the store.
+
+    It polls, since the store's own wait would block all its other users in this process.
+    """
     deadline = time.monotonic() + PIECE_TIMEOUT_S
     while not ranks.store.check([key]):
         if time.monotonic() >= deadline:

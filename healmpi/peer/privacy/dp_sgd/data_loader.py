@@ -28,10 +28,10 @@ INHERITED_ARGUMENTS = (
 
 
 class PoissonSampler(data.Sampler[list[int]]):
-    """Batches that have each sample with the probability `rate`, whatever else they have.
+    """A batch sampler that puts each sample into each batch independently, with chance `rate`.
 
     - drawn: how many batches it has made
-    - unused: the sizes of those after the last one that a step has used
+    - unused: the sizes of the batches after the last one that a step has used
     """
 
     def __init__(self, samples: int, batch_size: int):
@@ -70,7 +70,7 @@ class PoissonSampler(data.Sampler[list[int]]):
 
 
 class PrivateLoader(data.DataLoader[Any]):
-    """Marks the tensors of its batches as samples."""
+    """A DataLoader whose tensors have the type `Samples`, so that penalties.py can follow them."""
 
     batch_sampler: PoissonSampler
 

@@ -22,7 +22,7 @@ LOG = logging.getLogger("healmpi.peer")
 
 
 class Accountant(Protocol):
-    """Where the steps are paid for. Its methods raise UsageError."""
+    """Charges steps to the privacy budget. Its methods raise UsageError."""
 
     def pay_for_step(self, skipped: int, step: Callable[[], None]) -> None:
         """Pay for the skipped batches and for the step, and make it if the budget allows that."""
@@ -31,7 +31,7 @@ class Accountant(Protocol):
 class Mechanism(NamedTuple):
     """How a step is made private.
 
-    - noise: its standard deviation, divided by `clip_norm`
+    - noise: the noise multiplier: the noise's standard deviation, divided by `clip_norm`
     - loss_reduction: 'mean' or 'sum', as the loop's loss treats a batch
     """
 
@@ -41,14 +41,14 @@ class Mechanism(NamedTuple):
 
 
 class PrivateOptimizer(DPOptimizer):
-    """Has the interface of Opacus' optimizer, and hooks on the module until `close`.
+    """Opacus' DPOptimizer, with each step checked and charged to the budget. Raises UsageError.
 
-    It raises UsageError.
+    Its hooks stay on the module until `close`.
 
     - steps: how many the loop has made
     """
 
-    # A GradScaler then tells its scale. It also never skips a step, which would tell of a sample.
+    # A GradScaler then passes its scale, and never skips a step, which would reveal a sample.
     _step_supports_amp_scaling = True
 
     def __init__(
@@ -208,7 +208,7 @@ class PrivateOptimizer(DPOptimizer):
 
 
 def _scale_of_caller() -> float:
-    """The scale of the GradScaler that makes this step. After `unscale_` it does not tell it."""
+    """The scale of the calling GradScaler, which does not pass it after `unscale_`."""
     frame = inspect.currentframe()
     while frame is not None:
         caller = frame.f_locals.get("self")

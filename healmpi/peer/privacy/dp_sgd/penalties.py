@@ -50,7 +50,7 @@ Report = Callable[[Any], None]
 """A hook on a gradient, which reports that a certain weight has met samples."""
 
 _REPORTS: dict[int, Report] = {}
-"""For the id of each trained parameter of all private Peers in this process."""
+"""The Report of each trained parameter of all private Peers in this process, by its id."""
 
 
 class Samples(torch.Tensor):
@@ -170,7 +170,10 @@ def _keeps_penalty_apart(
 
 
 def _close(results: Iterable[torch.Tensor], reports: Iterable[Report]) -> None:
-    """Make the reports if a gradient ever reaches the results. One that is only logged is fine."""
+    """Mark results as checked, and call the reports if a gradient ever reaches them.
+
+    A result that is only logged gets no gradient, so it is allowed.
+    """
     for result in results:
         if result.grad_fn is not None:
             _marks(result.grad_fn)[CHECKED] = True
@@ -184,7 +187,7 @@ class Penalties:
     The parameters' `grad` stays what torch makes it.
 
     - gradients: since the last `clear`, for the names of the parameters that have any
-    - offender: the name of a parameter whose such gradient depends on samples; '' if none does
+    - offender: the name of a parameter whose penalty depends on samples; '' if none does
     """
 
     def __init__(self, sample_gradients: SampleGradients):
@@ -267,7 +270,7 @@ class Penalties:
         return outside.clone() if held is None else outside + held
 
     def _keep(self, parameter: torch.Tensor) -> None:
-        """Unlike `_arrive`, this is not called by torch.autograd.grad."""
+        """Keep a penalty's gradient. Unlike `_arrive`, torch.autograd.grad does not call this."""
         name = self._names[id(parameter)]
         outside = self._arriving.pop(name, None)
         if outside is None or parameter.grad is None:

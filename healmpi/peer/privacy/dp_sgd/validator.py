@@ -1,4 +1,7 @@
-"""Records how the loop calls the model in its first steps, and repeats these calls as a trial."""
+"""Checks that the samples of a batch do not affect each other's gradients, as DP-SGD needs.
+
+It records the forward calls of the first steps, and replays them (learning/privacy/trial.py).
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,13 @@ from healmpi.peer.privacy.dp_sgd.penalties import Samples, as_plain
 from healmpi.settings import UsageError
 
 VALIDATED_STEPS = 2
-"""A layer that starts at zero hides the gradients of those before it, but only in the first step."""
+"""The number of steps that are replayed.
+
+A layer that starts at zero hides the gradients of those before it, but only in the first step.
+"""
 
 TOLERANCE_ULPS = 8
-"""A gradient may be off by so many of the smallest steps of its type."""
+"""A gradient may be off by so many units in the last place of its dtype."""
 
 NOT_TRIED = (
     "so healmpi cannot try whether samples affect each other there, which would void epsilon"
@@ -91,7 +97,7 @@ def _tensors_in(outputs: Any) -> list[torch.Tensor]:
 
 
 def _any_loss(outputs: Any, places: torch.Tensor, counted: slice) -> torch.Tensor:
-    """The outputs of the counted samples, weighted at random. The loop's own loss is unknown."""
+    """A stand-in for the loop's unknown loss: the counted samples' outputs, weighted at random."""
     tensors = _tensors_in(outputs)
     by_sample = [tensor for tensor in tensors if _has_rows(tensor, len(places))]
     generator = torch.Generator().manual_seed(1)
@@ -106,7 +112,7 @@ def _any_loss(outputs: Any, places: torch.Tensor, counted: slice) -> torch.Tenso
 
 
 class ForwardValidator:
-    """Watches the outermost calls of the model and its parts.
+    """Records the outermost forward calls of the model and its parts, and replays them.
 
     - begins: is called before each of them that may lead to gradients
     - warn: logs a warning once
@@ -142,7 +148,7 @@ class ForwardValidator:
         self._due = {}
 
     def check(self, samples: int) -> None:
-        """Try the calls of this step, if they are due. Raises UsageError, and spoils `grad`."""
+        """Replay the calls recorded in this step. Raises UsageError, and overwrites `grad`."""
         calls = [*self._due.values()]
         self.forget()
         if len(calls) > 1:

@@ -1,1 +1,23 @@
-"""The model and optimizer of the user's own loop, as a Peer sees them. Begin with borrowed.py."""
+"""Reads and loads the user's model as one float32 vector. Begin with borrowed.py.
+
+A span is a range of that vector, and a load writes the team's values into it. The carried state is
+the rest of the `state_dict` that newcomers and checkpoints get, but that is never averaged.
+
+the vector         borrowed.py             reads and loads it in place
+                   plain_names.py          tensor names without the prefixes of wrappers
+                   buffer_roles.py         which buffers are averaged
+                   blocks.py, staging.py   copies of bounded size, through pinned memory
+                   local_shards.py         the local shard of a DTensor
+                   trained_weights.py      notices swapped-in weights, such as a moving average
+carried state      carried_state.py        integer buffers, and frozen parameters that change
+                   dynamic_state.py        extra states, and buffers that are resized or not finite
+                   serialization.py        such values as bytes, without pickle
+                   saved_tensors.py        a `state_dict` from a checkpoint
+optimizers         weight_copies.py        applies each load to copies of the weights too
+                   master_weights.py       finds the master weights of mixed precision
+                   optimizer_state.py      finds weights in an optimizer's state
+                   pending_change.py       keeps loads until the copies are found
+                   overwrite_detector.py   notices a loop that undoes loads all the same
+                   warmup.py               the warm-up of a newcomer's learning rate
+                   step_hook.py            the global hook on `Optimizer.step`
+"""

@@ -26,7 +26,7 @@ class Block(NamedTuple):
     where: Index
 
     def of(self, tensor: torch.Tensor) -> torch.Tensor:
-        """A view."""
+        """A view of this block in a tensor."""
         return tensor.detach()[self.where] if self.where else tensor.detach()
 
 
@@ -41,7 +41,7 @@ def blocks(shape: Sequence[int], start: int, stop: int) -> Iterator[Block]:
 
 
 def _largest_block(shape: Sequence[int], start: int, most: int) -> Block:
-    """Whole rows of the outermost axis whose rows begin at `start` and have at most `most` values."""
+    """The largest block from `start` with at most `most` values: whole rows of some axis."""
     outer: list[int] = []
     within = start
     for axis, length in enumerate(shape):

@@ -1,9 +1,12 @@
 """A network that the user's own loop trains, seen as one vector.
 
 The vector has the trainable parameters, then the averaged buffers (buffer_roles.py), as float32.
-Unlike models/flat.py, this leaves the tensors where they are, on any device and with any precision.
-A span of it is read or loaded block by block, at a cost that follows the span and not the model.
-All names are plain ones (plain_names.py).
+Unlike learning/models/flat.py, this leaves the tensors where they are, on any device and with any
+precision. A span of it is read or loaded block by block, at a cost that follows the span and not
+the model. Names lack the prefixes of wrappers such as DDP (plain_names.py).
+
+The carried state is what newcomers and checkpoints get beside the vector, and is never averaged:
+integer buffers, frozen parameters that have changed, and the extra states of layers.
 """
 
 from __future__ import annotations
@@ -40,11 +43,14 @@ SHARD_ATTRIBUTES = ("device_mesh", "_fsdp_flattened", "ds_id")
 """Attributes of the parameters that DTensor, FSDP and DeepSpeed's ZeRO 3 spread over processes."""
 
 NEW_TENSORS_POLL_S = 0.5
-"""Time between two looks for tensors that the loop has added."""
+"""Time between two checks for tensors that the loop has added to the model."""
 
 
 class _Part(NamedTuple):
-    """The values from `start` to `stop` of a tensor. Its value 0 would be at `offset` in the span."""
+    """The values from `start` to `stop` of a tensor.
+
+    Its value 0 would be at `offset` in the span.
+    """
 
     name: str
     tensor: torch.Tensor
@@ -59,17 +65,18 @@ class _Part(NamedTuple):
 
 
 class BorrowedModel:
-    """Reads and changes the values of a module. Raises UsageError.
+    """Reads and loads the values of the user's module in place. Raises UsageError.
 
     Only `description`, `frozen_digests`, `carried` and `carried_digests` may be called by another
     thread while the loop runs.
 
     - local: patterns for the names of tensors that are left out of the vector
-    - team: a description that decides on the roles of the buffers; by default their values do
+    - team: the team's `description`, which says which buffers are averaged; by default their values
+      do
     - size: length of the vector
     - buffers: number of its last values that are buffers
     - places: for each name of a tensor in the vector: start, stop and shape
-    - most_carried: the numbered records in a result of `carried` never have more bytes
+    - most_carried: limit of the bytes in `carried`, apart from those of dynamic_state.py
     """
 
     def __init__(
@@ -146,7 +153,7 @@ class BorrowedModel:
         return tensor
 
     def _parts(self, names: PlainNames, start: int, stop: int) -> list[_Part]:
-        """What the tensors have of this span."""
+        """The part of each tensor that lies in this span."""
         assert 0 <= start <= stop <= self.size, (start, stop, self.size)
         first = bisect.bisect_right(self._stops, start)
         last = bisect.bisect_left(self._stops, stop)
@@ -167,11 +174,11 @@ class BorrowedModel:
         return shapes | self._carried.description()
 
     def frozen_digests(self) -> dict[str, str]:
-        """Texts by name for the frozen parameters that have not changed since the start."""
+        """Hashes by name of the frozen parameters that have not changed since the start."""
         return self._carried.frozen_digests(PlainNames(self.module).tensors)
 
     def carried(self) -> bytes:
-        """The state that a newcomer gets beside the vector (dynamic_state.py, carried_state.py)."""
+        """The carried state as bytes: the records of dynamic_state.py and carried_state.py."""
         return self.dynamic_state.pack() + self._carried.pack(PlainNames(self.module).tensors)
 
     def load_carried(self, data: bytes) -> None:
@@ -189,7 +196,7 @@ class BorrowedModel:
     def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
         """A read-only float32 copy of the values, or of those from span's start to its stop.
 
-        With the last values it also notes the unlisted state, for `carried`.
+        Reading the end of the vector also captures the dynamic state, for `carried`.
         """
         start, stop = span or (0, self.size)
         names = self.names()
@@ -239,7 +246,7 @@ class BorrowedModel:
         return {name: self._placed(names, name) for name in self.places}
 
     def ease_in(self) -> None:
-        """The model is already trained: let a fresh Adam begin with smaller steps (warmup.py)."""
+        """Warm up the learning rate of a fresh Adam, since the model is trained (warmup.py)."""
         if self._warmup is None:
             self._warmup = Warmup(self._all_placed().values())
 
@@ -248,7 +255,10 @@ class BorrowedModel:
         return self._copies.detector.wants_pause
 
     def after_step(self) -> None:
-        """Call this after each step of the loop, before `read` and `load`."""
+        """Restore loads that the step has undone.
+
+        Call this after each step, before `read` and `load`.
+        """
         self._copies.after_step(self._all_placed)
         if self._warmup is not None:
             self._warmup.after_step()
@@ -257,7 +267,7 @@ class BorrowedModel:
             self._warn_of_additions()
 
     def close(self) -> None:
-        """Leave the loop as it was. `read`, `load` and `copy_with` still work."""
+        """Remove all hooks from the optimizers. `read`, `load` and `copy_with` still work."""
         self._copies.close()
         if self._warmup is not None:
             self._warmup.close()
@@ -309,7 +319,7 @@ class BorrowedModel:
 
 
 def _is_bound_to_its_group(layer: nn.Module) -> bool:
-    """torch copies a DistributedDataParallel only while it has the default process group."""
+    """Whether a layer is a DDP that torch cannot copy: one without the default process group."""
     if not isinstance(layer, nn.parallel.DistributedDataParallel):
         return False
     return layer.process_group is not distributed.group.WORLD
@@ -396,7 +406,7 @@ def _is_same(tensor: torch.Tensor, other: torch.Tensor) -> bool:
 
 
 class _DetachedCopies(TorchFunctionMode):
-    """Lets `deepcopy` pass the results of a forward pass that a module keeps. torch refuses them."""
+    """Lets `deepcopy` copy the non-leaf tensors that a module keeps, which torch refuses."""
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         if func is torch.Tensor.__deepcopy__ and not args[0].is_leaf:

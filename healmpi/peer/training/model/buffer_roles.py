@@ -1,6 +1,6 @@
-"""Decides which buffers are averaged, and which ones have a numbered record (carried_state.py).
+"""Decides which buffers are averaged, and which are only copied to newcomers (carried_state.py).
 
-That depends on their values and shapes when a training begins: a fresh observer of ranges is
+That depends on their values and shapes when a training begins: a fresh quantization observer is
 infinite or empty, and one from a checkpoint is not. So a later peer follows its team's description.
 """
 
@@ -20,14 +20,15 @@ from healmpi.peer.training.model.carried_state import Tensors, can_be_carried, i
 from healmpi.peer.training.model.plain_names import PlainNames
 
 SPEC_PATTERN = re.compile(r"\[((?:\d{1,15}(?:, \d{1,15})*)?)\](?: of \w+)?")
-"""What a description says of a tensor."""
+"""A tensor's entry in a model's description, such as "[2, 3]" or "[] of int64"."""
 
 
 class BufferRoles(NamedTuple):
-    """Tensors by name, of the shapes that the description lists.
+    """A model's buffers by role and name, with the shapes that its description lists.
 
-    - stand_ins: what takes the place of a placeholder in the vector once it has grown
-    - adopted: the buffers that have left the values or shapes with which their team began
+    - averaged, counters: the floating-point buffers, and the integer and boolean ones
+    - stand_ins: what takes a buffer's place in the vector once it has grown from one value or none
+    - adopted: the buffers that no longer have the values or shapes with which their team began
     """
 
     averaged: dict[str, torch.Tensor]
@@ -37,7 +38,10 @@ class BufferRoles(NamedTuple):
 
 
 def roles_of(buffers: Tensors, team: Mapping[str, str] | None) -> BufferRoles:
-    """team: a description that `can_follow` has accepted. Placeholders grow to its shapes."""
+    """Sort buffers into their roles.
+
+    - team: a description that `can_follow` has accepted. Placeholders grow to its shapes
+    """
     roles = BufferRoles({}, {}, {}, set())
     for name, buffer in buffers.items():
         own_shape = tuple(buffer.shape) if _is_listed(buffer) else None
@@ -83,7 +87,7 @@ def _is_listed(buffer: torch.Tensor) -> bool:
 
 
 def _is_placeholder(shape: tuple[int, ...]) -> bool:
-    """Layers that learn a buffer's shape from their first batch begin with one value, or none."""
+    """Whether a shape has at most one value, like a buffer that the first batch will resize."""
     return math.prod(shape) <= 1
 
 

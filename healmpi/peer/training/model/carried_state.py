@@ -1,8 +1,8 @@
-"""The state that a newcomer gets with the team's model, but that is never averaged.
+"""The carried state: what newcomers and checkpoints get with the model, but is never averaged.
 
-These are the integer and boolean buffers, and the frozen parameters that the loop has changed, such
-as a moving average. A record has the tensor's number among the sorted names, then its bytes.
-The named records of dynamic_state.py come before these.
+This file has its tensors of fixed shape: integer and boolean buffers, and frozen parameters that
+the loop has changed, such as a moving average. Each becomes a numbered record: its index among the
+sorted names, then its bytes. The named records of dynamic_state.py come before these.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SAMPLED_VALUES = 4096
 """About so many values of a frozen parameter are compared to see whether it has changed."""
 
 BATCH_NORM_COUNTER = "num_batches_tracked"
-"""The buffer in which BatchNorm counts its steps. Peers differ in it, and no result does."""
+"""The buffer in which BatchNorm counts its steps. Peers differ in it, which changes no result."""
 
 Tensors = Mapping[str, torch.Tensor]
 
@@ -133,7 +133,7 @@ class CarriedTensors:
 
 
 def can_be_carried(buffer: torch.Tensor) -> bool:
-    """Whether it is an ordinary tensor of integers or booleans."""
+    """Whether a buffer is a dense tensor of integers or booleans."""
     return is_dense(buffer) and not (buffer.is_floating_point() or buffer.is_complex())
 
 

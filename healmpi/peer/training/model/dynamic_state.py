@@ -1,8 +1,9 @@
-"""The state of a model that its description does not list, as named records (peer/protocol/records.py).
+"""The carried state whose shape or type is not fixed, as named records (protocol/records.py).
 
 These are the buffers that begin infinite, NaN, huge or complex, those that the loop has resized,
-and what layers return from `get_extra_state`. They are copied whenever the loop hands over, since
-another thread could meet a buffer while it is resized, and must not call the user's code.
+and what layers return from `get_extra_state`. Newcomers and checkpoints get them, and they are
+never averaged. They are copied whenever the loop submits an update, since the background thread
+could meet a buffer while it is resized, and must not call the user's code.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ ZERO_POINT = "zero_point"
 
 
 class DynamicState:
-    """Only `pack` and `digests` may be called by another thread.
+    """Captures and loads a model's dynamic state. Other threads may only call `pack` and `digests`.
 
     - shared: the names of all buffers and extra states that are not local
     """
@@ -159,7 +160,7 @@ def _takes_extra_state(layer: nn.Module) -> bool:
 
 
 def _gives_way(name: str, record: Record, names: PlainNames) -> bool:
-    """Whether the own value yields to this one. A buffer without a finite value is still blank."""
+    """Whether a record replaces this peer's value. A buffer without a finite value is blank."""
     if name in names.extra_states:
         return _takes_extra_state(names.extra_states[name])
     buffer = names.buffers.get(name)

@@ -14,12 +14,15 @@ _WHOLES = WeakIdKeyDictionary()
 
 
 def is_dtensor(value: Any) -> bool:
-    """Importing the class would take half a second, also where nothing is sharded."""
+    """Whether a value is a DTensor, without importing that class, which takes half a second."""
     return isinstance(value, torch.Tensor) and hasattr(value, "to_local")
 
 
 def part_of(value: Any) -> Any:
-    """The same object for as long as the shard stays in place. Any other value is returned as it is."""
+    """The local shard of a DTensor, or any other value as it is.
+
+    The result is the same object for as long as the shard stays in place.
+    """
     if not is_dtensor(value):
         return value
     with torch.no_grad():
@@ -33,6 +36,6 @@ def part_of(value: Any) -> Any:
 
 
 def whole_of(tensor: torch.Tensor) -> torch.Tensor | None:
-    """The reverse of `part_of`. None if the sharded tensor is gone."""
+    """The DTensor of a result of `part_of`, or None if it is gone. Other tensors are their own."""
     whole = _WHOLES.get(tensor)
     return tensor if whole is None else whole()

@@ -1,4 +1,4 @@
-"""Finds the master copy of a parameter: the values that a loop trains, and rounds into the model.
+"""Finds master weights: the copy of a parameter that a loop trains, and rounds into the model.
 
 A master is a tensor of the parameter's size, or a stretch of a flat buffer for many parameters.
 """
@@ -73,7 +73,7 @@ class MasterSearch:
         return places
 
     def _next_places(self, wanted: torch.Tensor) -> Iterator[Place]:
-        """Those right after the last ones. They save reading a whole buffer for each parameter."""
+        """The places right after the last matches, which save scanning a whole flat buffer."""
         if wanted.min() == wanted.max():  # many layers may have such values
             return
         for last in self._last_places.values():
@@ -105,7 +105,7 @@ def _starts(wanted: torch.Tensor, candidate: torch.Tensor) -> list[int]:
 
 
 def is_ordinary(value: object) -> bool:
-    """Whether it is a dense tensor of real numbers, with memory of its own that may be written."""
+    """Whether a value is a dense floating-point leaf tensor, with storage that may be written."""
     if type(value) not in (torch.Tensor, nn.Parameter):
         return False
     assert isinstance(value, torch.Tensor)

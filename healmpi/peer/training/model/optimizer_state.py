@@ -34,11 +34,11 @@ NON_WEIGHT_WORDS = ("exp_avg", "mom", "grad", "velocity", "anchor", "prox")
 """Words in the keys of what must not move, but may be near the parameters."""
 
 WEIGHT_RTOL = 0.25
-"""Weights are at most so far from the parameters when they first appear, relative to their norm."""
+"""Weights first appear at most so far from the parameters, relative to their norm."""
 
 FEW_VALUES = 16
 WEIGHT_RTOL_IF_FEW = 0.001
-"""The same for fewer than FEW_VALUES values, which a moment could come near by chance."""
+"""The tolerance for fewer than FEW_VALUES values, which a moment could come near by chance."""
 
 
 class StateWeights:
@@ -49,9 +49,9 @@ class StateWeights:
         self.keys: list[Any] = []
 
     def judge(self, optimizer: Optimizer, pending: Mapping[int, torch.Tensor]) -> None:
-        """Decide on the keys that are new.
+        """Decide for each new key of the optimizer's state whether it holds weights.
 
-        - missed: by the id of a parameter, the change of it that its state may not have had
+        - pending: by the id of a parameter, the change of it that its state may not have had
         """
         states = states_of(optimizer)
         for key in set().union(*states.values()) - self._judged:

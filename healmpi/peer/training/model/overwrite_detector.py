@@ -1,8 +1,9 @@
-"""Notices a loop that keeps undoing the loads, whatever it computes its weights from.
+"""Notices a loop that keeps overwriting loaded averages, whatever it computes its weights from.
 
-A trial follows a sample of one parameter over two steps. It counts against the loop if the first step
-takes a whole load back, and the second one, after no load, does not go on in that direction. A plain
-step against the pull of other peers may take a load back too, but then the next one does the same.
+A trial follows a sample of one parameter over two steps. It counts against the loop if the first
+step takes a whole load back, and the second one, after no load, does not go on in that direction. A
+plain step against the pull of other peers may take a load back too, but then the next one does the
+same.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from torch.utils.hooks import RemovableHandle
 from healmpi.peer.training.model.local_shards import whole_of
 
 SAMPLED_VALUES = 256
-"""A trial looks at no more values."""
+"""Limit of the values that a trial follows."""
 
 TOLERANCE = 0.1
 """The share of a load that counts as nothing."""
@@ -31,7 +32,7 @@ SCORE_THRESHOLD = 8
 
 BACKOFF_STEPS = 4
 LONGEST_BACKOFF_STEPS = 256
-"""The steps without a trial after one that has found nothing. They double with each vain pause."""
+"""The steps without a trial after one that found nothing. They double if it has paused loads."""
 
 IDLE_STEPS = 64
 """A trial ends after so many steps that leave the parameter alone."""
@@ -39,7 +40,10 @@ IDLE_STEPS = 64
 
 @dataclass(slots=True)
 class _Trial:
-    """load, written: samples of the change by loads, and of the values before the next step."""
+    """One observation of what the next two steps do to a load.
+
+    - load, written: samples of the change by loads, and of the values before the next step
+    """
 
     tensor: torch.Tensor
     load: np.ndarray
@@ -54,9 +58,9 @@ class _Trial:
 
 
 class OverwriteDetector:
-    """Tries the parameters with these names in turn, and stays with one that is suspect.
+    """Runs trials on the named parameters one after another, and stays with a suspect one.
 
-    - name: of the present one
+    - name: the parameter that is being observed
     """
 
     def __init__(self, names: Iterable[str]):
@@ -98,7 +102,10 @@ class OverwriteDetector:
             self._trial = _Trial(tensor, load, written)
 
     def before_step(self, optimizer: Optimizer) -> None:
-        """One of torch's own is not to blame if it leaps to the optimum. Any thread may call this."""
+        """Clear the score if a torch optimizer undoes the load: it only leaps to the optimum.
+
+        Any thread may call this.
+        """
         trial = self._trial
         if trial is None or not self._score or not _is_torchs_for(optimizer, trial.tensor):
             return
@@ -164,7 +171,7 @@ def _is_torchs_for(optimizer: Optimizer, tensor: torch.Tensor) -> bool:
 
 
 def _sample_of(tensor: torch.Tensor) -> np.ndarray:
-    """It is finite, and no tensor, which a search for masters could find."""
+    """Some values of a tensor, made finite. As an array, no search for masters can find them."""
     stride = (
         math.ceil(tensor.numel() / SAMPLED_VALUES) | 1
     )  # an even one meets few columns of a matrix

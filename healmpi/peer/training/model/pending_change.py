@@ -1,4 +1,4 @@
-"""The change of a parameter by loads, kept for a master that may not have had it.
+"""The change that loads have made to a parameter, kept until its master weights are found.
 
 What a step does to the parameter is judged by a sample of its values, so no copy of it is needed.
 """
@@ -13,11 +13,11 @@ import torch
 from healmpi.peer.training.model.blocks import Block
 
 SAMPLED_VALUES = 4096
-"""A parameter with more values is judged by at most so many."""
+"""Limit of the values in the sample of a parameter."""
 
 
 class PendingChange:
-    """The loads of one parameter since a step has last shown what becomes of them.
+    """The sum of the loads into one parameter that its master, if it has one, still lacks.
 
     - change: float32, of the parameter's shape; None after `keep_sample_only`
     - sampled: the sample of the change
@@ -39,7 +39,7 @@ class PendingChange:
         return parameter.detach().take(self._positions).float()
 
     def follow(self, parameter: torch.Tensor) -> None:
-        """The loop may have moved the parameter to another device, or given it another type."""
+        """Move to the parameter's present device and dtype, which the loop may have changed."""
         with torch.inference_mode(False):
             self._positions = self._positions.to(parameter.device)
             self.change = None if self.change is None else self.change.to(parameter.device)
@@ -47,7 +47,7 @@ class PendingChange:
         self.written = self.written.to(parameter).float()
 
     def add(self, parameter: torch.Tensor, block: Block, change: torch.Tensor) -> None:
-        """A load has just changed this block of the parameter."""
+        """Add the change that a load has just made to a block of the parameter."""
         if self.change is None:
             self.sampled = self.sampled + (self.sample_of(parameter) - self.written)
         else:
@@ -59,7 +59,7 @@ class PendingChange:
         self.written = self.sample_of(parameter)
 
     def tensors(self) -> list[torch.Tensor]:
-        """Those that a search for masters could mistake for the loop's."""
+        """This object's tensors, which a search for master weights must skip."""
         return [
             tensor for tensor in (self.change, self.sampled, self.written) if tensor is not None
         ]
@@ -71,14 +71,14 @@ class PendingChange:
         return torch.equal(self.sample_of(parameter), self.written)
 
     def has_gone_back(self, parameter: torch.Tensor) -> bool:
-        """Whether it is nearer to its values without the change than to those with it."""
+        """Whether the parameter is nearer to its values without the change than with it."""
         step = self.sample_of(parameter) - self.written
         return bool((step + self.sampled).norm() < step.norm())
 
 
 def _zeros(parameter: torch.Tensor) -> torch.Tensor:
     if parameter.is_cpu and parameter.numel() > SAMPLED_VALUES:
-        # Such pages cost nothing until they are written, and go back to the system. malloc kept 70 %.
+        # These pages cost nothing until written, and go back to the system. malloc kept 70 %.
         pages = mmap.mmap(-1, torch.float32.itemsize * parameter.numel(), flags=mmap.MAP_PRIVATE)
         return torch.frombuffer(pages, dtype=torch.float32).view(parameter.shape)
     return torch.zeros(parameter.shape, dtype=torch.float32, device=parameter.device)

@@ -20,7 +20,7 @@ WRAPPER_ATTRIBUTES = ("_orig_mod", "_checkpoint_wrapped_module")
 """The attributes in which torch.compile and activation checkpointing keep a module."""
 
 PARALLEL_WRAPPERS = (nn.DataParallel, nn.parallel.DistributedDataParallel)
-"""The wrappers that keep it in `module`. Any other module may have a layer of that name."""
+"""The wrappers that keep a model in `module`. Any other module may have a layer of that name."""
 
 EXTRA_STATE = "_extra_state"
 """The last word of the name under which `state_dict` has the result of `get_extra_state`."""

@@ -21,7 +21,7 @@ CONTAINERS = {kind.__name__: kind for kind in (list, tuple, dict, OrderedDict)}
 
 
 def encode(value: Any) -> bytes:
-    """Raises TypeError for any other type, with the type's name."""
+    """Serialize tensors and plain data. Raises TypeError with the name of any other type."""
     parts: list[Any] = []
     line = json.dumps(_described(value, parts), separators=(",", ":"))
     return b"".join([line.encode(), b"\n", *parts])
@@ -46,7 +46,7 @@ def _described(value: Any, parts: list[Any]) -> Any:
 
 
 def decode(data: bytes, name: str) -> Any:
-    """Read any bytes. Raises ValueError."""
+    """Deserialize a result of `encode`. Raises ValueError for any other bytes."""
     stream = io.BytesIO(data)
     try:
         return _built(parse_json(stream.readline()), stream)

@@ -15,7 +15,7 @@ from healmpi.peer.training.model import blocks
 
 
 class Staging:
-    """Each copy has ended when its call returns. For one thread at a time."""
+    """Copies blocks synchronously. For one thread at a time."""
 
     def __init__(self) -> None:
         self._pinned: torch.Tensor | None = None
@@ -46,7 +46,7 @@ class Staging:
 
 
 def _as_tensor(values: np.ndarray) -> torch.Tensor:
-    """The same memory, for reading only. torch warns of an array that says so."""
+    """A tensor on an array's memory, for reading, without torch's warning of read-only arrays."""
     values = np.ascontiguousarray(values)
     interface = values.__array_interface__ | {"data": (values.ctypes.data, False)}
     return torch.from_numpy(np.asarray(SimpleNamespace(__array_interface__=interface, base=values)))

@@ -22,7 +22,7 @@ class Listener(Protocol):
 
 
 class StepHook:
-    """Is registered with torch while it has listeners. It does not keep them alive."""
+    """A global pre-step hook, registered while it has listeners. It does not keep them alive."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

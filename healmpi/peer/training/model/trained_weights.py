@@ -19,7 +19,7 @@ from healmpi.peer.training.model.master_weights import is_ordinary
 
 SAMPLED_VALUES = 2048
 SAMPLED_TENSORS = 32
-"""The tensors are spread evenly from the first to the last. Each costs a step some microseconds."""
+"""The size of a sample. Its tensors are evenly spaced; each costs a step some microseconds."""
 
 RECENT_STEPS = 16
 STEP_LENGTH_FACTOR = 2
@@ -29,7 +29,7 @@ A loop may end after its optimizer's step and before the peer's, or clamp its we
 """
 
 Sample = list[torch.Tensor]
-"""Its parts stay on their devices, so no step waits for a GPU."""
+"""Some of a model's values. They stay on their devices, so no step waits for a GPU."""
 
 
 class _Step(NamedTuple):
@@ -38,7 +38,7 @@ class _Step(NamedTuple):
 
 
 class TrainedWeights:
-    """Any thread may call `are_present`."""
+    """Follows a sample of the weights from step to step. Any thread may call `are_present`."""
 
     def __init__(self, model: BorrowedModel):
         self._model = model
@@ -51,13 +51,13 @@ class TrainedWeights:
         self._last = self._sample()
 
     def note_step(self) -> None:
-        """The loop has made a step."""
+        """Record how far the optimizer's step has moved the weights."""
         sample = self._sample()
         self._steps.append(_Step(self._last, sample))
         self._last = sample
 
     def accept(self) -> None:
-        """The peer may have loaded an average."""
+        """Take the present weights as the trained ones, as after loading an average."""
         self._last = self._sample()
 
     def are_present(self) -> bool:
@@ -75,7 +75,7 @@ class TrainedWeights:
             return [torch.cat([*group]) for _, group in by_device]
 
     def _column(self, tensor: torch.Tensor) -> torch.Tensor:
-        """A view. It is not flat, or master_weights.py could take a sample for the loop's own weights."""
+        """A strided view, as a column: master_weights.py could take a flat one for a master."""
         size = tensor.numel()
         stride = (size // self._count) | 1  # an even one meets few columns of a matrix
         return tensor.as_strided((size // stride, 1), (stride, 1))

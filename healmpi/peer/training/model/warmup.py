@@ -1,8 +1,9 @@
-"""Raises the learning rate of a fresh Adam over its first steps on a model that is already trained.
+"""A linear warm-up of the learning rate, for a fresh Adam on a model that is already trained.
 
-Without moments, Adam moves every value by the whole rate, however small its gradient is. A schedule's
-warm-up covers that at the start, but is over when a newcomer arrives (jobs/benchmarks/newcomer.py).
-The rate is lower only inside the optimizer's `step`, so the loop and its scheduler see their own.
+Without moments, Adam moves every value by the whole rate, however small its gradient is. A
+schedule's warm-up covers that at the start, but is over when a newcomer arrives
+(jobs/benchmarks/newcomer.py). The rate is lower only inside the optimizer's `step`, so the loop and
+its scheduler see their own.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from healmpi.peer.training.model.local_shards import whole_of
 from healmpi.peer.training.model.step_hook import STEP_HOOK
 
 WARMUP_STEPS = 20
-"""Step n has n / WARMUP_STEPS of the rate. With 10 the loss still rises, and 50 delay the learning."""
+"""Step n has n / WARMUP_STEPS of the rate. With 10 the loss still rises; 50 delay the learning."""
 
 ADAPTIVE_OPTIMIZERS = (
     optim.Adam,
@@ -29,7 +30,7 @@ ADAPTIVE_OPTIMIZERS = (
     optim.SparseAdam,
     optim.RMSprop,
 )
-"""Of other classes we cannot tell whether they are fresh: a wrapper's state may always be empty."""
+"""The optimizers that get a warm-up. Others may only look fresh: a wrapper's state can be empty."""
 
 
 class _Lowered(NamedTuple):
@@ -41,7 +42,7 @@ class _Lowered(NamedTuple):
 
 
 class Warmup:
-    """Eases in the first optimizer that steps each of these parameters, until `close`.
+    """Warms up the first optimizer that steps each of these parameters, until `close`.
 
     It depends only on the optimizer's count of steps, so the ranks of a site have the same rates.
     """
@@ -59,7 +60,7 @@ class Warmup:
         self.after_step()
 
     def before_step(self, optimizer: optim.Optimizer) -> None:
-        """Any thread may call this, for any model's optimizer."""
+        """Lower the rates for one step. Any thread may call this, for any model's optimizer."""
         if optimizer not in self._is_rising:
             self._is_rising[optimizer] = self._admit(optimizer)
         if not self._is_rising[optimizer]:
@@ -79,7 +80,7 @@ class Warmup:
             self._hook = None
 
     def _admit(self, optimizer: optim.Optimizer) -> bool:
-        """Returns whether it needs the ramp. A loop that renews its optimizer gets only one."""
+        """Whether a new optimizer gets the warm-up. One that replaces another does not."""
         if not isinstance(optimizer, ADAPTIVE_OPTIMIZERS):
             return False
         parameters = {tensor for group in optimizer.param_groups for tensor in group["params"]}
@@ -108,6 +109,9 @@ class Warmup:
 
 
 def _steps_of(optimizer: optim.Optimizer) -> int:
-    """Without those that a GradScaler has skipped. A subclass that does not count is not fresh."""
+    """An optimizer's steps, without those that a GradScaler has skipped.
+
+    A subclass that does not count its steps is taken as warmed up.
+    """
     counts = [int(state.get("step", WARMUP_STEPS)) for state in optimizer.state.values() if state]
     return max(counts, default=0)

@@ -1,15 +1,18 @@
-"""Keeps a load from being undone by weights that the loop has outside its model.
+"""Applies each load to the copies of the weights that a loop keeps outside its model.
 
-    the loop's own weights                      known by                      what a load does
-    in an optimizer's state                     optimizer_state.py              moves them too
-    masters that an optimizer trains            the model rounds from them    moves them too
-    masters of a 16-bit model, trained by hand  the same, in two steps        moves them too
-    any others                                  they undo the first load      is added after each step
+Otherwise the next step would overwrite the team's average, as from the master weights of mixed
+precision. A Peer is not given the optimizer, so it infers these copies:
+
+    the copies                         recognized by                   the change of a load
+    in an optimizer's state            optimizer_state.py              is added to them
+    masters that an optimizer trains   the model rounds from them      is added to them
+    masters that are trained by hand   a 16-bit model does so twice    is added to them
+    any others                         they undo the first load        is redone after each step
 
 That a step goes back to the values before a load proves nothing by itself: when two peers pull in
-opposite directions, each plain step does so. A parameter that an optimizer trains is never repaired.
-Until a step has shown which case holds, the change by loads is kept (pending_change.py): at most one model.
-A loop that undoes its loads all the same gets a warning (overwrite_detector.py).
+opposite directions, each plain step does so. A parameter that an optimizer trains is never
+repaired. Until a step has shown which case holds, the change is kept (pending_change.py): at most
+one model. A loop that undoes its loads all the same gets a warning (overwrite_detector.py).
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ IDLE_STEPS = 16
 parameter. That is looked at once in so many steps."""
 
 IDLE_SCANS = 3
-"""They stay if so many looks have seen what may be a copy."""
+"""A pending change is kept for good once so many scans have seen what may be a copy."""
 
 MOST_SCANS = 8
 """Largest number of searches among all tensors of the process."""
@@ -61,13 +64,13 @@ UNDO_TOLERANCE = 0.05
 """A step has undone a load if it takes all of it back, give or take this share."""
 
 RESIDUAL_SHARE = 0.5
-"""What is left of such a step is shorter than this share of the load, and of the values' spread."""
+"""An undoing step leaves less than this share of the load, and of the values' spread."""
 
 WARN_AFTER_SUSPECT_STEPS = 2
-"""After so many doubtful steps the user is told. Nothing is changed on a doubt."""
+"""The user is warned after so many steps that may have undone a load. None of them is repaired."""
 
 LEAST_SUSPECT_VALUES = 4
-"""A parameter with fewer values raises no doubt, since other tensors have them by chance."""
+"""A parameter with fewer values is never suspect, since other tensors have them by chance."""
 
 OVERWRITTEN = (
     "your loop overwrites %s from a copy that the Peer cannot find, so the team's changes are added "
@@ -97,7 +100,7 @@ Tensors = Mapping[str, torch.Tensor]
 
 @dataclass(frozen=True, slots=True)
 class _Candidate:
-    """A place of no optimizer that has looked like a master, and the sum of its values then."""
+    """A place outside all optimizers that has looked like a master, and its values' sum then."""
 
     owner: weakref.ref[torch.Tensor]
     start: int
@@ -108,7 +111,10 @@ class _Candidate:
         return _Candidate(weakref.ref(place.owner), place.start, float(place.values.double().sum()))
 
     def is_at(self, place: Place) -> bool:
-        """A long tensor may have each value of a small parameter somewhere, so the start counts."""
+        """Whether a place has this tensor and this start.
+
+        The start counts, since a long tensor may have each value of a small parameter somewhere.
+        """
         return self.owner() is place.owner and self.start == place.start
 
 
@@ -116,7 +122,7 @@ class _Candidate:
 class _Weight:
     """What is known about one trained parameter.
 
-    - missed: the loads that a master, if there is one, has not had
+    - pending: the loads that a master, if there is one, has not had
     - idle_steps: steps in a row that have left it alone since then
     - trials: steps so far that have changed it after a load
     - is_plain: it has no master
@@ -139,7 +145,7 @@ class _Weight:
         return None if pending is None else pending.change
 
     def follow(self, tensor: torch.Tensor) -> None:
-        """The loop may have replaced the parameter, or moved it to another device."""
+        """Track the present tensor: the loop may have replaced the parameter, or moved it."""
         self.tensor = tensor
         if self.pending is not None:
             self.pending.follow(tensor)
@@ -149,14 +155,14 @@ class _Weight:
         self.idle_steps = 0
 
     def take_as_master(self, places: list[Place]) -> None:
-        """Among equal places none is chosen yet. Equal layers differ after a few steps."""
+        """Accept a single match as the master. Equal layers differ after a few steps."""
         if len(places) == 1:
             self.master = places[0]
         else:
             self.is_overwritten = True
 
     def awaits_load(self) -> bool:
-        """Whether it is still open what a step does to its loads, and it has none now."""
+        """Whether only a further load can show if the parameter has a master."""
         return self.pending is None and self.master is None and not self.is_plain
 
     def has_gone_back(self) -> bool:
@@ -164,7 +170,7 @@ class _Weight:
 
 
 class WeightCopies:
-    """Follows the trained parameters of one model, from its first load until `close`."""
+    """Finds and updates the copies of one model's parameters, from its first load until `close`."""
 
     def __init__(self, trained: Tensors):
         self._weights = [
@@ -195,7 +201,7 @@ class WeightCopies:
     # Loads
 
     def before_load(self, is_exact: bool) -> None:
-        """is_exact: the values are those of a team, and not this model's average with others."""
+        """Prepare a load. is_exact: it replaces the model by a team's, instead of averaging."""
         if not self._has_started:
             self._has_started = True
             self._is_in_first_load = is_exact or self._steps == 0
@@ -204,7 +210,7 @@ class WeightCopies:
 
     @contextlib.contextmanager
     def loading(self, name: str, tensor: torch.Tensor, block: Block) -> Iterator[None]:
-        """Surrounds the load of a block, and gives the loop's own weights the same change."""
+        """Surrounds the load of a block, and gives the copies of that block the same change."""
         weight = self._by_name.get(name)
         if weight is not None:
             weight.follow(tensor)
@@ -234,7 +240,7 @@ class WeightCopies:
             self._has_jumped = True
 
     def _copies_of(self, weight: _Weight) -> list[torch.Tensor]:
-        """Views of the parameter's shape."""
+        """The known copies of a parameter, as views of its shape."""
         place = weight.master or Place(weight.tensor, 0, weight.tensor.shape)
         copies = {} if weight.master is None else {id(place.owner): place.owner}
         for optimizer, state in self._optimizers.items():  # a wrapper may share its state
@@ -256,7 +262,7 @@ class WeightCopies:
                 self._arrivals.append((weakref.ref(stepping), state, threading.get_ident()))
 
     def _catch_up(self, optimizer: Optimizer, state: StateWeights) -> None:
-        """Weights that were put into the state before a load get its change now."""
+        """Add the pending changes to weights that were in an optimizer's state before the loads."""
         own_ids = {id(parameter) for parameter in _parameters_of(optimizer)}
         behind = [
             (weight.tensor, change)
@@ -338,7 +344,7 @@ class WeightCopies:
             self._has_jumped = False
 
     def _free_memory(self, idle: list[_Weight]) -> None:
-        """A loop may never train a parameter, and then no step acquits it."""
+        """Drop the pending changes of parameters that no step trains, if they can have no copy."""
         due = [
             weight
             for weight in idle
@@ -376,13 +382,19 @@ class WeightCopies:
                     self._mark_overwritten(dtype)
 
     def _mark_overwritten(self, dtype: torch.dtype) -> None:
-        """A loop treats its parameters of one type alike, also those that the load did not change."""
+        """Mark all undecided parameters of a dtype as overwritten.
+
+        A loop treats them alike, also those that the load did not change.
+        """
         for weight in self._weights:
             if weight.tensor.dtype == dtype and not weight.is_plain and weight.master is None:
                 weight.is_overwritten = True
 
     def _scan(self, weights: list[_Weight]) -> None:
-        """Take as a master what has changed in place, and has rounded to a parameter both times."""
+        """Search all tensors of the process for masters.
+
+        A master has changed in place between two scans, and has rounded to its parameter in both.
+        """
         if not weights or self._scans >= MOST_SCANS:
             return
         self._scans += 1
@@ -408,7 +420,7 @@ class WeightCopies:
                 self._warn(MAY_BE_OVERWRITTEN, doubted[0])
 
     def _compare_candidates(self, weight: _Weight, places: list[Place]) -> bool:
-        """Returns whether the step raises a doubt."""
+        """Take as master a match that has changed in place. Returns whether the step is suspect."""
         earlier = weight.candidates
         weight.candidates = [_Candidate.of(place) for place in places]
         totals = {candidate.total for candidate in earlier}
@@ -452,7 +464,7 @@ class WeightCopies:
 
 
 def _search_among(tensors: list[torch.Tensor]) -> MasterSearch:
-    """It leaves out the models of this process, their loads, and the masters of other parameters."""
+    """A search that skips this process's models, their pending changes, and known masters."""
     models = [listener for listener in STEP_HOOK.listeners() if isinstance(listener, WeightCopies)]
     weights = [weight for model in models for weight in model._weights]
     known = {memory_of(weight.tensor) for weight in weights}
@@ -471,7 +483,7 @@ def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
 
 
 def _is_narrow(tensor: torch.Tensor) -> bool:
-    """Whether its values have fewer bits than those of a master."""
+    """Whether a tensor has a lower precision than float32."""
     return tensor.itemsize < torch.float32.itemsize
 
 
@@ -482,7 +494,7 @@ def _mark_plain(weight: _Weight) -> None:
 
 
 def _is_due(trials: int) -> bool:
-    """A search may read all masters for each parameter, so searches get rarer."""
+    """Whether to search in this step. Searches get rarer, since each may read all masters."""
     return trials <= SEARCH_STEPS or (
         trials <= SEARCH_STEPS_IF_OVERWRITTEN and trials.bit_count() == 1
     )
