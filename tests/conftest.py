@@ -12,6 +12,8 @@ from hypothesis import settings
 
 from healmpi.plugins.finding import PREFIX
 
+pytest_plugins = ["slow_marks"]
+
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit
     # that.

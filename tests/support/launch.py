@@ -135,6 +135,18 @@ def run_command(
     return finish(start_forked(command, cwd, **environment), timeout_s)
 
 
+_server_pids: list[int] = []
+
+
+def forked_time_s() -> float:
+    """Return the processor time of the forked processes that have ended."""
+    ticks = 0
+    for pid in _server_pids:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        ticks += int(fields[13]) + int(fields[14])  # cutime and cstime of proc(5)
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 @functools.cache
 def _server() -> Path:
     """Start the server and return its socket."""
@@ -152,6 +164,7 @@ def _server() -> Path:
             stdout=subprocess.PIPE,
         )
     assert server.stdout.read(5) == b"ready"  # so that no deadline includes its imports
+    _server_pids.append(server.pid)
 
     def end() -> None:
         server.communicate()  # it ends when its standard input is closed
