@@ -17,6 +17,7 @@ import h5py
 import numpy as np
 
 from healmpi.results import parts
+from healmpi.results.integrity import member_of
 from healmpi.results.parts import Run
 
 SPARE = 2
@@ -55,7 +56,7 @@ def of_all_nodes(
             for part in sources:
                 file = run.file(part)
                 for at in used:
-                    blocks[at][:, part.nodes] = file[names[at]][start:stop]
+                    blocks[at][:, part.nodes] = member_of(file, names[at])[start:stop]
             yield blocks
             blocks.clear()
         return
@@ -67,7 +68,7 @@ def of_all_nodes(
     with tempfile.TemporaryFile(dir=folder) as copy:
         for part in sources:
             file = run.file(part)
-            opened = [file[names[at]] for at in used]
+            opened = [member_of(file, names[at]) for at in used]
             for start, stop in ranges:
                 copy.seek(cell_bytes * (start * hosted + (stop - start) * before))
                 for table in opened:

@@ -311,7 +311,7 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
     Raises ValueError for links to other places, and if there are too many objects.
     """
     waiting: list[tuple[str, Any]] = [("/", file)]
-    seen, readonly = set(), file.mode == "r"
+    seen = set()
     while waiting:
         path, one = waiting.pop()
         yield path, one
@@ -330,13 +330,35 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
         for name in sorted((name.decode() for name in names), reverse=True):
             if one.id.links.get_info(name.encode()).type != h5l.TYPE_HARD:
                 raise ValueError(f"it contains a link to another place: {name}")
-            # `one[name]` takes five times as long.
-            member = h5o.open(one.id, name.encode())
-            if isinstance(member, h5d.DatasetID):
-                made = h5py.Dataset(member, readonly=readonly)
-            else:
-                made = (h5py.Group if isinstance(member, h5g.GroupID) else h5py.Datatype)(member)
-            waiting.append((f"{path.rstrip('/')}/{name}", made))
+            waiting.append((f"{path.rstrip('/')}/{name}", member_of(one, name)))
+
+
+class FixedTable(h5py.Dataset):
+    """A dataset that is not resized while it is open, and so remembers its shape and type.
+
+    h5py asks HDF5 for them at each use, which takes longer than reading a small table.
+    """
+
+    def __init__(self, table: h5d.DatasetID):
+        super().__init__(table, readonly=True)  # this turns on h5py's caches, and forbids nothing
+
+    @functools.cached_property
+    def dtype(self) -> np.dtype:
+        """The type of its values."""
+        return self.id.dtype
+
+    @property
+    def ndim(self) -> int:
+        """The number of its dimensions."""
+        return len(self.shape or ())
+
+
+def member_of(group: h5py.Group, path: str) -> FixedTable | h5py.Group | h5py.Datatype:
+    """Like `group[path]`, but faster. Raises KeyError."""
+    member = h5o.open(group.id, path.encode())
+    if isinstance(member, h5d.DatasetID):
+        return FixedTable(member)
+    return h5py.Group(member) if isinstance(member, h5g.GroupID) else h5py.Datatype(member)
 
 
 class Opened(Mapping[str, Any]):
@@ -352,7 +374,7 @@ class Opened(Mapping[str, Any]):
     def __getitem__(self, path: str) -> Any:
         name, _, rest = path.partition("/")
         if name not in self._known:
-            one = self._group[name]
+            one = member_of(self._group, name)
             self._known[name] = Opened(one) if isinstance(one, h5py.Group) else one
         return self._known[name][rest] if rest else self._known[name]
 
@@ -648,13 +670,20 @@ def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
 
 def set_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) -> None:
     """Like `one.attrs.update(values)`, but three times as fast."""
+    owner = one.id
     for name, value in values.items():
-        if h5a.exists(one.id, name.encode()):
-            h5a.delete(one.id, name.encode())
+        if h5a.exists(owner, name.encode()):
+            h5a.delete(owner, name.encode())
         array = np.asarray(value, object if isinstance(value, str) else None)
         disk, memory = types_of(array.dtype)
-        attribute = h5a.create(one.id, name.encode(), disk, h5s.create_simple(array.shape))
+        attribute = h5a.create(owner, name.encode(), disk, space_of(array.shape))
         attribute.write(array, memory)
+
+
+@functools.lru_cache(maxsize=64)
+def space_of(shape: tuple[int, ...]) -> h5s.SpaceID:
+    """Return the HDF5 dataspace of a shape. It is shared, so nothing may be selected in it."""
+    return h5s.create_simple(shape)
 
 
 @functools.cache

@@ -7,6 +7,7 @@ compression.
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -19,7 +20,7 @@ from h5py import h5ds, h5s
 from healmpi.results import integrity, verdict
 from healmpi.results.blocks import of_all_nodes
 from healmpi.results.hosting import as_index
-from healmpi.results.integrity import set_attributes
+from healmpi.results.integrity import member_of, set_attributes
 from healmpi.results.parts import FINISHED, Part, Run
 from healmpi.results.reader import open_file
 from healmpi.results.schema import (
@@ -52,6 +53,7 @@ from healmpi.results.writer import (
     reason_array,
     reserve,
     row_ranges,
+    write_rows,
 )
 
 LIBVER = ("v110", "v110")
@@ -180,7 +182,7 @@ def _write_cycles(group: Group, run: Run) -> None:
         group.put(name, first[f"cycles/{name}"][: len(run.cycles)])
     widths = {"node": run.nodes, "kind": len(kinds), "phase": len(PHASES), "score": len(scores)}
     row_bytes = sum(
-        int(np.prod([widths[dim] for dim in column.dims[1:]])) * np.dtype(column.dtype).itemsize
+        math.prod(widths[dim] for dim in column.dims[1:]) * np.dtype(column.dtype).itemsize
         for column in CYCLE_COLUMNS
     )
     # A chunk must not be longer than a block, so that blocks consist of whole chunks and stay
@@ -237,10 +239,11 @@ def _fill(group: Group, made: Sequence[h5py.Dataset], run: Run, columns: Sequenc
     """Copy the rows of all parts, one block at a time."""
     digests = [integrity.begin(table) for table in made]
     ranges, missing = list(row_ranges(made)), [column.missing for column in columns]
-    for (start, stop), blocks in zip(ranges, of_all_nodes(run, made, missing, ranges), strict=True):
+    for (start, _), blocks in zip(ranges, of_all_nodes(run, made, missing, ranges), strict=True):
         reserve(made[0].file, sum(block.nbytes for block in blocks))
         for table, block, digest in zip(made, blocks, digests, strict=True):
-            table[start:stop] = block
+            if block.size:
+                write_rows(table, start, block)
             digest.update(block.data)
     for column, digest in zip(columns, digests, strict=True):
         group.known(column.name).sha256 = digest.hexdigest()
@@ -285,7 +288,7 @@ def _ordered(
     for part in [run.first, *(one for one in run.parts[1:] if one.committed[source])]:
         file = run.file(part)
         for name, pieces in found.items():
-            pieces.append(file[f"{source}/{name}"][: part.committed[source]])
+            pieces.append(member_of(file, f"{source}/{name}")[: part.committed[source]])
     values = {name: np.concatenate(pieces) for name, pieces in found.items()}
     # This order does not depend on which rank hosts which node.
     order = np.lexsort([values[key] for key in ("node", "attempt", "cycle") if key in values])
@@ -424,6 +427,7 @@ class Group:
         self, file: h5py.File, name: str, written: dict[str, integrity.Written] | None = None
     ):
         self.file, self._h5 = file, file.create_group(name)
+        self._path = self._h5.name
         self.attrs = self._h5.attrs
         self._declared = {column.name: column for column in TABLES[name]}
         # Other tables are closed as soon as they are written, so that HDF5 stores them in order.
@@ -460,7 +464,7 @@ class Group:
         - most_rows: largest number of rows in a chunk
         """
         column = self._declared[column] if isinstance(column, str) else column
-        shape = tuple(len(self._scales[dim]) for dim in column.dims)
+        shape = tuple(self._scales[dim].shape[0] for dim in column.dims)
         dtype = np.dtype(column.dtype)
         table = self._table(column.name, shape, dtype, column.missing, most_rows)
         for index, dim in enumerate(column.dims):
@@ -468,14 +472,14 @@ class Group:
         texts = self._describe(table, column)
         known = {name: json.dumps(text) for name, text in texts.items()}
         if column.dims:
-            dims = (f"[{json.dumps(f'{self._h5.name}/{dim}')}]" for dim in column.dims)
+            dims = (f"[{json.dumps(f'{self._path}/{dim}')}]" for dim in column.dims)
             known["DIMENSION_LIST"] = f"[{', '.join(dims)}]"
         self.known(column.name).attributes = known
         return table
 
     def known(self, name: str) -> integrity.Written:
         """The entry of a table in `written`, created if necessary."""
-        return self._written.setdefault(f"{self._h5.name}/{name}", integrity.Written())
+        return self._written.setdefault(f"{self._path}/{name}", integrity.Written())
 
     @staticmethod
     def _describe(table: h5py.Dataset, column: Column) -> dict[str, str]:
@@ -502,7 +506,7 @@ class Group:
 
         Texts and single numbers are not stored in chunks, and have no value for missing data.
         """
-        size = int(np.prod(shape)) * dtype.itemsize
+        size = math.prod(shape) * dtype.itemsize
         if dtype.kind == "S" or not shape:
             # netCDF does not support texts of fixed length, and its tools crash on them.
             stored = h5py.string_dtype() if dtype.kind == "S" else dtype

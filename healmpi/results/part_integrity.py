@@ -44,6 +44,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -241,7 +242,7 @@ def _follow(tables: Mapping[str, h5py.Dataset], rows: np.ndarray) -> tuple[int, 
 
 def row_bytes(table: h5py.Dataset) -> int:
     """Size of a row in bytes, at least 1."""
-    return max(1, int(np.prod(table.shape[1:], dtype=object)) * table.dtype.itemsize)
+    return max(1, math.prod(table.shape[1:]) * table.dtype.itemsize)
 
 
 def rows_there(table: h5py.Dataset) -> int:

@@ -34,9 +34,11 @@ from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import (
     FAULTS,
     Damage,
+    FixedTable,
     digest,
     first_line,
     set_attributes,
+    space_of,
     storable,
     types_of,
 )
@@ -110,11 +112,14 @@ def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
     A range holds about BLOCK_BYTES, summed over all tables. It consists of whole chunks, so that
     each chunk is compressed only once.
     """
-    row_bytes = sum(int(np.prod(table.shape[1:])) * table.dtype.itemsize for table in tables)
+    row_bytes = sum(math.prod(table.shape[1:]) * table.dtype.itemsize for table in tables)
+    rows = tables[0].shape[0]
+    if rows and 2 * rows * row_bytes <= BLOCK_BYTES:
+        yield 0, rows  # whatever the chunks are, which take long to look up
+        return
     # A small table is a single chunk, which stays in memory.
     longest = max(table.chunks[0] if table.compression else 1 for table in tables)
     step = max(1, BLOCK_BYTES // max(1, row_bytes) // longest) * longest
-    rows = tables[0].shape[0]
     for start in range(0, rows, step):
         yield start, min(rows, start + step)
 
@@ -163,10 +168,20 @@ def create_table(
     - chunk, missing, filters: see `_creation`
     - grows: whether rows can be appended
     """
-    space = h5s.create_simple(shape, (h5s.UNLIMITED, *shape[1:]) if grows else None)
+    space = h5s.create_simple(shape, (h5s.UNLIMITED, *shape[1:])) if grows else space_of(shape)
     creation = _creation(chunk, missing, filters)
     made = h5d.create(group.id, name.encode(), types_of(dtype)[0], space, creation)
-    return h5py.Dataset(made)
+    return h5py.Dataset(made) if grows else FixedTable(made)
+
+
+def write_rows(table: h5py.Dataset, start: int, block: np.ndarray) -> None:
+    """Like `table[start : start + len(block)] = block`, but faster. Raises OSError.
+
+    - block: whole rows in C order
+    """
+    space = table.id.get_space()
+    space.select_hyperslab((start, *(0 for _ in block.shape[1:])), block.shape)
+    table.id.write(space_of(block.shape), space, block, types_of(block.dtype)[1])
 
 
 CHECKED, COMPRESSED = 1, 2
@@ -245,11 +260,9 @@ class Growing:
         block, stop = np.ascontiguousarray(block, self._dtype), start + len(block)
         if stop > self._length:
             self._length = -(-stop // self._chunk) * self._chunk
-            self.table.resize(self._length, axis=0)
+            self._id.set_extent((self._length, *self._row))
         if len(block):
-            space = self._id.get_space()
-            space.select_hyperslab((start, *(0 for _ in self._row)), block.shape)
-            self._id.write(h5py.h5s.create_simple(block.shape), space, block)
+            write_rows(self.table, start, block)
         return block
 
 
@@ -585,11 +598,12 @@ class PartWriter:
         - digests: digests of the partition's datasets, by path
         """
         tables = {}
+        groups = set()
         for name, one in GROWING.items():
             row = growing_shape(one, widths)
             if 0 in row:
                 continue
-            size = max(1, int(np.prod(row)) * np.dtype(one.dtype).itemsize)
+            size = max(1, math.prod(row) * np.dtype(one.dtype).itemsize)
             rows = max(1, min(LONGEST_CHUNK_ROWS, CHUNK_BYTES // size))
             # HDF5 and other readers load whole chunks. So a very long row is split along its first
             # axis.
@@ -598,8 +612,9 @@ class PartWriter:
                 rows,
                 *(-(-length // pieces) if axis == 0 else length for axis, length in enumerate(row)),
             )
-            if (group := name.partition("/")[0]) not in self._file:
+            if (group := name.partition("/")[0]) not in groups:
                 self._file.create_group(group)
+                groups.add(group)
             tables[name] = create_table(
                 self._file, name, np.dtype(one.dtype), (0, *row), chunk, grows=True
             )
