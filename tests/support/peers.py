@@ -54,7 +54,12 @@ class Team(contextlib.ExitStack):
         write_key(self.key)
         self.peers, self.models = {}, {}
         self.addresses = collections.defaultdict(free_address)
-        self.callback(lambda: [self.remove(number) for number in [*self.peers]])
+
+    def __exit__(self, *error):
+        """The founder and other processes go last: a peer would wait seconds for a lost leader."""
+        for number in self.peers:
+            self.callback(self.remove, number)
+        return super().__exit__(*error)
 
     def add(self, number, through=(), model=None, **arguments):
         """Start a peer. through: the numbers of the peers that it names in `join`."""
