@@ -19,8 +19,6 @@ from sites import LOOPBACK, end
 
 from healmpi.peer.status import Inquiry
 
-pytestmark = pytest.mark.slow
-
 KINDS = "alone", "private", "ddp", "fsdp", "caller", "listener", "hub"
 WITH_HUB = "caller", "listener"
 """These have no folder, and rely on that of a hub."""
@@ -127,6 +125,7 @@ class Scene(Team):
         return round(peer.global_model().counts[0].item())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", [*cases()], ids="-".join)
 def test_a_restart_has_each_step_or_a_warning_has_counted_it(tmp_path, case):
     with Scene(tmp_path, case) as scene:

@@ -12,7 +12,7 @@ from healmpi.peer.protocol.schema import Schema
 from healmpi.settings import UsageError
 
 SIZE = 25 * 10**6
-TERMS = Schema({}, {}, {"weight": [SIZE]}, {}, buffers=0, most_carried=0, fragments=32)
+SCHEMA = Schema({}, {}, {"weight": [SIZE]}, {}, buffers=0, most_carried=0, fragments=32)
 
 
 def leave(monkeypatch, megabytes):
@@ -29,7 +29,7 @@ def leave(monkeypatch, megabytes):
     ],
 )
 def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, changes, megabytes):
-    schema = TERMS._replace(**changes)
+    schema = SCHEMA._replace(**changes)
     plan = plan_for(schema, SIZE)
     leave(monkeypatch, megabytes)
     check_memory(schema, plan)
@@ -40,13 +40,13 @@ def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, c
 
 
 def test_a_checkpoint_that_is_loaded_does_not_count_twice(monkeypatch):
-    saved = Snapshot(TERMS, 1, 1, [np.empty(SIZE, np.float32)], [], b"", {}, "")
-    plan = plan_for(TERMS, SIZE)
+    saved = Snapshot(SCHEMA, 1, 1, [np.empty(SIZE, np.float32)], [], b"", {}, "")
+    plan = plan_for(SCHEMA, SIZE)
     leave(monkeypatch, 200)
-    check_memory(TERMS, plan, saved)
+    check_memory(SCHEMA, plan, saved)
     leave(monkeypatch, 199)
     with pytest.raises(UsageError, match="has 299 MB"):
-        check_memory(TERMS, plan, saved)
+        check_memory(SCHEMA, plan, saved)
 
 
 @pytest.mark.parametrize("wants_values", [True, False])

@@ -1,4 +1,4 @@
-"""On SIGTERM a peer hands over its last steps and saves. Then the signal takes its course."""
+"""On SIGTERM a peer submits its last steps and saves. Then the signal takes its course."""
 
 import faulthandler
 import multiprocessing
@@ -17,12 +17,10 @@ import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
 from healmpi.peer.shutdown import SHUTDOWN
 
-pytestmark = pytest.mark.slow
-
 FORK = multiprocessing.get_context("fork")
 
 NO_ROUNDS = {"learner.local_steps": 10**6}
-"""Only a shutdown or the end hands steps over."""
+"""Only a shutdown or the end submits steps."""
 
 
 def run(team, folder, loop, handler=signal.SIG_DFL):
@@ -36,6 +34,7 @@ def run(team, folder, loop, handler=signal.SIG_DFL):
     def work():
         torch.set_num_threads(1)
         signal.signal(signal.SIGTERM, handler)
+        signal.signal(signal.SIGUSR1, signal.SIG_DFL)  # MPICH sets a handler
         model = Tally()
         where = {"join": address, "key": team.key, "checkpoint": folder / "state"}
         with healmpi.Peer(model, **where, options=NO_ROUNDS, linger=0.1) as peer:
@@ -98,15 +97,32 @@ def fail(step):
     raise RuntimeError("a worker is dead")
 
 
-@pytest.mark.parametrize("loop", [train_on, evaluate, load_with_workers, fail])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "loop", [pytest.param(train_on, marks=pytest.mark.smoke), evaluate, load_with_workers, fail]
+)
 def test_without_a_handler_the_process_ends_by_the_signal(team, tmp_path, loop):
     assert run(team, tmp_path, loop) == -signal.SIGTERM
 
 
-def test_a_handler_that_ends_the_process_at_once_runs_after_the_farewell(team, tmp_path):
+@pytest.mark.slow
+@pytest.mark.smoke
+def test_a_schedulers_signal_ends_the_process_after_the_shutdown(team, tmp_path):
+    def loop(step):
+        signal.raise_signal(signal.SIGUSR1)
+        while True:
+            step()
+
+    assert run(team, tmp_path, loop) == -signal.SIGUSR1
+
+
+@pytest.mark.slow
+def test_a_handler_that_ends_the_process_at_once_runs_after_the_shutdown(team, tmp_path):
     assert run(team, tmp_path, train_on, lambda *_: os._exit(42)) == 42
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_later_handler_that_calls_the_one_before_runs_once_and_the_loop_may_go_on(team, tmp_path):
     calls = []
 
@@ -137,6 +153,8 @@ def test_a_handler_that_python_does_not_know_stays(team, tmp_path):
             faulthandler.unregister(signal.SIGUSR2)
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_after_ctrl_c_a_loop_may_go_on_and_a_second_one_does_not_wait(team, tmp_path):
     def loop(step):
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -161,7 +161,7 @@ class Calm(NamedTuple):
 class Faulty(NamedTuple):
     """The death of all, and the end.
 
-    - made: the steps of all loops until then, with those that were not handed over yet
+    - made: the steps of all loops until then, with those that were not submitted yet
     - known: the `progress` that all peers had seen
     - resumed: the progress from which the team went on
     - earlier_loss: two intervals before the death

@@ -279,7 +279,7 @@ def step_with_adam(place, kind, progress):
 
 
 def count_until_sigterm(place, kind, last_steps_s):
-    """No round begins, so only a shutdown hands steps over. The handler is a collective, as
+    """No round begins, so only a shutdown submits steps. The handler is a collective, as
     Lightning's is, so it must run at the same point on all ranks.
     """
     model = Counter(size=2)

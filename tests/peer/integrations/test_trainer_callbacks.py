@@ -260,6 +260,7 @@ def test_the_trainer_reports_the_samples_of_accumulated_batches(tmp_path, report
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @foreign_warnings
 @pytest.mark.parametrize(("had_peer", "progress"), [(True, 58), (False, 8)])
 def test_lightning_resumes_with_the_progress_of_its_checkpoint(tmp_path, had_peer, progress):
@@ -275,6 +276,7 @@ def test_lightning_resumes_with_the_progress_of_its_checkpoint(tmp_path, had_pee
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @foreign_warnings
 def test_the_trainer_resumes_with_its_global_step_as_the_progress(tmp_path):
     small_trainer(tmp_path, [], max_steps=2).train()
@@ -284,6 +286,7 @@ def test_the_trainer_resumes_with_its_global_step_as_the_progress(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @foreign_warnings
 def test_on_sigterm_lightning_stops_in_its_own_way_after_the_peer_has_saved(tmp_path):
     arguments = alone(tmp_path, **{"learner.local_steps": 1000})
@@ -304,6 +307,7 @@ def test_on_sigterm_lightning_stops_in_its_own_way_after_the_peer_has_saved(tmp_
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @foreign_warnings
 def test_an_earlier_best_model_of_the_trainer_does_not_reach_the_team(tmp_path):
     callback = trainer_callback("imported")(**alone(tmp_path))

@@ -12,7 +12,7 @@ from healmpi import UsageError
 from healmpi.learning.privacy.accounting import Spending, epsilon_of
 
 pytest.importorskip("opacus")
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Full backward hook is firing")]
+pytestmark = pytest.mark.filterwarnings("ignore:Full backward hook is firing")
 
 
 @pytest.fixture(autouse=True)

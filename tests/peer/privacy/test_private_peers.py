@@ -20,7 +20,6 @@ from healmpi.peer.checkpoint.folder import read_latest
 accountants = pytest.importorskip("opacus.accountants")
 
 pytestmark = [
-    pytest.mark.slow,  # whichever comes first waits for Opacus
     pytest.mark.filterwarnings("ignore:Full backward hook is firing"),
     pytest.mark.filterwarnings("ignore:Optimal order is the"),
 ]
@@ -58,7 +57,7 @@ def train(team, number, change, trainings=1):
 
 
 def received(team, model, values):
-    """The model of peer 0 as a newcomer gets it, after peer 0 has handed it over."""
+    """The model of peer 0 as a newcomer gets it, after peer 0 has submitted it."""
     sender = team.peers[0]
     team.until(lambda: torch.equal(values(sender.global_model()), values(team.models[0])))
     team.add(1, [0], model)
@@ -93,7 +92,8 @@ class Learner:
 # The node unit.
 
 
-@pytest.mark.parametrize("change", [0.0, 1e6, torch.nan])
+@pytest.mark.slow
+@pytest.mark.parametrize("change", [0.0, pytest.param(1e6, marks=pytest.mark.smoke), torch.nan])
 def test_a_newcomer_gets_the_noise_of_a_peer_that_was_alone(change, tmp_path):
     with Team(tmp_path, NODE) as team:
         peer = team.add(0, model=Tally(SIZE))
@@ -109,6 +109,7 @@ def test_a_newcomer_gets_the_noise_of_a_peer_that_was_alone(change, tmp_path):
         assert peer.epsilon == by_opacus((2.0, 1, 1))
 
 
+@pytest.mark.slow
 def test_the_average_has_the_noise_of_each_training_and_rounds_without_steps_are_free(tmp_path):
     """The weight of an update depends on timing. Each changes a value of its own, which shows it."""
     options = NODE | {"privacy.noise": 1e-3, "privacy.clip_norm": 1e3, "clock.period_s": 0.1}
@@ -208,6 +209,17 @@ def test_a_node_refuses_buffers_that_change_unless_they_are_local(tmp_path):
 # The sample unit.
 
 
+def test_each_step_adds_noise_and_spends_the_epsilon_of_opacus(tmp_path):
+    with Team(tmp_path, SAMPLE) as team:
+        learner = Learner(team, checkpoint=tmp_path / "state")
+        learner.steps(4)
+        learner.peer.close()
+    (saved,) = read_latest(tmp_path / "state", "").fragments
+    assert saved[1:].std() == pytest.approx(4**0.5 * 2.0 * 0.5 / 10, rel=0.04)
+    assert learner.peer.epsilon == by_opacus((2.0, 0.25, 4))
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [1e6, torch.nan])
 def test_another_peer_receives_the_noise_of_each_step(first, tmp_path):
     with Team(tmp_path, SAMPLE) as team:
@@ -218,6 +230,8 @@ def test_another_peer_receives_the_noise_of_each_step(first, tmp_path):
         assert learner.peer.epsilon == by_opacus((2.0, 0.25, 9))
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_batches_are_poisson_samples_whose_gradients_are_clipped(tmp_path):
     with Team(tmp_path, SAMPLE | {"privacy.noise": 1e-4}) as team:
         learner = Learner(team, first=100.0, batch_size=2)
@@ -229,6 +243,7 @@ def test_batches_are_poisson_samples_whose_gradients_are_clipped(tmp_path):
         assert many.float().var() == pytest.approx(2 * 0.95, rel=0.15)
 
 
+@pytest.mark.slow
 def test_samples_are_not_read_after_the_budget_even_after_a_restart(tmp_path):
     with Team(tmp_path, planned("sample")) as team:
         learner = Learner(team, batch_size=1, spent=tmp_path / "a")
@@ -366,6 +381,7 @@ def send_signal():
     signal.signal(signal.SIGTERM, previous)
 
 
+@pytest.mark.slow
 def test_a_signal_without_a_further_step_saves_a_clipped_update_with_noise(tmp_path, send_signal):
     options = NODE | NO_ROUNDS | {"privacy.noise": 1e-3, "privacy.clip_norm": 1e3}
     with Team(tmp_path, options) as team:
@@ -385,6 +401,7 @@ def test_a_signal_without_a_further_step_saves_a_clipped_update_with_noise(tmp_p
         assert peer.epsilon == by_opacus((1e-3, 1, 1))
 
 
+@pytest.mark.slow
 def test_a_signal_saves_only_what_the_private_optimizer_has_made(tmp_path, send_signal):
     with Team(tmp_path, SAMPLE | NO_ROUNDS) as team:
         learner = Learner(team, checkpoint=tmp_path / "state")

@@ -104,7 +104,7 @@ def test_torchs_moving_average_is_told_from_a_further_step_and_a_cast(kind, seed
     assert not trained.are_present()
 
 
-def test_a_copy_that_is_handed_over_keeps_the_steps_of_a_peer_that_has_gone():
+def test_a_submitted_copy_keeps_the_steps_of_a_peer_that_has_gone():
     network = Network()
     network.add(0, step_s=None)
     network.add(1, [0])
@@ -221,6 +221,7 @@ def test_a_peer_on_its_own_join_list_tells_of_a_wrong_key(team, tmp_path, caplog
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_even_a_short_loop_tells_that_nobody_has_answered(team, caplog):
     absent = free_address()
     team.add(0, join=[team.addresses[0], absent]).close()

@@ -11,8 +11,6 @@ from torch import nn
 
 from healmpi.settings import UsageError
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def team(tmp_path):
@@ -60,6 +58,7 @@ KINDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "dtype"), [*KINDS, (own_loops.HiddenMasters, torch.float32)])
 def test_a_newcomer_with_its_own_weights_does_not_spoil_a_trained_team(kind, dtype, team):
     """Nothing but weight decay moves the model, so nothing would repair it."""
@@ -90,6 +89,7 @@ class Climb(nn.Module):
         return -0.1 * self.weight[self.row].float().sum()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "dtype"), KINDS)
 def test_each_step_on_own_weights_counts_once(kind, dtype, team, caplog, monkeypatch):
     """Each of two peers has the share 1/2, so the team goes half as far as each would alone."""
@@ -123,6 +123,7 @@ def test_each_step_on_own_weights_counts_once(kind, dtype, team, caplog, monkeyp
     assert not warnings_of(caplog)
 
 
+@pytest.mark.slow
 def test_peers_that_pull_apart_with_plain_steps_meet_between_their_optima(team, caplog):
     loops = [own_loops.ByHand(linear(0), pulled_to(target)) for target in (1, 3)]
     for number, loop in enumerate(loops):
@@ -179,6 +180,7 @@ def with_average():
     return model
 
 
+@pytest.mark.slow
 def test_a_peer_restarts_from_its_checkpoint_and_gets_the_moving_average_of_the_team(team):
     founder = with_average()
     team.add(0, model=founder)
@@ -194,6 +196,15 @@ def test_a_peer_restarts_from_its_checkpoint_and_gets_the_moving_average_of_the_
         team.add(2, through=[1], model=stranger)
 
 
+def test_a_newcomer_with_other_frozen_values_is_refused(team):
+    team.add(0, model=with_average())
+    stranger = with_average()
+    stranger["base"].weight.data += 1
+    with pytest.raises(UsageError, match=r"frozen base\.weight"):
+        team.add(1, through=[0], model=stranger)
+
+
+@pytest.mark.slow
 def test_wrapped_and_plain_models_form_one_team(team):
     team.options = team.options | {"model.local": ["1.*"]}
     nets = [nn.Sequential(linear(seed), linear(seed + 10)) for seed in range(3)]
@@ -215,6 +226,7 @@ def test_a_layer_that_is_added_later_is_named_once_by_its_peer(team, caplog):
     assert "1.weight" in warning
 
 
+@pytest.mark.slow
 def test_the_global_model_of_a_peer_that_only_watches_follows_the_team(team):
     watcher = team.add(0, model=linear(0))
     net = linear(1)
@@ -230,6 +242,7 @@ def test_the_global_model_of_a_peer_that_only_watches_follows_the_team(team):
         time.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Full backward hook")
 def test_a_private_newcomer_with_masters_stays_near_the_team(team, tmp_path, caplog):
     pytest.importorskip("opacus")

@@ -9,9 +9,8 @@ from launch import SUPPORT, finish, python, start_forked
 from peers import Team, free_address
 from torch.utils.data import DataLoader
 
-pytestmark = pytest.mark.slow
 
-
+@pytest.mark.slow
 @pytest.mark.parametrize("life", ["persistent", "renewed"])
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_a_peer_with_workers_mixes_and_returns_to_its_address_after_a_kill(method, life, tmp_path):
@@ -40,6 +39,7 @@ def test_a_peer_with_workers_mixes_and_returns_to_its_address_after_a_kill(metho
             finish(process, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork.*:DeprecationWarning")
 def test_persistent_workers_do_not_keep_the_address_of_a_closed_peer(tmp_path):
     loader = DataLoader(

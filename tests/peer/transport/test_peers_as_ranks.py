@@ -22,7 +22,7 @@ def found_by_ranks(flavour, ranks, scene, folder):
 
 @pytest.mark.slow
 @pytest.mark.mpi
-@on_each_mpi
+@pytest.mark.parametrize("flavour", [pytest.param("openmpi", marks=pytest.mark.smoke), "mpich"])
 def test_ranks_that_finish_at_different_times_end_with_the_same_bits(flavour, tmp_path):
     first, *others = found_by_ranks(flavour, 3, "together", tmp_path)
     assert others == [first, first]

@@ -10,8 +10,6 @@ from torch import optim
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
-pytestmark = pytest.mark.slow
-
 WARNING = "keeps overwriting the team's averages in counts"
 
 
@@ -81,6 +79,7 @@ def train_pair(make, period, pull, noise, size=50):
     return pauses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [1, 10])
 @pytest.mark.parametrize(("pull", "noise"), [(1, 0), (1, 1), (0, 1)])
 @pytest.mark.parametrize("make", [DualAveraging, PrivateCopy, Restoring])
@@ -89,6 +88,7 @@ def test_each_loop_that_overwrites_gets_one_warning(make, period, pull, noise, c
     assert caplog.text.count(WARNING) == len(caplog.records) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [1, 3])
 @pytest.mark.parametrize(("size", "noise"), [(50, 0), (50, 0.1), (1, 1)])
 @pytest.mark.parametrize(
@@ -106,6 +106,14 @@ def test_ordinary_loops_that_pull_against_each_other_get_none(make, period, size
     assert not caplog.records
 
 
+def test_dual_averaging_gets_a_warning_and_plain_sgd_none(caplog):
+    train_pair(OwnSGD, period=5, pull=1, noise=0)
+    assert not caplog.records
+    train_pair(DualAveraging, period=5, pull=1, noise=0)
+    assert caplog.text.count(WARNING) == 2
+
+
+@pytest.mark.slow
 def test_a_peer_whose_loop_overwrites_is_told(tmp_path, caplog):
     with Team(tmp_path, options={}) as team:
         for number in range(2):
