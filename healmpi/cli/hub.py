@@ -44,9 +44,9 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.checkpoint.folder import Folder
     from healmpi.peer.checkpoint.writer import interval_of
     from healmpi.peer.protocol.membership.download import largest_envelope
-    from healmpi.peer.protocol.training_history import fingerprint_of
     from healmpi.peer.serve import serve
     from healmpi.peer.signals import STOP_SIGNALS, other_fatal_signals
+    from healmpi.peer.transport.authentication import fingerprint_of
     from healmpi.peer.transport.tcp import TcpTransport
 
     if options.max_values < 1:

@@ -1,12 +1,20 @@
-"""Whether a model fits into a hub's memory. docs/firewalls.md has the measurements."""
+"""Which schemas `healmpi hub` accepts: those that name no custom code, and fit into its memory.
+
+docs/firewalls.md has the measurements.
+"""
 
 from __future__ import annotations
 
+from typing import Any
+
+from healmpi.config.protocol.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES
 from healmpi.machine import memory
-from healmpi.peer.checkpoint.file_format import Snapshot
+from healmpi.peer import algorithms, options
 from healmpi.peer.options import Plan
+from healmpi.peer.protocol.layout import LARGEST_FRAGMENT
 from healmpi.peer.protocol.membership.download import WORD_BYTES
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.settings import UsageError
 
 COPIES = 3
@@ -25,6 +33,48 @@ COPIES_OF_CARRIED = 4
 
 LEAST_CARRIED_BYTES = 2**20
 """The reserve has room for this, so counters always travel."""
+
+
+LOOP_SECTIONS = ("privacy", "model")
+"""Sections that do not concern a hub."""
+
+BUILT_IN: dict[str, Any] = {
+    "run.algorithm": ALGORITHMS,
+    "rule.name": RULES,
+    "rule.factory": (),
+    "topology.name": TOPOLOGIES,
+    "topology.factory": (),
+    **{f"rule.{name}": AVERAGES for name in algorithms.AVERAGES},
+}
+"""The options that can name code, and the values that do not."""
+
+
+def plan_for(schema: Schema, most_values: int) -> Plan:
+    """What a hub does under this schema. It imports nothing that this names. Raises UsageError."""
+    if schema.size > most_values:
+        raise UsageError(
+            f"the model has {schema.size:,} values that are not frozen, and the hub's --max-values is "
+            f"{most_values:,}"
+        )
+    if schema.layout().longest > LARGEST_FRAGMENT:
+        raise UsageError(f"a fragment of the model has more than {LARGEST_FRAGMENT:,} values")
+    table = {
+        title: section for title, section in schema.options.items() if title not in LOOP_SECTIONS
+    }
+    for title, section in table.items():
+        for name, value in section.items():
+            _check_option(title, name, value)
+    plan = options.plan_of(table, None)
+    options.require_exact(plan, "with `healmpi hub`")
+    return plan
+
+
+def _check_option(title: str, name: str, value: Any) -> None:
+    option = f"{title}.{name}"
+    if not options.has_effect(title, name):
+        raise UsageError(option, value, "expected an option of a Peer")
+    if option in BUILT_IN and value not in ("", *BUILT_IN[option]):
+        raise UsageError(option, value, "expected a built-in one, since a hub runs no other code")
 
 
 def check_memory(schema: Schema, plan: Plan, loaded: Snapshot | None = None) -> None:
@@ -64,7 +114,7 @@ def _reserve_bytes(schema: Schema) -> int:
 
 
 def _available_bytes(loaded: Snapshot | None) -> float:
-    """As before the checkpoint was loaded."""
+    """The free memory, as it was before the checkpoint was loaded."""
     available = memory.available_bytes()
     if loaded is not None:
         available += sum(vector.nbytes for vector in (*loaded.fragments, *loaded.momentum))

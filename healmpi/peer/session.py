@@ -21,12 +21,13 @@ from healmpi.peer.checkpoint.lock import LEASE_S
 from healmpi.peer.checkpoint.resume import start_of
 from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
+from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_exact
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.averaging.runner import Runner
+from healmpi.peer.protocol.environment import is_reachable
 from healmpi.peer.protocol.membership.download import largest_envelope
 from healmpi.peer.protocol.membership.member import Member
-from healmpi.peer.protocol.training_history import fingerprint_of
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.initial_state import model_info_of, steps_in
@@ -34,8 +35,10 @@ from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of, needs_samples
+from healmpi.peer.transport.authentication import fingerprint_of
+from healmpi.peer.transport.interface import BlockingTransport
 from healmpi.peer.transport.mpi import MpiTransport
-from healmpi.peer.transport.tcp import TcpTransport, Transport, is_reachable
+from healmpi.peer.transport.tcp import TcpTransport
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
@@ -52,18 +55,18 @@ TIMEOUT_OF_RANKS_S = 600
 LINGER_OF_RANKS_S = LONGEST_WAIT_S
 """The same among ranks. A launcher ends all of them if one dies, so they can wait."""
 
-FOUNDER_S = 60.0
+FOUNDER_TIMEOUT_S = 60.0
 """Longest wait of a peer that founds a team unless another one answers."""
 
 WAITING_SHARE = 0.25
 """After this share of `timeout` without a team, a peer that has steps goes on alone."""
 
-TURN_S = 30.0
+SYNC_REQUEST_TIMEOUT_S = 30.0
 """Longest wait of a last fragment for its turn, unless `linger` is shorter. It saves memory."""
 
 
 class Arguments(NamedTuple):
-    """Those of `Peer`, as the user has given them."""
+    """The arguments of `Peer`, as the user has given them."""
 
     listen: Any
     join: Any
@@ -83,7 +86,7 @@ class Arguments(NamedTuple):
 
 
 class Status(NamedTuple):
-    """See the properties of `Peer`. shutdowns: how many it has made in its steps."""
+    """The values of `Peer`'s properties. shutdowns: how many signals its steps have handled."""
 
     round: int
     is_hub: bool
@@ -95,9 +98,11 @@ class Status(NamedTuple):
 
 
 class Session:
-    """Making it joins or founds a team. Its methods do what those of `Peer` say.
+    """Connects a loop, a member and their files. Making it joins or founds a team.
 
-    - access: that of a site
+    Its methods do what those of `Peer` say.
+
+    - access: how a peer of several ranks reads its model between steps
     - unit: of its privacy
     """
 
@@ -118,16 +123,16 @@ class Session:
         self._process = os.getpid()
         with contextlib.ExitStack() as undo:
             self._set_up(plan, given, timeout, undo)
-            self._steps = LastSteps(self._loop, self._member, access, self.unit)
+            self._steps = LastSteps(self._loop, self._thread, access, self.unit)
             undo.pop_all()
         self.is_open = True
-        self._member.start()
+        self._thread.start()
         atexit.register(self.leave)
         if self._ranks is not None:
             self._ranks.before_finalize(self.leave)
         try:
             if not self._steps.join(
-                max(timeout, FOUNDER_S) if self._transport.may_found else timeout
+                max(timeout, FOUNDER_TIMEOUT_S) if self._transport.may_found else timeout
             ):
                 raise UsageError("join", given.join, self._why_alone(timeout))
         except BaseException:
@@ -159,15 +164,18 @@ class Session:
         start = start_of(self._model, own, steps or 0, writer, _neighbours(given, checkpoint))
         own = own._replace(
             is_counted=steps is not None or start.progress > 0,
-            waiting=round(WAITING_SHARE * timeout * TICKS_IN_S),
+            found_after=round(WAITING_SHARE * timeout * TICKS_IN_S),
         )
         self._guard = None
         if self.unit != NONE:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._event_log = None if log is None else EventLog(log, transport.address)
-        member = Member(plan, own, start, transport, self._event_log, writer)
-        self._member = member
-        self._loop = Loop(self._model, own.layout, member.shared, member.wake, self._guard)
+        environment = real_environment(transport, writer, self._event_log)
+        self._member = Member(plan, own, start, environment)
+        self._thread = MemberThread(self._member, transport)
+        self._loop = Loop(
+            self._model, own.layout, environment.shared, self._thread.wake, self._guard
+        )
 
     def _why_alone(self, timeout: float) -> str:
         seeds = self._member.alerts.seed_states()
@@ -188,7 +196,7 @@ class Session:
         return self._steps.shutdowns
 
     def shut_down(self, ends: bool) -> None:
-        """See shutdown.py."""
+        """Deliver and save the last steps after a signal. ends: the process will not go on."""
         try:
             self._steps.shut_down()
         finally:
@@ -237,7 +245,7 @@ class Session:
         ranks = self._ranks
         try:
             self._model.after_step()
-            is_trained = self._steps.finish(self._linger, min(self._linger, TURN_S))
+            is_trained = self._steps.finish(self._linger, min(self._linger, SYNC_REQUEST_TIMEOUT_S))
             if missing := self._loop.take_last() if is_trained else self._loop.await_end():
                 LOG.warning("this peer's model may not be the team's last one: %s", missing)
             if ranks is not None:
@@ -278,7 +286,7 @@ class Session:
 
     def _stop(self) -> None:
         """Say goodbye, and finish the files. Any thread may call this, also again."""
-        self._member.stop()
+        self._thread.stop()
         if self._event_log:
             self._event_log.close()
 
@@ -292,7 +300,7 @@ def _seconds(name: str, value: Any, usual: float) -> float:
 
 
 def _paths(given: Arguments, address: str) -> list[Path | None]:
-    """Those of `log`, `spent` and `checkpoint`."""
+    """The paths of `log`, `spent` and `checkpoint`."""
     if not is_reachable(address) and "{peer}" in str(given.spent):
         why = "expected a name without {peer}, since a peer without `listen` has no lasting address"
         raise UsageError("spent", given.spent, why)
@@ -330,7 +338,7 @@ def _ranks(given: Arguments, timeout_s: float) -> MpiTransport:
     return MpiTransport(launched, timeout_s)
 
 
-def _tcp_transport(given: Arguments, plan: Plan, largest: int) -> Transport:
+def _tcp_transport(given: Arguments, plan: Plan, largest: int) -> BlockingTransport:
     if given.listen is None:
         require_exact(plan, "in a Peer without `listen`")
     return TcpTransport(given.listen, given.join, given.key, largest, given.advertise)

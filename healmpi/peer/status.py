@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from healmpi.peer import options
-from healmpi.peer.protocol import messages
+from healmpi.peer.protocol.environment import SMALL, is_reachable
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
@@ -16,15 +16,17 @@ from healmpi.peer.protocol.membership.progress_table import (
     LEADS,
     AgedRow,
 )
-from healmpi.peer.protocol.messages import ASK, BLANK, LONGEST_HEAD, ROLL, TEXT, Envelope
-from healmpi.peer.transport.tcp import SMALL, TcpTransport, address_in, is_reachable
+from healmpi.peer.protocol.messages import NO_SCHEMA, Envelope, Header, StatusReply, StatusRequest
+from healmpi.peer.protocol.serializer import deserialize, serialize
+from healmpi.peer.protocol.wire_format import LONGEST_HEAD
+from healmpi.peer.transport.tcp import TcpTransport, address_in
 from healmpi.settings import UsageError
-from healmpi.transport.tcp.links import State
+from healmpi.transport.connection_state import State
 from healmpi.transport.wire import WireError
 
-LOOK_S = 0.1
+REPLY_POLL_S = 0.1
 
-AGAIN_S = 1.0
+RETRY_AFTER_S = 1.0
 """A question without an answer is repeated after this time."""
 
 TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in"
@@ -140,13 +142,8 @@ def _line(cells: tuple[str, ...], widths: list[int]) -> str:
     )
 
 
-def answer_to_question(head: Envelope, rows: str = "[0]") -> Envelope:
-    """head: what the member says of itself. rows: its progress table."""
-    return head._replace(says=ROLL, description={**options.protocol(), TEXT: rows})
-
-
 class Inquiry:
-    """Asks one member, and neither listens nor joins. Raises UsageError."""
+    """Asks one member for the status, and neither listens nor joins. Raises UsageError."""
 
     def __init__(self, address: str, key: Any):
         self._address = str(address_in("ADDRESS", address))
@@ -156,17 +153,17 @@ class Inquiry:
     def ask(self, timeout_s: float) -> TeamStatus:
         """Raises ConnectionError without an answer."""
         deadline = time.monotonic() + timeout_s
-        question = messages.encode(Envelope(ASK, self._transport.address, BLANK))
+        question = serialize(Envelope(Header(self._transport.address, NO_SCHEMA), StatusRequest()))
         while self._transport.receive() is not None:  # late answers to earlier questions
             pass
         again = 0.0
         while (now := time.monotonic()) < deadline:
             self._note_changes()
             if now >= again:
-                again = now + AGAIN_S
+                again = now + RETRY_AFTER_S
                 for seed in self._transport.seeds:
                     self._transport.send(seed, question, SMALL)
-            self._transport.wait(LOOK_S)
+            self._transport.wait(REPLY_POLL_S)
             if (data := self._transport.receive()) is not None:
                 return self._status_in(data)
         why = self._why_silent()
@@ -179,7 +176,7 @@ class Inquiry:
                 self._state = state
 
     def _hang_up(self) -> None:
-        """Otherwise the questions would pile up."""
+        """Close the connection, so that unanswered questions do not pile up."""
         self._state = None
         for seed in self._transport.seeds:
             self._transport.forget(seed)
@@ -193,14 +190,14 @@ class Inquiry:
 
     def _status_in(self, data: Any) -> TeamStatus:
         try:
-            letter = messages.decode(data)
-            if not options.has_protocol(letter.description):
+            header, reply = deserialize(data)
+            if not isinstance(reply, StatusReply) or reply.protocol != options.PROTOCOL:
                 raise ValueError(options.OTHER_PROTOCOL)
-            progress, rows = progress_table.parse(letter.description.get(TEXT, ""))
+            progress, rows = progress_table.parse(reply.progress_table)
         except (WireError, ValueError):
             raise UsageError("ADDRESS", self._address, options.OTHER_PROTOCOL) from None
-        sender = options.printable(letter.sender)
-        return status_of(sender, progress, letter.round, progress_table.present(rows))
+        sender = options.printable(header.sender)
+        return status_of(sender, progress, header.round, progress_table.present(rows))
 
     def close(self) -> None:
         self._hang_up()

@@ -19,7 +19,7 @@ from peers import DEADLINE_S, QUICK, Tally, Team, free_address
 import healmpi
 from healmpi.cli.dispatch import main
 from healmpi.peer.checkpoint.folder import Folder, read_latest
-from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
+from healmpi.peer.hub_limits import plan_for
 from healmpi.peer.protocol.schema import Schema
 from healmpi.transport.tcp.key import write_key
 

@@ -3,12 +3,10 @@
 import numpy as np
 import pytest
 
-from healmpi.messages import Message
-from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.hub_limits import check_memory, room_for_carried
+from healmpi.peer.hub_limits import check_memory, plan_for, room_for_carried
 from healmpi.peer.protocol.membership.download import PIECE_VALUES, Download, piece_of
-from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.settings import UsageError
 
 SIZE = 25 * 10**6
@@ -60,8 +58,7 @@ def test_what_is_carried_is_fetched_only_if_it_fits(caplog, wants_values, fits):
     while asked:
         number = asked.pop(0)
         piece = piece_of(model, carried, number)
-        message = Message(0, 0, 0, 0, 0, payload=piece, number=len(carried))
-        asked += download.take(number, message)
+        asked += download.take(number, piece, len(carried))
     assert download.is_complete == (fits or wants_values)
     assert ("give it more memory" in caplog.text) != fits
     fragments, fetched = download.result()

@@ -17,9 +17,9 @@ from unittest import mock
 
 import numpy as np
 
-from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.checkpoint.folder import LOG, Folder, read_latest
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED, Training
 from healmpi.settings import UsageError
 

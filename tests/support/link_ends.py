@@ -7,15 +7,17 @@ import select
 import sys
 import time
 
-from healmpi.peer.transport.tcp import LARGE, SILENT_S, SMALL
+from healmpi.peer.protocol.environment import LARGE, SMALL
+from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
 from healmpi.settings import UsageError
+from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import Links, State
+from healmpi.transport.tcp.links import Links
 
 DEADLINE_S = 150
 
 
-def opened(address, silent_s=SILENT_S):
+def opened(address, silent_s=HEARTBEAT_TIMEOUT_S):
     return Links(Address.parse(address), b"secret", silent_s, 2**30)
 
 

@@ -72,8 +72,8 @@ def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> N
 
     def start(number: int) -> None:
         team.start(number, rng.choice((0.1, 0.1, 0.15, 0.3, 1.0)))
-        team.posts[number].delay_s = rng.choice((0.001, 0.001, 0.02, 0.06))
-        team.posts[number].bytes_in_s = rng.choice((1e9, 1e9, 1e6, 2e5))
+        team.transports[number].delay_s = rng.choice((0.001, 0.001, 0.02, 0.06))
+        team.transports[number].bytes_in_s = rng.choice((1e9, 1e9, 1e6, 2e5))
         team.until(lambda: team.members[number].shared.steps, "it has joined")
         sizes.append((team.now, len(team.members)))
 

@@ -17,21 +17,14 @@ from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
 from healmpi.messages import LOST, Message
-from healmpi.peer.protocol import messages
+from healmpi.peer.hub_limits import plan_for
+from healmpi.peer.protocol import wire_format
 from healmpi.peer.protocol.membership import progress_table
-from healmpi.peer.protocol.membership.hub_bootstrap import plan_for
-from healmpi.peer.protocol.messages import (
-    HISTORY,
-    NODE,
-    SAYINGS,
-    TERMS,
-    TEXT,
-    VERSIONS,
-    WELCOME,
-    Envelope,
-)
+from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.serializer import HISTORY, TEXT, VERSIONS, deserialize, serialize
+from healmpi.peer.protocol.wire_format import Code, Frame
 from healmpi.peer.status import status_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address
@@ -44,7 +37,7 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 
 def everything(seed: int) -> None:
-    for fuzz in (envelopes, pieces, contents, rolls, schema, folders, carried):
+    for fuzz in (envelopes, pieces, contents, progress_tables, schema, folders, carried):
         try:
             fuzz(random.Random(seed))
         except Exception as error:
@@ -61,13 +54,16 @@ def _payload(rng: random.Random) -> object:
 def envelopes(rng: random.Random, count: int = 1000) -> None:
     """Damaged bytes are rejected with WireError, or give an envelope that can be encoded again."""
     for _ in range(count):
-        says = rng.choice(SAYINGS)
-        message = Message(1, 2, 3, 4, 5, _payload(rng), 6) if says in (NODE, WELCOME) else None
-        data = messages.encode(Envelope(says, "a", "mark", addresses=["b"], message=message))
-        assert messages.encode(messages.decode(data)) == data
+        code = rng.choice([*Code])
+        has_message = code in (Code.ROUND, Code.PIECE)
+        message = Message(1, 2, 3, 4, 5, _payload(rng), 6) if has_message else None
+        data = wire_format.encode(
+            Frame(code, Header("a", "hash"), addresses=["b"], message=message)
+        )
+        assert wire_format.encode(wire_format.decode(data)) == data
         with contextlib.suppress(WireError):
-            again = messages.encode(messages.decode(_damaged(data, rng)))
-            assert messages.encode(messages.decode(again)) == again
+            again = b"".join(serialize(deserialize(_damaged(data, rng))))
+            assert b"".join(serialize(deserialize(again))) == again
 
 
 def _damaged(data: bytes, rng: random.Random) -> bytes:
@@ -123,7 +119,11 @@ def contents(rng: random.Random) -> None:
     share = rng.choice((0.03, 0.1, 0.3))
 
     def alter(data: bytes) -> bytes:
-        return messages.encode(_odd(messages.decode(data), rng)) if rng.random() < share else data
+        return (
+            wire_format.encode(_odd(wire_format.decode(data), rng))
+            if rng.random() < share
+            else data
+        )
 
     for number in range(4):
         network.add(number, [0][:number], listens=number < 3)
@@ -149,7 +149,7 @@ def carried(rng: random.Random, count: int = 200) -> None:
             BorrowedModel(Odd()).load_carried(damaged)
 
 
-def rolls(rng: random.Random, count: int = 1000) -> None:
+def progress_tables(rng: random.Random, count: int = 1000) -> None:
     """A damaged progress table is rejected with ValueError, or can be merged, passed on and shown."""
     own = progress_table.ProgressTable("a", 1, 0, 0)
     for now_ms in range(count):
@@ -171,7 +171,7 @@ def rolls(rng: random.Random, count: int = 1000) -> None:
 
 
 def schema(rng: random.Random, count: int = 200) -> None:
-    """Damaged terms are rejected with ValueError, or describe a model within the hub's limit."""
+    """A damaged schema is rejected with ValueError, or describes a model within the hub's limit."""
     options = {"rule": {"codec": "int8", "average": "mean"}, "run": {"nodes": 8}}
     whole = Schema(
         {"a": "b"}, options, {"weight": [10, 3], "mean": [3]}, {"tied": "weight"}, 3, 12, 2
@@ -195,17 +195,19 @@ def _altered(tree: object, rng: random.Random) -> object:
     return copy
 
 
-def _odd(letter: Envelope, rng: random.Random) -> Envelope:
-    message = letter.message
-    if TEXT in letter.description and letter.says != TERMS and rng.random() < 0.5:
-        text = json.dumps(_altered(json.loads(letter.description[TEXT]), rng))
-        return letter._replace(description={TEXT: text, HISTORY: text, VERSIONS: text})
+def _odd(frame: Frame, rng: random.Random) -> Frame:
+    message = frame.message
+    if TEXT in frame.texts and frame.code != Code.SCHEMA and rng.random() < 0.5:
+        text = json.dumps(_altered(json.loads(frame.texts[TEXT]), rng))
+        return frame._replace(texts={TEXT: text, HISTORY: text, VERSIONS: text})
     if message is None or rng.random() < 0.1:
         counts = "team", "age", "round", "cycle", "work", "stamp", "part", "progress", "speed"
         field = rng.choice((*counts, "training", "source", "sender", "addresses"))
         texts = rng.choices(("", "x", "0", "1", "3~", "99"), k=2)
         value = {"sender": texts[0], "addresses": texts}.get(field, rng.choice(NUMBERS))
-        return letter._replace(**{field: value})
+        if field in Header._fields:
+            return frame._replace(header=frame.header._replace(**{field: value}))
+        return frame._replace(**{field: value})
     changes = [
         {"kind": rng.randrange(12)},
         {"cycle": rng.choice(IDS)},
@@ -216,4 +218,4 @@ def _odd(letter: Envelope, rng: random.Random) -> Envelope:
     if type(message.payload) is tuple and (ids := [*message.payload]):
         ids[rng.randrange(len(ids))] = rng.choice(IDS)
         changes += [{"payload": tuple(ids)}] * 3
-    return letter._replace(message=message._replace(**rng.choice(changes)))
+    return frame._replace(message=message._replace(**rng.choice(changes)))

@@ -17,9 +17,9 @@ from peers import DEADLINE_S, QUICK, Tally
 
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
+from healmpi.peer.protocol.environment import LARGE
 from healmpi.peer.transport import mpi
 from healmpi.peer.transport.mpi import MpiTransport
-from healmpi.peer.transport.tcp import LARGE
 
 scene = sys.argv[1]
 if scene == "funneled":

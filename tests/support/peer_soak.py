@@ -26,7 +26,7 @@ import numpy as np
 import peer_fuzz
 from peer_processes import PLACES, Kind, Processes
 
-from healmpi.peer.protocol.membership.peer_table import RECENT_CONTACTS
+from healmpi.peer.protocol.membership.discovery import RECENT_CONTACTS
 
 SURVIVORS = {0: Kind.LISTENER, 1: Kind.HUB, 2: Kind.CALLER}
 """Their places. They die only when all do."""

@@ -10,16 +10,17 @@ import os
 import struct
 import zipfile
 import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import IO, Any, NamedTuple
+from typing import IO, Any
 
 import numpy as np
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.peer.protocol.schema import Schema
-from healmpi.peer.protocol.training_history import SAVED, SAVED_WITH_OTHER_KEY, Training, history_in
+from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.protocol.training_history import SAVED, Training, history_in
 
 FORMAT = "healmpi-team"
 VERSION = 2
@@ -35,38 +36,6 @@ NO_COMMENT = bytes(2)
 
 BLOCK_BYTES = 2**22
 """So many bytes are read at a time."""
-
-
-class Snapshot(NamedTuple):
-    """The state of a team.
-
-    - progress: the steps of all peers together
-    - fragments: the model, as float32 and cut as `terms.layout().fragments`; read-only if loaded
-    - momentum: that of the outer optimizer, cut likewise; empty without one
-    - carried: the records of peer/training/model/carried_state.py
-    - digests: those of the frozen parameters
-    - origin: the fingerprint of the team's first model, or ''
-    - key: the fingerprint of the key with which it was saved, or ''
-    - folder: from which it was read
-    """
-
-    schema: Schema
-    progress: int
-    round: int
-    fragments: Sequence[np.ndarray]
-    momentum: Sequence[np.ndarray]
-    carried: bytes
-    digests: Mapping[str, str]
-    origin: str
-    training: Training = Training()
-    key: str = ""
-    folder: Path | None = None
-
-    def under_key(self, key: str) -> Snapshot:
-        """A saved state for a member whose key has this fingerprint. Ranks have no key."""
-        if not (key and self.key) or key == self.key:
-            return self
-        return self._replace(training=self.training._replace(source=SAVED_WITH_OTHER_KEY))
 
 
 class Damaged(Exception):

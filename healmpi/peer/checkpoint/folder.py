@@ -26,13 +26,13 @@ from healmpi.peer.checkpoint.file_format import (
     VERSION,
     Damaged,
     LaterVersion,
-    Snapshot,
     read_head,
     read_snapshot,
     remove_snapshot,
     write_snapshot,
 )
 from healmpi.peer.checkpoint.lock import LEASE_S, take_lock
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

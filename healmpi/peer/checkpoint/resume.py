@@ -11,11 +11,11 @@ import logging
 from collections.abc import Sequence
 from pathlib import Path
 
-from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
 from healmpi.peer.checkpoint.writer import CheckpointWriter
-from healmpi.peer.protocol.membership.admission import ModelInfo
+from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import SchemaMismatch
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.training.initial_state import adapted, misfit, state_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow

@@ -10,8 +10,8 @@ from collections.abc import Callable, Hashable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.checkpoint.folder import Folder
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 

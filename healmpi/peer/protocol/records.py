@@ -1,6 +1,6 @@
 """The named records at the start of a carried state (docs/formats.md). A hub reads them without torch.
 
-They hold what the description of a model does not list, so they leave its mark as it is.
+They hold what the description of a model does not list, so they leave its schema hash as it is.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ DIGEST, INITIAL, INHERITED, CHANGED = range(4)
 
 
 class Record(NamedTuple):
-    """data: a value of model/values.py, or its digest."""
+    """One named record. data: a value of model/values.py, or its digest."""
 
     kind: int
     data: bytes

@@ -33,13 +33,14 @@ class SchemaMismatch(UsageError):
 
 
 class Schema(NamedTuple):
-    """Plain data, as JSON has it.
+    """The shapes of a team's model and its options, as plain data.
 
     - description: what all peers must have in common (options.py)
     - options: the tables of options, as the user has given them
     - shapes: of the tensors in the vector, by name and in its order
     - tied: further names of these tensors -> the name in `shapes`
-    - buffers, most_carried: see BorrowedModel
+    - buffers: how many values at the end of the vector are buffers
+    - most_carried: the most bytes of the numbered records in its carried state
     - fragments: their number
     """
 

@@ -1,8 +1,10 @@
-"""What the user's loop and the second thread of a peer leave for each other.
+"""The state that the training loop and the background thread of a peer share.
 
 Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
-needs a lock. The loop numbers its updates in a team from 1. A `serial` names the last one that the
-thread has seen. `team` counts the teams that the peer has entered, so it is new if one is entered again.
+needs a lock. Two counters tell stale entries from current ones:
+
+- team: how many teams the peer has entered, so it is new if one is entered again
+- serial: the number of an update in that team, from 1; elsewhere the last that the thread has seen
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ class Update(NamedTuple):
     - values, base: with and without its own steps since the fragment's last update
     - step, steps: the count of its steps, and how many of them that are
     - cost, work: the ticks of processor time that it has spent on the peer, and in all, since it
-      last handed over the first fragment
+      last submitted the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
     """
 
@@ -52,7 +54,7 @@ class Offer(NamedTuple):
 
 
 class SyncRequest(NamedTuple):
-    """The loop shall hand over these fragments when its count of steps has reached `step`.
+    """The loop shall submit these fragments when its count of steps has reached `step`.
 
     - kept: how much of that change its model keeps until the answer comes; see sync_schedule.py
     """
@@ -72,7 +74,9 @@ class OtherSteps(NamedTuple):
 
 
 class SharedState:
-    """From the loop:
+    """What the two threads write for each other.
+
+    From the loop:
 
     - steps, samples: how many it has made and seen
     - updates: in their order
@@ -81,7 +85,7 @@ class SharedState:
 
     From the thread:
 
-    - offers, turn: the latest ones; an offer for each fragment
+    - offers, sync_request: the latest ones; an offer for each fragment
     - portion: how many offers a step may take
     - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that

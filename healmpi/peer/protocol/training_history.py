@@ -10,14 +10,11 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-import os
 from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
-from healmpi.peer.protocol.messages import HISTORY, LARGEST, Envelope
-from healmpi.plugins.finding import path_of
+from healmpi.peer.protocol.messages import LARGEST, Header
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.tcp.key import read_key
 
 UNKNOWN = 0
 """The id of a model that its user has restored. It fits any training."""
@@ -34,7 +31,7 @@ History = tuple[tuple[int, int], ...]
 
 
 class Training(NamedTuple):
-    """That of one state.
+    """The training to which one state belongs.
 
     - id: the number of its first team
     - source: NEW, SAVED or SAVED_WITH_OTHER_KEY
@@ -47,15 +44,16 @@ class Training(NamedTuple):
     history: History = ()
 
     @staticmethod
-    def of_welcome(welcome: Envelope) -> Training:
+    def of_sender(header: Header, history_json: str) -> Training:
+        """The training of the member from which a newcomer has its model."""
         history: History = ()
         with contextlib.suppress(ValueError):  # the sender is faulty
-            history = history_in(parse_json(welcome.description.get(HISTORY, "")))
-        return Training(welcome.training, welcome.source, history)
+            history = history_in(parse_json(history_json))
+        return Training(header.training, header.source, history)
 
     @staticmethod
     def of_origin(origin: str, progress: int) -> Training:
-        """For a checkpoint of format 1. All those of one training have the same origin."""
+        """The training of a checkpoint of format 1, which is known only by its origin."""
         number = int(hashlib.sha256(json.dumps(origin).encode()).hexdigest()[:12], 16)
         return Training(number, SAVED, ((number, progress),))
 
@@ -72,7 +70,7 @@ class Training(NamedTuple):
         return self._replace(history=(*earlier, (branch, progress))[-MOST_BRANCHES:])
 
     def told(self, number: int, source: int) -> Training:
-        """With the id and the source that another member of its team knows."""
+        """This training with the id and the source that another member of its team knows."""
         return Training(self.id or number, max(self.source, source), self.history)
 
 
@@ -88,7 +86,7 @@ def _is_pair(pair: Any) -> bool:
     return has_two and all(type(number) is int and 0 <= number <= LARGEST for number in pair)
 
 
-def are_unrelated(theirs: Envelope, ours: Envelope) -> bool:
+def are_unrelated(theirs: Header, ours: Header) -> bool:
     """Whether the senders have trained models of which neither may replace the other."""
     both = theirs, ours
     if theirs.training == ours.training or theirs.team == ours.team:
@@ -98,9 +96,3 @@ def are_unrelated(theirs: Envelope, ours: Envelope) -> bool:
     sources = {side.source for side in both}
     may_have_returned = any(side.source == NEW and side.age < YOUNG_TRAINING_TICKS for side in both)
     return SAVED_WITH_OTHER_KEY in sources or (SAVED in sources and not may_have_returned)
-
-
-def fingerprint_of(key: Any) -> str:
-    """What a checkpoint remembers of the key in this file. Raises UsageError."""
-    secret = read_key(path_of(os.fspath(key)))
-    return hashlib.sha256(b"healmpi checkpoint " + secret).hexdigest()[:16]

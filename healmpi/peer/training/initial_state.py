@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE
-from healmpi.peer.checkpoint.file_format import Snapshot
 from healmpi.peer.options import Plan, described, differences
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.layout import LARGEST_FRAGMENT, Layout
-from healmpi.peer.protocol.membership.admission import ModelInfo, frozen_differences
+from healmpi.peer.protocol.model_info import ModelInfo, frozen_differences
 from healmpi.peer.protocol.origin import origin_of
 from healmpi.peer.protocol.schema import LARGEST, Schema
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.plain_names import listed
 from healmpi.settings import UsageError

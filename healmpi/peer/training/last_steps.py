@@ -15,7 +15,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
-from healmpi.peer.protocol.membership.member import Member
+from healmpi.peer.member_thread import MemberThread
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, NEXT_STEP_TIMEOUT_S, SAVE_TIMEOUT_S
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -52,10 +52,10 @@ class LastSteps:
     - shutdowns: how many shutdowns have been carried out inside `step`
     """
 
-    def __init__(self, loop: Loop, member: Member, access: ModelAccess, unit: str):
+    def __init__(self, loop: Loop, thread: MemberThread, access: ModelAccess, unit: str):
         self._loop = loop
-        self._member = member
-        self._shared = member.shared
+        self._thread = thread
+        self._shared = thread.shared
         self._access = access
         self._unit = unit
         self._trained = TrainedWeights(access.own)
@@ -134,7 +134,7 @@ class LastSteps:
     def _await_step(self, shutdown: threading.Event) -> None:
         if not self._is_training or shutdown.wait(NEXT_STEP_TIMEOUT_S) or not self._needs_step():
             return
-        self._member.save_soon()  # a kill may come before the step
+        self._thread.save_soon()  # a kill may come before the step
         deadline = time.monotonic() + NEEDED_STEP_TIMEOUT_S - NEXT_STEP_TIMEOUT_S
         while self._needs_step() and time.monotonic() < deadline:
             if shutdown.wait(EVENT_POLL_S):
@@ -185,7 +185,7 @@ class LastSteps:
     def _deliver_and_save(self) -> None:
         flushed = threading.Event()
         self._shared.flushed = flushed
-        self._member.wake()
+        self._thread.wake()
         deadline = time.monotonic() + SAVE_TIMEOUT_S
         # A member that has ended saves when it stops.
         while not (self._shared.has_ended.is_set() or flushed.wait(EVENT_POLL_S)):

@@ -35,6 +35,7 @@ class Loop:
 
     - wake: makes the background thread look at the shared state
     - guard: adds the noise of a private peer, which has only one fragment
+    - cpu_ns: returns the processor time of the user's thread
     - loads: how often values have been loaded into the model
     - is_interrupted: an exception has come while the model was being loaded or submitted
     - is_hurried: the last fragments wait for no sync request. Any thread may set it
@@ -47,19 +48,21 @@ class Loop:
         shared: SharedState,
         wake: Callable[[], None],
         guard: Guard | None,
+        cpu_ns: Callable[[], int] = time.thread_time_ns,
     ):
         self._model = model
         self._layout = layout
         self._shared = shared
         self._wake = wake
         self._guard = guard
+        self._cpu_ns = cpu_ns
         self.loads = 0
         self.is_interrupted = False
         self.is_hurried = False
         self._team = 0
         self._serial = 0
         self._cost_ns = 0
-        self._submitted_ns = time.thread_time_ns()
+        self._submitted_ns = self._cpu_ns()
         self._has_diverged = False
         self._last_taken = 0
         self._other_steps = 0
@@ -68,6 +71,10 @@ class Loop:
         self._seen: list[Offer] = []  # the last offers that it has looked at
         self._serials: list[int] = []  # of the last updates
         self._submitted_steps: list[int] = []
+
+    @property
+    def is_in_team(self) -> bool:
+        return bool(self._team)
 
     @property
     def progress(self) -> int:
@@ -94,7 +101,7 @@ class Loop:
             shared.has_joined.wait(timeout_s)
         self._raise_failure()
         self._offers()
-        return bool(self._team)
+        return self.is_in_team
 
     def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
         """Count a step of the optimizer, load what is offered, and submit what is requested.
@@ -119,7 +126,7 @@ class Loop:
             sync_request = None
         if not (offers or sync_request) or self._model.wants_pause():
             return
-        begun_ns = time.thread_time_ns()
+        begun_ns = self._cpu_ns()
         self.is_interrupted = True
         due = sync_request.fragments if sync_request else ()
         not_due = [index for index in offers if index not in due]
@@ -129,7 +136,7 @@ class Loop:
         for index in due:
             self._submit(index, offers.get(index), sync_request.kept if sync_request else 1.0)
         self.is_interrupted = False
-        self._cost_ns += time.thread_time_ns() - begun_ns
+        self._cost_ns += self._cpu_ns() - begun_ns
 
     def flush(self) -> None:
         """Submit all fragments without waiting for a sync request."""
@@ -338,7 +345,7 @@ class Loop:
         self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
     ) -> None:
         """Queue an Update, and wake the background thread."""
-        now_ns = time.thread_time_ns()
+        now_ns = self._cpu_ns()
         self._serial += 1
         update = Update(
             team=self._team,

@@ -10,14 +10,14 @@ from __future__ import annotations
 import logging
 import time
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
 
-from healmpi.peer.transport.tcp import LARGE
+from healmpi.peer.protocol.environment import LARGE
 from healmpi.settings import UsageError
-from healmpi.transport.tcp.links import State
+from healmpi.transport.connection_state import State
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -29,18 +29,20 @@ PIECE_VALUES = 2**20
 NOT_FINITE = b"-"
 """Stands for each piece of a model that has diverged."""
 
-CLOSING_S = 120.0
+CLOSE_TIMEOUT_S = 120.0
 """Longest wait for the threads of the other ranks when this one leaves."""
 
-LOOK_S = 0.05
+RECEIVE_POLL_S = 0.05
 
 
 class MpiTransport:
-    """The transport over MPI; see tcp.py:Transport. The arguments are those of Mailbox. Raises UsageError.
+    """The transport over MPI, among so many `launched` ranks. Raises UsageError.
 
     result: set it to this rank's last model before `close`, which overwrites it with the common
     one. A read-only array is replaced by a copy
     """
+
+    unknown: Sequence[str] = ()
 
     def __init__(self, launched: int, timeout_s: float):
         try:
@@ -77,7 +79,7 @@ class MpiTransport:
         self._box.send(int(address), data, lane)
 
     def rename(self, seed: str, address: str) -> None:
-        """A rank has only one number."""
+        """Do nothing, since a rank has only one number."""
 
     def receive(self) -> Any | None:
         while self._box.arrived:
@@ -121,7 +123,7 @@ class MpiTransport:
                 self._lead(self.result)
             else:
                 self._follow(first, self.result)
-        if not self._box.close(CLOSING_S):
+        if not self._box.close(CLOSE_TIMEOUT_S):
             LOG.warning("rank %s leaves, but not all others have answered", self.address)
 
     def _lead(self, own: np.ndarray) -> None:
@@ -137,7 +139,7 @@ class MpiTransport:
                 count += 1
             for rank in followers:
                 self._box.send(rank, _request_for(own), REQUEST)
-                answer = None if rank in absent else self._await(rank, RESULT, CLOSING_S)
+                answer = None if rank in absent else self._await(rank, RESULT, CLOSE_TIMEOUT_S)
                 if answer is None:
                     absent.add(rank)
                     self._kept[rank, RESULT].clear()
@@ -150,8 +152,8 @@ class MpiTransport:
                 self._box.send(rank, piece, RESULT)
 
     def _follow(self, first: int, own: np.ndarray) -> None:
-        """Hand over each piece when it is asked for, and replace it by the mean."""
-        patience_s = CLOSING_S * self._box.size  # the first rank may wait for each other one
+        """Send each piece when it is asked for, and replace it by the mean."""
+        patience_s = CLOSE_TIMEOUT_S * self._box.size  # the first rank may wait for each other one
         is_finite = _is_finite(own)
         for piece in _pieces(own):
             request = self._await(first, REQUEST, patience_s)
@@ -176,7 +178,7 @@ class MpiTransport:
             if time.monotonic() > deadline:
                 LOG.warning("rank %d does not answer, so the ranks' last models may differ", rank)
                 return None
-            self._box.wait(LOOK_S)
+            self._box.wait(RECEIVE_POLL_S)
 
 
 def _pieces(model: np.ndarray) -> list[np.ndarray]:

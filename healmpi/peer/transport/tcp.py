@@ -1,4 +1,4 @@
-"""Carries the bytes of peers. Addresses are texts here, whatever carries them.
+"""Carries the bytes of members over TCP, and resolves `listen`, `advertise` and `join`.
 
 A peer that only dials out has a name in place of an address: that of its host, "~", and random digits.
 """
@@ -13,31 +13,28 @@ import secrets
 import socket
 import time
 import zlib
-from collections.abc import Iterable, Iterator
-from typing import Any, Protocol
+from collections.abc import Iterator
+from typing import Any
 
-from healmpi.plugins.finding import path_of
+from healmpi.peer.protocol.environment import is_reachable
+from healmpi.peer.transport.authentication import secret_of
 from healmpi.settings import UsageError
+from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import PORT, PORTS, Address
-from healmpi.transport.tcp.key import read_key
-from healmpi.transport.tcp.links import Links, State, Target
+from healmpi.transport.tcp.links import Links, Target
 from healmpi.transport.tcp.names import Names
 
 LOG = logging.getLogger("healmpi.peer")
 
-SMALL = 0
-LARGE = 1
-"""The lanes of the transport. Small messages must not wait behind models."""
-
-SILENT_S = 3.0
+HEARTBEAT_TIMEOUT_S = 3.0
 """A connection without heartbeats ends after this time."""
 
-PORT_S = 8.0
+PORT_TIMEOUT_S = 8.0
 """Longest wait for the port. A process that was just killed keeps it until its memory is freed."""
 
 PORT_POLL_S = 0.2
 
-FAREWELL_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 
 NAME = re.compile(r"[\w.-]{1,64}~[0-9a-f]{8}", re.ASCII)
 
@@ -57,47 +54,6 @@ CALLS_LOOPBACK = (
     "host; if it runs on another, correct /etc/hosts, or use its network address in `join` and "
     "`advertise`"
 )
-
-
-def is_reachable(address: str) -> bool:
-    """Whether the peer with this address accepts connections."""
-    return "~" not in address
-
-
-class Transport(Protocol):
-    """See transport/tcp/links.py:Links for most methods.
-
-    - address: that of this peer
-    - seeds: the peers to ask first, without this one. `changes` and `rename` may change them
-    - has_join: whether there are any, or may be once their names are known
-    - may_found: whether this peer founds a team if none of them answers
-    """
-
-    address: str
-    seeds: list[str]
-    has_join: bool
-
-    @property
-    def may_found(self) -> bool: ...
-
-    def finish(self) -> bool:
-        """Note that the loop has ended. Returns whether no peer is known to be still training."""
-
-    def id_of(self, address: str) -> int | None:
-        """The id of the node at an address; None if the text is no address."""
-
-    def send(self, address: str, data: Any, lane: int) -> None:
-        """Queue bytes, or a tuple of bytes-like parts that arrive joined. They must not change."""
-
-    def rename(self, seed: str, address: str) -> None:
-        """Note that the peer that was called as a seed has another address."""
-
-    def receive(self) -> Any | None: ...
-    def changes(self) -> Iterable[tuple[str, State]]: ...
-    def forget(self, address: str) -> None: ...
-    def wait(self, seconds: float) -> None: ...
-    def wake(self) -> None: ...
-    def close(self) -> None: ...
 
 
 class TcpTransport:
@@ -124,7 +80,7 @@ class TcpTransport:
         self._up: set[Target] = set()
         self._renew_seeds()
         self.has_join = not all(map(self._is_own, self._joined))
-        secret = read_key(path_of(os.fspath(key)))
+        secret = secret_of(key)
         self._links = _links(listen, bound or self.address, secret, largest)
         self._warned: set[str] = set()  # names that mean loopback
         if bound is not None:
@@ -133,7 +89,7 @@ class TcpTransport:
             self._warn_of_loopback(shown, self._names.place_of(shown), ADVERTISES_LOOPBACK)
 
     def _warn_of_loopback(self, written: Address, place: Address | None, text: str) -> None:
-        """Debian and Ubuntu map a host's own name to 127.0.1.1."""
+        """Warn of a name that means loopback. Debian and Ubuntu map the own one to 127.0.1.1."""
         if place is None or written.name in self._warned:
             return
         if place.ip.is_loopback and not (written.is_in_numbers or LOCALHOST.search(written.name)):
@@ -165,7 +121,7 @@ class TcpTransport:
         self.seeds = [*self._routes]
 
     def rename(self, seed: str, address: str) -> None:
-        """It is still called where the user has said, which may be one end of a tunnel."""
+        """Note a seed's own address. It is still called as in `join`, which may be a tunnel."""
         if seed in self._routes:
             self._answering[self._routes[seed]] = address
             self._renew_seeds()
@@ -173,7 +129,7 @@ class TcpTransport:
     # Connections.
 
     def id_of(self, address: str) -> int | None:
-        """A peer that restarts at its address has its id again, like a node of a run."""
+        """A hash of the address, so a peer that restarts there has its id again."""
         is_proper = NAME.fullmatch(address) or _is_address(address)
         return zlib.crc32(address.encode()) >> 1 if is_proper else None
 
@@ -231,14 +187,14 @@ class TcpTransport:
         return True
 
     def close(self) -> None:
-        self._links.close(FAREWELL_S)
+        self._links.close(CLOSE_TIMEOUT_S)
 
 
 def _links(listen: Any, own: Target, secret: bytes, largest: int) -> Links:
-    deadline = time.monotonic() + PORT_S
+    deadline = time.monotonic() + PORT_TIMEOUT_S
     while True:
         try:
-            return Links(own, secret, SILENT_S, largest)
+            return Links(own, secret, HEARTBEAT_TIMEOUT_S, largest)
         except OSError as error:
             if error.errno != errno.EADDRINUSE or time.monotonic() > deadline:
                 why = f"expected a free port at an address of {socket.gethostname()}"
@@ -266,7 +222,7 @@ def _joined(join: Any) -> list[Address]:
 
 
 def _advertised(advertise: Any, bound: Address | None) -> Address:
-    """A name stays one, since it may mean another address to those who call."""
+    """The advertised address. A name is not resolved, since callers may resolve it otherwise."""
     if bound is None:
         raise UsageError("advertise", advertise, "expected it only together with `listen`")
     shown = address_in("advertise", advertise, bound.port)

@@ -19,8 +19,9 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Sequence
 from typing import Any
 
+from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import Links, State
+from healmpi.transport.tcp.links import Links
 from healmpi.transport.tcp.probe import Probe
 
 HEADER = struct.Struct("<iii")

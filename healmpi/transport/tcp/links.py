@@ -18,7 +18,6 @@ ZeroMQ. So it arrives whole or not at all, and only one piece at a time is copie
 from __future__ import annotations
 
 import contextlib
-import enum
 import errno
 import hashlib
 import hmac
@@ -40,6 +39,7 @@ from zmq.utils.monitor import recv_monitor_message
 
 from healmpi.machine.open_files import allow_open_files, count_open_files
 from healmpi.settings import UsageError
+from healmpi.transport.connection_state import State
 from healmpi.transport.parts import cut, parts_of
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.borrowed import RESEND_S, has_fallen_silent, resend_within
@@ -77,14 +77,6 @@ HANDSHAKE_S = 60.0
 
 Target = Address | str
 """Where a process listens, or the name of one that does not."""
-
-
-class State(enum.Enum):
-    """What has last happened to the connection to another process."""
-
-    UP = "it is connected"
-    LOST = "the connection has ended"
-    REFUSED = "it has another key, or is another program"
 
 
 EVENTS: dict[int, State] = {

@@ -17,7 +17,7 @@ def test_odd_pieces_give_no_wrong_message_and_hold_up_no_other():
 
 
 def test_damaged_rolls_are_rejected_or_can_be_merged_and_shown():
-    peer_fuzz.rolls(random.Random(0), 3000)
+    peer_fuzz.progress_tables(random.Random(0), 3000)
 
 
 def test_damaged_terms_are_rejected_or_within_the_limit_of_a_hub():

@@ -128,7 +128,7 @@ def test_the_last_state_of_the_published_round_has_steps_that_no_hub_has_answere
     network.models[2][-1] = 5
     network.loops[2].flush()
     network.run(0.01)
-    assert network.members[2]._state(is_last=True).fragments[0][-1] == 5
+    assert network.members[2].replica.snapshot(is_last=True).fragments[0][-1] == 5
 
 
 # Failures.
@@ -150,7 +150,7 @@ def test_close_counts_what_a_failed_save_has_lost(team, tmp_path, monkeypatch, c
 def test_a_member_saves_after_an_error_of_its_own(team, tmp_path, monkeypatch):
     peer = team.add(0, checkpoint=tmp_path / "state")
     team.until(lambda: peer.global_model().counts[0] > 0)
-    monkeypatch.setattr("healmpi.peer.protocol.membership.member.Member._turn", lambda _: 1 / 0)
+    monkeypatch.setattr("healmpi.peer.protocol.membership.member.Member.tick", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         team.until(lambda: False)
     assert read_latest(tmp_path / "state", "").progress > 0

@@ -6,7 +6,8 @@ import socket
 import pytest
 from peers import free_address
 
-from healmpi.peer.transport.tcp import SMALL, TcpTransport
+from healmpi.peer.protocol.environment import SMALL
+from healmpi.peer.transport.tcp import TcpTransport
 from healmpi.transport.tcp.key import write_key
 
 

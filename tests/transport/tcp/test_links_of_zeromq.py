@@ -12,8 +12,9 @@ import pytest
 import zmq
 from peers import DEADLINE_S, free_address
 
+from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import HEADER, PIECE_BYTES, Links, State
+from healmpi.transport.tcp.links import HEADER, PIECE_BYTES, Links
 
 LARGEST = 3 * PIECE_BYTES + 5
 

@@ -14,9 +14,10 @@ from hosts import Hosts
 from launch import SUPPORT, wait_until
 from peers import DEADLINE_S, free_address
 
-from healmpi.peer.transport.tcp import SILENT_S
+from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
+from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import PIECE_BYTES, Links, State
+from healmpi.transport.tcp.links import PIECE_BYTES, Links
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +40,7 @@ def play(stack, *arguments, on=()):
     return process
 
 
-def opened(stack, silent_s=SILENT_S):
+def opened(stack, silent_s=HEARTBEAT_TIMEOUT_S):
     address = Address.parse(free_address())
     links = Links(address, b"secret", silent_s, 2**24)
     stack.callback(links.close)
@@ -104,11 +105,13 @@ def test_a_frozen_process_is_lost_and_a_busy_one_is_not(stack, waiting_bytes):
     sender, _ = opened(stack)
     sender.send(address, b"never read")
     assert wait_until(lambda: states(sender), DEADLINE_S, "it is connected") == [State.UP]
-    time.sleep(2 * SILENT_S)
+    time.sleep(2 * HEARTBEAT_TIMEOUT_S)
     assert states(sender) == []
     receiver.send_signal(signal.SIGSTOP)
     sender.send(address, bytes(waiting_bytes))
-    assert wait_until(lambda: states(sender), 5 * SILENT_S, "it is missed") == [State.LOST]
+    assert wait_until(lambda: states(sender), 5 * HEARTBEAT_TIMEOUT_S, "it is missed") == [
+        State.LOST
+    ]
 
 
 @pytest.mark.skipif(HARD_LIMIT < 16_000, reason="one process plays all clients")

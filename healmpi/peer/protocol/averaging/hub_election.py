@@ -1,4 +1,9 @@
-"""Elevator among peers whose hubs average exactly: it says which of them become hubs."""
+"""Chooses which peers become hubs, for the algorithms that elect them with Elevator.
+
+In the default algorithm the team's leader chooses them by their links instead, beside all dedicated
+hubs: healmpi/overlay/roster/leader.py. Either way the leader then announces a shard map, the
+`Roster`, which says which hub averages which slice.
+"""
 
 from __future__ import annotations
 

@@ -7,9 +7,8 @@ A peer that is alone has no node: its own model is the common one, until it meet
 from __future__ import annotations
 
 import logging
-import secrets
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
@@ -21,12 +20,14 @@ from healmpi.node import Overlay, Setup
 from healmpi.node.lineage import Lineage
 from healmpi.node.pace import Pace
 from healmpi.overlay.topology import Start
-from healmpi.peer.event_log import EventLog
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
+
+if TYPE_CHECKING:
+    from healmpi.peer.event_log import EventLog
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -37,14 +38,14 @@ WARN_AFTER_TICKS = 60 * TICKS_IN_S
 """After this time without an average, a peer that trains warns. The time then doubles."""
 
 SEED_BITS = 31
-"""Peers share no seed, so each draws its own from the system."""
+"""Peers share no seed, so each draws its own."""
 
 
 class RunnerContext(NamedTuple):
     """What a runner needs of its peer.
 
     - node: its id
-    - send: takes a message for another peer, and the `part` of its envelope
+    - send: takes a message for another peer, and its position (messages.py:RoundMessage)
     - effort: returns the ticks of processor time that the thread and the transport have used so far
     - duty: see overlay/roster/leader.py
     """
@@ -55,6 +56,7 @@ class RunnerContext(NamedTuple):
     shared: SharedState
     send: Callable[[Message, int], None]
     effort: Callable[[], int]
+    random_bits: Callable[[int], int]
     event_log: EventLog | None
     duty: int
 
@@ -70,7 +72,7 @@ class TeamPosition(NamedTuple):
 
 
 Arrival = tuple[int, Message]
-"""A message, after the `part` of its envelope."""
+"""A message, after its position."""
 
 
 class Runner:
@@ -257,7 +259,7 @@ class Runner:
         return True
 
     def _start(self, known: Sequence[int]) -> Start:
-        rng = streams.picker(secrets.randbits(SEED_BITS), "overlay")
+        rng = streams.picker(self._around.random_bits(SEED_BITS), "overlay")
         return Start(self._around.node, sorted(known), self.cycle + 1, rng)
 
     def _setup(
@@ -273,7 +275,7 @@ class Runner:
             settings,
             overlay,
             model,
-            streams.picker(secrets.randbits(SEED_BITS), "learning"),
+            streams.picker(self._around.random_bits(SEED_BITS), "learning"),
             plan.config.chosen.average.at(node, Counts()),
             pace=pace,
             joins=self._joins,

@@ -1,254 +1,253 @@
-"""Which team a member is in: it founds one, or fetches the model of one that outranks its own.
+"""Decides which team a member is in: it founds one, or downloads the model of a further one.
 
 A member calls the addresses that it was given. If it may, and nobody answers, it founds a team. One
 that returns with a saved state does so too, and also if the team that answers is less far. When two
-teams meet, the members of the one with fewer steps join the other. If they are about level, the
-older one wins. The sides of a partition remain one team, and their nodes find each other again.
-Teams of unrelated trainings (training_history.py) stay apart.
+teams meet, the members of one join the other (precedence.py). The sides of a partition remain one
+team, and find each other again. Teams of unrelated trainings stay apart (refusals.py).
 """
 
 from __future__ import annotations
 
 import json
 import logging
-import math
-import time
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Mapping
+from typing import NamedTuple
 
-from healmpi.messages import Message
-from healmpi.peer import options
-from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.protocol.averaging.runner import Runner
-from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership import download, progress_table
 from healmpi.peer.protocol.membership.download import Download
+from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
-from healmpi.peer.protocol.messages import (
-    BLANK,
-    BYE,
-    HELLO,
-    HISTORY,
-    JOIN,
-    ORIGIN,
-    REFUSAL,
-    TERMS,
-    TEXT,
-    WELCOME,
-    Envelope,
-)
+from healmpi.peer.protocol.membership.precedence import outranks
+from healmpi.peer.protocol.membership.refusals import Refusals
+from healmpi.peer.protocol.membership.replica import Entry, Replica
+from healmpi.peer.protocol.messages import Envelope, Goodbye, Header, Piece, PieceRequest
+from healmpi.peer.protocol.model_info import FOUND_AFTER_TICKS
 from healmpi.peer.protocol.origin import are_alike
-from healmpi.peer.protocol.schema import Schema, SchemaMismatch
-from healmpi.peer.protocol.shared_state import SharedState
-from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training, are_unrelated
-from healmpi.settings import UsageError
+from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.protocol.training_history import UNKNOWN, Training
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.tcp.links import State
+from healmpi.transport.connection_state import State
 
 LOG = logging.getLogger("healmpi.peer")
 
-FOUND_AFTER_TICKS = 2 * TICKS_IN_S
-"""How long a member that may found a team waits for an answer."""
-
-AGE_TOLERANCE_TICKS = 5 * TICKS_IN_S
-"""Between teams whose ages differ by less, the clocks of the founders decide."""
-
-TIE_S = 3
-"""Teams are level if they differ by the steps of so many seconds, which a member may not know of yet."""
-
-TIE_SHARE = 0.1
-TIE_STEPS = 100
-"""That difference is at most this share of their steps, or else so many."""
-
 PIECE_TIMEOUT_TICKS = 2 * TICKS_IN_S
 LONGEST_PIECE_TIMEOUT_TICKS = 600 * TICKS_IN_S
-"""After PIECE_TIMEOUT_TICKS without a piece of the model, a member asks again. The time then doubles.
+"""After this time without a piece of the model, a member asks again. The time then doubles.
 
 The first answer is lost if it takes the connection to a process that had this address before.
 """
 
 
-class ModelInfo(NamedTuple):
-    """What the thread may ask of the user's model. See BorrowedModel for the functions.
-
-    - has_momentum: whether an outer momentum goes with the model
-    - is_counted: whether the user or a checkpoint has said how many steps the model has
-    - waiting: the ticks after which a model with steps founds a team, although `join` does not allow it
-    - room_bytes: see Download
-    """
-
-    layout: Layout
-    schema: Schema
-    has_momentum: bool
-    is_counted: bool = True
-    waiting: int = FOUND_AFTER_TICKS
-    room_bytes: float = math.inf
-    frozen_digests: Callable[[], Mapping[str, str]] = dict
-    carried: Callable[[], bytes] = bytes
-    carried_digests: Callable[[], Mapping[str, str]] = dict
-
-    def download(self, team: int, wants_values: bool = True) -> Download:
-        lengths = [stop - start for start, stop in self.layout.fragments]
-        if self.has_momentum:
-            lengths = [*lengths, *lengths]
-        return Download(team, lengths, self.schema.longest_carried, wants_values, self.room_bytes)
-
-
-class Entry(NamedTuple):
-    """A team that a member enters. See Envelope.
-
-    - welcome: the last one; None: the member founds the team
-    - rows: of the progress table whose total is the progress of `state`
-    """
-
-    team: int
-    state: Snapshot
-    rows: list[progress_table.AgedRow]
-    welcome: Envelope | None = None
-
-
-class _Asked(NamedTuple):
+class _Request(NamedTuple):
     """Who was asked for the model, and the tick by which its next piece is due."""
 
     contact: Contact
     deadline: int
 
 
-def new_team(state: Snapshot) -> Entry:
-    team = time.time_ns() // 1000
-    if state.training.id == UNKNOWN and not state.progress:
-        state = state._replace(training=Training(team))
-    return Entry(team, state, rows=[])
-
-
-def outranks(theirs: Envelope, ours: Envelope) -> bool:
-    """Whether the sender of `ours` should join the team of the other one."""
-    if theirs.team in (0, ours.team):
-        return False
-    most = max(TIE_STEPS, TIE_SHARE * max(theirs.progress, ours.progress))
-    lead = theirs.progress - ours.progress
-    if abs(lead) > min(most, TIE_S * (theirs.speed + ours.speed)):
-        return lead > 0
-    return _is_older(theirs, ours)
-
-
-def _is_older(theirs: Envelope, ours: Envelope) -> bool:
-    if not (theirs.team and ours.team):
-        return bool(theirs.team)
-    older_by = theirs.age - ours.age
-    return older_by > 0 if abs(older_by) > AGE_TOLERANCE_TICKS else theirs.team < ours.team
-
-
-def digests_in(welcome: Envelope) -> dict[str, str]:
-    others = TEXT, ORIGIN, HISTORY
-    return {name: text for name, text in welcome.description.items() if name not in others}
-
-
-def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
-    """What differs between frozen values, or ''. Those that a loop changes have no digest."""
-    names = [name for name in own if name in other]
-    ours = {name: own[name] for name in names}
-    theirs = {name: other[name] for name in names}
-    cure = "frozen values that are meant to differ belong in model.local"
-    return "" if ours == theirs else f"{options.differences(ours, theirs)}; {cure}"
-
-
 class Admission:
-    """Times are ticks. say: see Member. `ours` is what the member says of itself.
+    """Finds a team for one member, and sends that team's model to newcomers. Times are ticks.
 
-    - start: the state with which it would found a team; None once it is in one
-    - origin, training: those of its team, see origin.py and training_history.py
     - is_awaited: another member wants this one's model
-    - stays: it gives way to no member that differs
     - served_at: when it has last sent a piece of that
     """
 
     def __init__(
-        self,
-        own: ModelInfo,
-        start: Snapshot | None,
-        peer_table: PeerTable,
-        shared: SharedState,
-        say: Callable[..., None],
+        self, replica: Replica, peer_table: PeerTable, environment: Environment, send: Send
     ):
-        self._own = own
+        self._replica = replica
         self._peer_table = peer_table
-        self._shared = shared
-        self._say = say
-        self.start = start
-        self.origin = start.origin if start else ""
-        self.training = start.training if start else Training()
-        self._folder = start.folder if start else None
+        self._environment = environment
+        self._send = send
+        self.refusals = Refusals(replica, peer_table, send)
         self.is_awaited = False
-        self.stays = False
         self.served_at = 0
-        self._asked: _Asked | None = None
-        self._asking = PIECE_TIMEOUT_TICKS
+        self._request: _Request | None = None
+        self._timeout = PIECE_TIMEOUT_TICKS
         self._outranked_until = 0
         self._source: Contact | None = None  # of the last piece, while it is connected
         self._download: Download | None = None
-        self._digests: dict[str, str] = {}  # those of the sender
-        self._warned: set[int] = set()
+        self._frozen_digests: Mapping[str, str] = {}  # those of the source
 
-    def review(self, now: int) -> None:
-        if self._asked and (self._asked.contact.opened is None or now > self._asked.deadline):
-            self._asked = None
-        if self._source and self._source.opened is None:
-            self._source = None
-        # Until then it is kept, since the lead can change hands faster than a large model travels.
-        if self._asked is None and now > self._outranked_until + LONGEST_PIECE_TIMEOUT_TICKS:
-            self._download = None
-            self._source = None
+    # Founding a team.
 
-    def is_fetching(self, now: int) -> bool:
-        """On a slow link, pieces come after their deadlines."""
-        return bool(self._asked or self._source) or now < self._outranked_until
-
-    def founding(self, now: int, may_found: bool, has_join: bool) -> Entry | None:
+    def founding(self, now: int) -> Entry | None:
         """The member's own team, if it is time to found it."""
-        if self.start is None or self.is_fetching(now):
+        if (start := self._replica.start) is None:
             return None
-        has_waited = now >= FOUND_AFTER_TICKS or not has_join
+        transport = self._environment.transport
+        may_found = transport.may_found
+        has_waited = now >= FOUND_AFTER_TICKS or not transport.has_join
         if self.is_awaited or (may_found and has_waited):
-            return new_team(self.start)
+            return self.new_team(start)
         is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
-        if may_found or is_refused or not self.start.progress or now < self._own.waiting:
+        if may_found or is_refused or not start.progress or now < self._replica.model.found_after:
             return None
         LOG.warning(
             "no team has answered at `join` so far; this one goes on from its %d steps, "
             "and keeps calling",
-            self.start.progress,
+            start.progress,
         )
-        return new_team(self.start)
+        return self.new_team(start)
 
-    def entered(self, entry: Entry) -> None:
-        training = entry.state.training
-        if training.id == UNKNOWN and self.training.source == SAVED:
-            training = training.told(self.training.id, SAVED)
-        if entry.welcome is not None:
+    def new_team(self, snapshot: Snapshot) -> Entry:
+        team = self._environment.wall_ticks()
+        if snapshot.training.id == UNKNOWN and not snapshot.progress:
+            snapshot = snapshot._replace(training=Training(team))
+        seeds = self._environment.transport.seeds
+        return Entry(team, snapshot, rows=[], through=None, addresses=seeds)
+
+    # Joining a team.
+
+    def is_downloading(self, now: int) -> bool:
+        """Whether a team's model is expected. On a slow link, pieces come after their deadlines."""
+        return bool(self._request or self._source) or now < self._outranked_until
+
+    def review(self, now: int) -> None:
+        """Give up on a source that is silent or disconnected, so that another one is asked."""
+        request = self._request
+        if request and (request.contact.opened_at is None or now > request.deadline):
+            self._request = None
+        if self._source and self._source.opened_at is None:
+            self._source = None
+        # Until then it is kept, since the lead can change hands faster than a large model travels.
+        if self._request is None and now > self._outranked_until + LONGEST_PIECE_TIMEOUT_TICKS:
+            self._download = None
+            self._source = None
+
+    def consider(self, envelope: Envelope, sender: Contact, ours: Header, now: int) -> Entry | None:
+        """Handle a message from another team. Returns that team once its model has arrived."""
+        theirs, body = envelope
+        ours = self._replica.with_start(ours)
+        is_unrelated = self.refusals.refuses_training(theirs, sender, ours)
+        if is_unrelated or not outranks(theirs, ours):
+            self.is_awaited |= self._replica.start is not None and not is_unrelated
+            self._stop_asking(sender)
+            return None
+        self._outranked_until = now + CONNECT_TIMEOUT_TICKS
+        begun = self._download
+        if begun and begun.sender == sender.id:
+            if begun.team != theirs.team:
+                self._request = None
+            elif isinstance(body, Piece):
+                is_complete = self._take_piece(begun, body, sender, now)
+                return self._entry(begun, theirs, body) if is_complete else None
+        if self._request is None and not isinstance(body, Goodbye):
+            self._ask(sender, theirs.team, now)
+        return None
+
+    def _ask(self, source: Contact, team: int, now: int) -> None:
+        if self._download is None or self._download.team != team:
+            self._download = Download.of(self._replica.model, team)
+        if self._download.sender is None:
+            self._timeout = PIECE_TIMEOUT_TICKS
+        else:
+            self._timeout = min(2 * self._timeout, LONGEST_PIECE_TIMEOUT_TICKS)
+        self._request = _Request(source, deadline=now + self._timeout)
+        self._send(source, PieceRequest(self._download.ask(source.id)))
+
+    def _stop_asking(self, contact: Contact) -> None:
+        if self._source is contact:
+            self._source = None
+        if self._request and self._request.contact is contact:
+            self._request = None
+            self._timeout = PIECE_TIMEOUT_TICKS
+
+    def _take_piece(self, begun: Download, piece: Piece, sender: Contact, now: int) -> bool:
+        """Keep a piece, and ask for the next ones. Returns whether the download is complete."""
+        if piece.index == 0:
+            self._frozen_digests = piece.frozen_digests
+            if self.refusals.refuses_frozen(piece.frozen_digests, sender):
+                return False
+        self._request = _Request(sender, deadline=now + self._timeout)
+        self._source = sender
+        for index in begun.take(piece.index, piece.values, piece.carried_bytes):
+            self._send(sender, PieceRequest(index))
+        shared = self._environment.shared
+        shared.pieces = max(shared.pieces, begun.arrived)
+        return begun.is_complete
+
+    def _entry(self, complete: Download, header: Header, last: Piece) -> Entry:
+        try:
+            progress, rows = progress_table.parse(last.progress_table)
+        except ValueError:  # the sender is faulty
+            progress = header.progress
+            rows = []
+        vectors, carried = complete.result()
+        model = self._replica.model
+        count = len(model.layout.fragments)
+        snapshot = Snapshot(
+            schema=model.schema,
+            progress=progress,
+            round=header.round,
+            fragments=vectors[:count],
+            momentum=vectors[count:],
+            carried=carried,
+            digests=self._frozen_digests,
+            origin=last.origin,
+            training=Training.of_sender(header, last.history),
+        )
+        addresses = [header.sender, *last.addresses]
+        return Entry(
+            header.team, snapshot, rows, header.sender, addresses, header.age, header.cycle
+        )
+
+    # Entering either one.
+
+    def prepare_entry(self, entry: Entry) -> None:
+        """End the download, tell the user, and keep a training that the new team lacks."""
+        self._announce(entry)
+        replica = self._replica
+        writer = self._environment.writer
+        replica.renew_history()
+        warning = self._loss(entry)
+        if warning and writer:
+            place = writer.give_up(replica.start or replica.snapshot(is_last=True))
+            LOG.warning("%s. It is kept in %s", warning, place)
+        elif warning:
+            LOG.warning("%s", warning)
+        if entry.through is not None:
             self.is_awaited = False
-        if training.id != self.training.id:
-            self._folder = None
-        self.training = training
-        self.origin = entry.state.origin
-        self.start = None
-        self._asked = None
+        self._request = None
         self._download = None
         self._source = None
         self._outranked_until = 0
 
-    def loss(self, entry: Entry, progress: int, has_learnt: bool) -> str:
-        """A warning if the entry costs training, or ''. The arguments describe the present state."""
-        if entry.welcome is None:
+    def _announce(self, entry: Entry) -> None:
+        address = self._environment.transport.address
+        writer = self._environment.writer
+        snapshot = entry.snapshot
+        steps = f", with {snapshot.progress} steps" if snapshot.progress else ""
+        if entry.through is None:
+            LOG.info("the peer at %s has founded a team%s", address, steps)
+            if writer and snapshot.folder not in (None, writer.folder.path):
+                text = "this peer goes on from the folder of another address, %s"
+                LOG.warning(text, snapshot.folder)
+        else:
+            text = "the peer at %s has joined a team through %s, and taken its model of round %d%s"
+            LOG.info(text, address, entry.through, snapshot.round, steps)
+        if event_log := self._environment.event_log:
+            event_log.entered(entry.team, entry.age / TICKS_IN_S, snapshot.round, entry.through)
+
+    def _loss(self, entry: Entry) -> str:
+        """A warning if the entry costs training, or ''."""
+        if entry.through is None:
             return ""
-        new = entry.state
-        team = f"the team of {entry.welcome.sender}, which has {new.progress}"
-        if has_learnt or progress > new.progress or not new.training.contains(self.training):
+        old = self._replica
+        new = entry.snapshot
+        steps = old.progress.total
+        team = f"the team of {entry.through}, which has {new.progress}"
+        if (
+            old.progress.has_learnt
+            or steps > new.progress
+            or not new.training.contains(old.training)
+        ):
             return (
-                f"your trained model was replaced, after {progress} steps, by that of {team}: of "
+                f"your trained model was replaced, after {steps} steps, by that of {team}: of "
                 "two teams the further one goes on, or the older if they are about level"
             )
-        if self._own.is_counted or are_alike(self.origin, new.origin):
+        if old.model.is_counted or are_alike(old.origin, new.origin):
             return ""
         return (
             f"your model was replaced by that of {team} steps. Yours may have had more, since it "
@@ -256,164 +255,33 @@ class Admission:
             "progress=STEPS, so that the furthest wins; if not, progress=0"
         )
 
-    # As a newcomer.
+    # Admitting others.
 
-    def consider(self, letter: Envelope, sender: Contact, ours: Envelope, now: int) -> Entry | None:
-        """Handle an envelope from another team. Returns that team once its model has arrived."""
-        ours = ours._replace(**self._of_start())
-        is_unrelated = self.refuses(letter, sender, ours)
-        if is_unrelated or not outranks(letter, ours):
-            self.is_awaited |= self.start is not None and not is_unrelated
-            if self._source is sender:
-                self._source = None
-            if self._asked and self._asked.contact is sender:
-                self._asked = None
-                self._asking = PIECE_TIMEOUT_TICKS
-            return None
-        self._outranked_until = now + CONNECT_TIMEOUT_TICKS
-        begun = self._download
-        if begun and begun.sender == sender.id and begun.team != letter.team:
-            self._asked = None  # the sender has changed its team
-        is_piece = letter.says == WELCOME and begun is not None and begun.team == letter.team
-        if begun and is_piece and begun.sender == sender.id:
-            return self._take_piece(begun, letter, sender, now)
-        if self._asked is None and letter.says != BYE:
-            if begun is None or begun.team != letter.team:
-                begun = self._own.download(letter.team)
-                self._download = begun
-            is_first = begun.sender is None
-            self._asking = (
-                PIECE_TIMEOUT_TICKS
-                if is_first
-                else min(2 * self._asking, LONGEST_PIECE_TIMEOUT_TICKS)
-            )
-            self._asked = _Asked(sender, deadline=now + self._asking)
-            self._say(sender, JOIN, part=begun.ask(sender.id))
-        return None
-
-    def _take_piece(
-        self, begun: Download, letter: Envelope, sender: Contact, now: int
-    ) -> Entry | None:
-        assert letter.message is not None
-        if not letter.part:
-            self._digests = digests_in(letter)
-            if differences := frozen_differences(self._own.frozen_digests(), self._digests):
-                self._give_way(sender, _other_terms(differences), is_newcomer=True)
-                return None
-        self._asked = _Asked(sender, deadline=now + self._asking)
-        self._source = sender
-        for number in begun.take(letter.part, letter.message):
-            self._say(sender, JOIN, part=number)
-        self._shared.pieces = max(self._shared.pieces, begun.arrived)
-        return self._entry(begun, letter) if begun.is_complete else None
-
-    def _entry(self, complete: Download, welcome: Envelope) -> Entry:
-        try:
-            progress, rows = progress_table.parse(welcome.description.get(TEXT, ""))
-        except ValueError:  # the sender is faulty
-            progress = welcome.progress
-            rows = []
-        vectors, carried = complete.result()
-        count = len(self._own.layout.fragments)
-        state = Snapshot(
-            schema=self._own.schema,
-            progress=progress,
-            round=welcome.round,
-            fragments=vectors[:count],
-            momentum=vectors[count:],
-            carried=carried,
-            digests=self._digests,
-            origin=welcome.description.get(ORIGIN, ""),
-            training=Training.of_welcome(welcome),
-        )
-        return Entry(welcome.team, state, rows, welcome)
-
-    # As a member.
-
-    def welcome(self, newcomer: Contact, number: int, runner: Runner, rows: str, now: int) -> None:
-        """Send a piece of the model. rows: the progress table."""
-        newcomer.is_welcomed = True
+    def serve_piece(self, newcomer: Contact, index: int, table: str, now: int) -> None:
+        """Answer a `PieceRequest`. table: the progress table, as JSON."""
+        replica = self._replica
+        runner = replica.runner
+        assert runner is not None
+        replica.renew_history()
+        newcomer.is_served = True
         self.served_at = now
         if newcomer.carried is None:
-            newcomer.carried = self._own.carried()
+            newcomer.carried = replica.carried()
         carried = newcomer.carried
         vectors = [*runner.common, *runner.momentum]
-        piece = download.piece_of(vectors, carried, number)
-        if piece is None:
+        values = download.piece_of(vectors, carried, index)
+        if values is None:
             return
-        if download.is_last(vectors, carried, number) or not carried:
+        if download.is_last(vectors, carried, index) or not carried:
             newcomer.carried = None
-        digests = {} if number else self._own.frozen_digests()
-        history = json.dumps(self.training.history)
-        self._say(
-            newcomer,
-            WELCOME,
+        piece = Piece(
+            index=index,
+            values=values,
+            carried_bytes=len(carried),
             addresses=self._peer_table.addresses(runner.view),
-            description={**digests, TEXT: rows, ORIGIN: self.origin, HISTORY: history},
-            part=number,
-            message=Message(
-                kind=0, source=0, target=0, cycle=0, tick=0, payload=piece, number=len(carried)
-            ),
+            frozen_digests=replica.model.frozen_digests() if index == 0 else {},
+            progress_table=table,
+            origin=replica.origin,
+            history=json.dumps(replica.training.history),
         )
-
-    # Strangers.
-
-    def _of_start(self) -> dict[str, Any]:
-        """The fields that a member without a team leaves out of its envelopes."""
-        if self.start is None:
-            return {}
-        number, source, _ = self.training
-        return {"progress": self.start.progress, "training": number, "source": source}
-
-    def refuses(self, letter: Envelope, sender: Contact, ours: Envelope) -> bool:
-        """Whether the sender has an unrelated training. Both sides then tell their users."""
-        if not are_unrelated(letter, ours):
-            return False
-        if sender.id not in self._warned:
-            self._say(sender, BYE, **self._of_start())
-        own = f"the one from {self._folder}" if self._folder else "this member's"
-        why = (
-            f"has a training of {letter.progress} steps that is unrelated to {own}, which has "
-            f"{ours.progress} (to continue either one, restart the members of the other with new "
-            "checkpoint folders)"
-        )
-        # A model that is in no folder would end with its loop.
-        is_newcomer = self._folder is not None and _is_older(letter, ours)
-        self._give_way(sender, why, is_newcomer)
-        return True
-
-    def meet_stranger(self, letter: Envelope, sender: Contact, ours: Envelope) -> None:
-        """Handle a member with another model or other options, or a hub that has none yet."""
-        sender.is_live = False
-        schema = self._own.schema
-        if letter.mark == BLANK and options.has_protocol(letter.description):
-            self._say(sender, TERMS, description={TEXT: schema.as_json()})
-        elif letter.says == HELLO and ours.team:
-            # Earlier releases cannot read a head with these fields.
-            later = {"progress": 0, "speed": 0, "training": 0, "source": 0}
-            self._say(sender, REFUSAL, description=schema.description, **later)
-        elif letter.says == REFUSAL and letter.mark == BLANK and TEXT in letter.description:
-            why = options.printable(letter.description[TEXT])
-            self._give_way(sender, f"is a hub that refuses: {why}", is_newcomer=not ours.team)
-        elif letter.says == REFUSAL:
-            differences = options.differences(schema.description, dict(letter.description))
-            self._give_way(
-                sender, _other_terms(differences), _is_older(letter, ours), letter.description
-            )
-
-    def _give_way(
-        self, sender: Contact, why: str, is_newcomer: bool, theirs: Mapping[str, str] | None = None
-    ) -> None:
-        """Of two members that differ, the newcomer gives way. theirs: the other's description."""
-        text = f"the peer at {sender.address} {why}"
-        if is_newcomer and not (self.stays or self._peer_table.live()):
-            if theirs is None:
-                raise UsageError(text)
-            raise SchemaMismatch(text).between(self._own.schema.description, theirs)
-        if sender.id not in self._warned:
-            self._warned.add(sender.id)
-            LOG.warning("%s; it is left out", text)
-
-
-def _other_terms(differences: str) -> str:
-    return f"has another model or options: {differences}"
+        self._send(newcomer, piece)

@@ -7,11 +7,11 @@ from collections import Counter
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.averaging.runner import Runner
+from healmpi.peer.protocol.environment import Transport, is_reachable
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, AgedRow
-from healmpi.peer.transport.tcp import TcpTransport, Transport, is_reachable
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.tcp.links import State
+from healmpi.transport.connection_state import State
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -23,7 +23,7 @@ REFUSED_REVIEWS = 4
 
 
 class Alerts:
-    """Each warning comes once, and again only after its cause has ended and returned.
+    """The warnings of one member. Each comes again only after its cause has ended and returned.
 
     - has_seen_hub: its team has had a `healmpi hub`, on which the user may rely to keep the model
     """
@@ -38,14 +38,14 @@ class Alerts:
         self._errors: set[tuple[str, str]] = set()
         self._round = 0
         # Counts of the loop's steps:
-        self._round_step = 0  # those handed over when that round was seen
+        self._round_step = 0  # those submitted when that round was seen
         self._shared_step = 0  # those that others have, or whose loss has been told
 
     def note_company(self) -> None:
         self._has_met = True
 
     def review(self, now: int, present: Sequence[AgedRow]) -> None:
-        """For a member that is in a team."""
+        """Warn of seeds that refuse or are silent, and of members that cannot save."""
         self._warn_of_refusals()
         if now >= WARN_ALONE_AFTER_TICKS:
             self.warn_if_lonely()
@@ -84,11 +84,10 @@ class Alerts:
             State.REFUSED: State.REFUSED.value,
         }
         causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._peer_table.seeds]
-        if isinstance(self._transport, TcpTransport):
-            causes += [f"{name}: this host is not known" for name in self._transport.unknown]
+        causes += [f"{name}: this host is not known" for name in self._transport.unknown]
         return "; ".join(causes)
 
-    # Steps that only this process has. step: the last one that the loop has handed over.
+    # Steps that only this process has. step: the last one that the loop has submitted.
 
     def note_delivery(self, runner: Runner, step: int) -> None:
         if not (runner.has_company and self._peer_table.live()):

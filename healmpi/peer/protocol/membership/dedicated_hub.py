@@ -1,4 +1,4 @@
-"""A member without a loop, for `healmpi hub`: it averages for others, and remembers their model.
+"""The member of `healmpi hub`: it has no loop, averages for others, and remembers their model.
 
 It cannot found a team with a model of its own, so it invites one peer to do that. Once its peers are
 gone, it takes its state for a team of its own. So it is never merged with those who return: the
@@ -11,234 +11,167 @@ import logging
 from collections.abc import Mapping
 from typing import ClassVar
 
-from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED
-from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.checkpoint.writer import CheckpointWriter
-from healmpi.peer.hub_limits import room_for_carried
 from healmpi.peer.options import Plan
-from healmpi.peer.protocol.averaging.runner import Runner
-from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.membership import proposals
-from healmpi.peer.protocol.membership.admission import (
-    FOUND_AFTER_TICKS,
-    Entry,
-    ModelInfo,
-    digests_in,
-    new_team,
-)
-from healmpi.peer.protocol.membership.download import Download
+from healmpi.peer.protocol.averaging.runner import Arrival, Runner
+from healmpi.peer.protocol.environment import Environment
+from healmpi.peer.protocol.membership.carried_refresh import CarriedRefresh
 from healmpi.peer.protocol.membership.final_agreement import MODEL_DIGEST, vouched
 from healmpi.peer.protocol.membership.member import REVIEW_INTERVAL_TICKS, Member
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.messages import BYE, HELLO, INVITATION, JOIN, WELCOME, Envelope
-from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.membership.replica import Entry
+from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions
+from healmpi.peer.protocol.membership.states import MemberState
+from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, Invitation, Piece
+from healmpi.peer.protocol.model_info import FOUND_AFTER_TICKS, ModelInfo
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED
-from healmpi.peer.transport.tcp import Transport
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
 
 INVITE_INTERVAL_TICKS = 3 * TICKS_IN_S
-"""Time between two invitations."""
 
 TEAM_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """After this time without a peer, the team is over."""
 
 MODEL_TIMEOUT_TICKS = 10 * TICKS_IN_S
-"""A hub that has terms but no model forgets them after this time without a peer."""
-
-REFRESH_INTERVAL_TICKS = 2 * TICKS_IN_S
-TICKS_FOR_BYTE = 10
-"""How often it fetches what is carried beside the model: at most with 100 kB/s."""
-
-REFRESH_TIMEOUT_TICKS = 60 * TICKS_IN_S
-"""After this time without a piece, it asks anew for what is carried."""
-
-HOLD_LEAVER_TICKS = 2 * TICKS_IN_S
-"""The longest that a peer which leaves is held up for that."""
+"""A hub that has a schema but no model forgets the schema after this time without a peer."""
 
 CATCH_UP_TIMEOUT_TICKS = 3 * TICKS_IN_S
 """Longest wait of a hub that is stopped for the versions that its peers have."""
 
 
 class DedicatedHub(Member):
-    """See Member. start: its checkpoint, if it has one."""
+    """A member without a training loop. start: its checkpoint, if it has one."""
 
     _duty: ClassVar[int] = DEDICATED
 
     def __init__(
-        self,
-        plan: Plan,
-        schema: Schema,
-        layout: Layout,
-        start: Snapshot | None,
-        transport: Transport,
-        writer: CheckpointWriter | None,
+        self, plan: Plan, model: ModelInfo, start: Snapshot | None, environment: Environment
     ):
-        own = ModelInfo(
-            layout,
-            schema,
-            plan.has_momentum,
-            room_bytes=room_for_carried(schema, plan, start),
-            frozen_digests=lambda: self._digests,
-            carried=lambda: self.shared.carried,
+        refresh = CarriedRefresh(
+            model, environment.shared, self._send, start.digests if start else {}
         )
-        super().__init__(plan, own, start, transport, writer=writer)
-        self._digests: Mapping[str, str] = start.digests if start else {}
-        self._last_digest = ""
-        self._last_texts: dict[str, str] = {}  # the greatest that peers have shown at their end
+        model = model._replace(
+            frozen_digests=lambda: refresh.frozen_digests,
+            carried=lambda: environment.shared.carried,
+        )
+        super().__init__(plan, model, start, environment)
+        self._refresh = refresh
+        self._model_digest = ""  # of the last model, once it can vouch for it
         self._peers: set[int] = set()  # the contacts that have had a loop in this team
-        self._attended_at: int | None = None  # when one of them has last been live
+        self._peer_seen_at: int | None = None
         self._applicants: dict[int, Contact] = {}  # peers without a team, since the last review
-        self._applied_at = 0
-        self._next_invitation = FOUND_AFTER_TICKS if transport.has_join else REVIEW_INTERVAL_TICKS
-        self._renewal: Download | None = None
-        self._next_renewal = 0
-        self._holds_until = -HOLD_LEAVER_TICKS
-        self._stops_at = 0
+        self._model_seen_at = 0  # when a member that has a model was last heard
+        has_join = environment.transport.has_join
+        self._next_invitation = FOUND_AFTER_TICKS if has_join else REVIEW_INTERVAL_TICKS
+        self._others: ReplicaVersions | None = None  # once it is asked to stop
+        self._leaves_at = 0
 
     @property
-    def is_in_vain(self) -> bool:
-        """Whether the peer that has told the terms is gone before it has sent a model."""
-        is_empty = self.runner is None and self._admission.start is None
-        return is_empty and self._now > self._applied_at + MODEL_TIMEOUT_TICKS
+    def is_abandoned(self) -> bool:
+        """Whether the peer that has told the schema is gone before it has sent a model."""
+        has_no_team = self.state in (MemberState.DISCOVERING, MemberState.DOWNLOADING)
+        is_empty = has_no_team and self.replica.start is None
+        return is_empty and self._now > self._model_seen_at + MODEL_TIMEOUT_TICKS
+
+    def tick(self, now: int) -> int:
+        # This comes first, since a hub that was frozen must not answer with its old model.
+        if self.runner and self._peer_seen_at and now > self._peer_seen_at + TEAM_TIMEOUT_TICKS:
+            self._now = now
+            LOG.info("all peers are gone; the hub keeps their model")
+            self.runner.part(now)
+            self._enter(self._admission.new_team(self.replica.snapshot()))
+        return super().tick(now)
+
+    def request_stop(self) -> None:
+        super().request_stop()
+        self._others = self._gossip.collect_versions()
+        self._leaves_at = self._now + CATCH_UP_TIMEOUT_TICKS
+
+    def may_leave(self) -> bool:
+        """Whether the model that it will save is as new as that of its peers. It asks them."""
+        assert self._others is not None
+        if self.runner is None:
+            return True
+        live = self.peer_table.live()
+        self._others.ask(live, self._now)
+        return self._others.are_within(self.runner.versions, live) or self._now >= self._leaves_at
 
     @property
     def _has_finished(self) -> bool:
         return True
 
     @property
-    def _shown(self) -> Mapping[str, str]:
-        return {**self._last_texts, MODEL_DIGEST: self._last_digest} if self._last_digest else {}
-
-    def _may_stop(self) -> bool:
-        if self.runner is None:
-            return True
-        if self._copies is None:
-            self._stops_at = self._now + CATCH_UP_TIMEOUT_TICKS
-        copies = self._copies or self._new_copies()
-        live = self.peer_table.live()
-        copies.ask(live, self._now)
-        return copies.are_within(self.runner.versions, live) or self._now >= self._stops_at
-
-    def _turn(self) -> int:
-        self._now = self._tick()
-        # It comes first, since a hub that was frozen must not answer with its old model.
-        if self.runner and self._attended_at and self._now > self._attended_at + TEAM_TIMEOUT_TICKS:
-            LOG.info("all peers are gone; the hub keeps their model")
-            self.runner.part(self._now)
-            self._enter(new_team(self._state()))
-        return super()._turn()
+    def _final_digests(self) -> Mapping[str, str]:
+        if not self._model_digest:
+            return {}
+        return {**self._refresh.final_texts, MODEL_DIGEST: self._model_digest}
 
     def _enter(self, entry: Entry) -> None:
-        self._digests = entry.state.digests
-        self._admission.stays = True
+        self._admission.refusals.never_yields = True
+        self._refresh.restart(entry.team, entry.snapshot.digests)
         self._peers = set()
-        self._last_texts = {}
-        self._attended_at = None
-        self._renewal = None
+        self._peer_seen_at = None
         super()._enter(entry)
 
-    def _open(self, letter: Envelope, sender: Contact) -> Message | None:
-        message = super()._open(letter, sender)
-        if letter.mark != self._mark:
-            return message
-        if letter.team or not letter.has_finished:
-            self._applied_at = self._now
-        if letter.says == HELLO and not (letter.team or letter.has_finished):
-            self._applicants[sender.id] = sender
-        if sender.is_live and not letter.has_finished:
+    def _handle(self, envelope: Envelope, sender: Contact) -> Arrival | None:
+        arrival = super()._handle(envelope, sender)
+        if envelope.header.schema_hash == self.replica.schema_hash:
+            self._watch_peers(envelope, sender)
+        return arrival
+
+    def _watch_peers(self, envelope: Envelope, sender: Contact) -> None:
+        header, body = envelope
+        if header.team or not header.has_finished:
+            self._model_seen_at = self._now
+        if sender.is_live and not header.has_finished:
             self._peers.add(sender.id)
-            self._attended_at = self._now
-        is_of_loop = letter.team == self._team and sender.id in self._peers
-        if is_of_loop and letter.says == BYE:
-            self._take_last(letter.description)
-        if sender.is_live and letter.says == WELCOME:
-            self._take_carried(letter, sender)
-        return message
+            self._peer_seen_at = self._now
+        match body:
+            case Hello() if not (header.team or header.has_finished):
+                self._applicants[sender.id] = sender
+            case Goodbye() if header.team == self.replica.team and sender.id in self._peers:
+                self._refresh.take_final(body.final_digests)
+            case Piece() if sender.is_live:
+                self._refresh.take_piece(body, sender, self._now)
 
     def _review(self) -> None:
         super()._review()
-        if self.runner is None:
+        if self.state is MemberState.DISCOVERING and self.replica.start is None:
             self._invite()
         self._applicants = {}
         peers = [contact for contact in self.peer_table.live() if contact.id in self._peers]
         if self._peers and not peers:
-            self._admission.training = self._admission.training.told(self._team, SAVED)
-            self.save_soon()
+            self.replica.training = self.replica.training.told(self.replica.team, SAVED)
+            if self.environment.writer:
+                self.environment.writer.hurry()
         self._peers = {contact.id for contact in peers}
         if peers:
-            self._attended_at = self._now
-            self._renew_carried(peers)
+            self._peer_seen_at = self._now
+            self._refresh.review(peers, self._now)
 
     def _invite(self) -> None:
-        """Several hubs mostly choose the same peer."""
-        is_empty = self._admission.start is None and not self._admission.is_fetching(self._now)
-        if is_empty and self._applicants and self._now >= self._next_invitation:
+        """Invite the peer with the lowest id, so that several hubs mostly choose the same."""
+        if self._applicants and self._now >= self._next_invitation:
             self._next_invitation = self._now + INVITE_INTERVAL_TICKS
-            self._say(self._applicants[min(self._applicants)], INVITATION)
+            self._send(self._applicants[min(self._applicants)], Invitation())
 
-    def _review_end(self, runner: Runner) -> None:
+    def _seek_agreement(self, runner: Runner) -> None:
         """Help peers to end with the same model (final_agreement.py), and stay."""
         live = self.peer_table.live()
+        peers = [peer for peer in live if peer.id in self._peers or not peer.is_reachable]
         have_finished = all(contact.has_finished for contact in live)
         if have_finished:
-            for contact in live:
-                if contact.id in self._peers or not contact.is_reachable:
-                    self._take_last(contact.shown)
+            for peer in peers:
+                self._refresh.take_final(peer.final_digests)
         else:
-            self._last_texts = {}
-        is_wanted = any(contact.id in self._peers or not contact.is_reachable for contact in live)
-        digest = vouched(runner.conclude(self._now), live) if have_finished and is_wanted else ""
-        if digest != self._last_digest:
-            self._last_digest = digest
+            self._refresh.final_texts = {}
+        digest = vouched(runner.conclude(self._now), live) if have_finished and peers else ""
+        if digest != self._model_digest:
+            self._model_digest = digest
             self._greet(live)
 
-    # Counters and moving averages are not in the rounds, but newcomers and checkpoints need them.
-
-    def _take_last(self, shown: Mapping[str, str]) -> None:
-        """Peers that only dial out learn each other's proposals and digests from the hub."""
-        texts = proposals.greatest([self._last_texts, shown], prefix="")
-        if texts != self._last_texts:
-            self._last_texts = texts
-            self.shared.carried = proposals.for_hub(texts, self.shared.carried)
-
-    def _renew_carried(self, peers: list[Contact]) -> None:
-        is_orphan = self._renewal is not None and self._renewal.sender not in self._peers
-        if is_orphan or self._now >= self._next_renewal:
-            self._fetch_carried(peers[0])
-
-    def _fetch_carried(self, source: Contact) -> None:
-        self._next_renewal = self._now + REFRESH_TIMEOUT_TICKS
-        self._renewal = self._own.download(self._team, wants_values=False)
-        self._say(source, JOIN, part=self._renewal.ask(source.id))
-
     def _lets_go(self, leaver: Contact) -> bool:
-        """It first fetches what is carried, since the peer may be its last."""
-        if leaver.id not in self._peers:
-            return True
-        if self._now >= self._holds_until + HOLD_LEAVER_TICKS:
-            self._holds_until = self._now + HOLD_LEAVER_TICKS
-            self._fetch_carried(leaver)
-        return self._renewal is None or self._now >= self._holds_until
-
-    def _take_carried(self, letter: Envelope, sender: Contact) -> None:
-        renewal = self._renewal
-        if renewal is None or renewal.sender != sender.id or letter.message is None:
-            return
-        if not letter.part:
-            self._digests = digests_in(letter)
-        self._next_renewal = self._now + REFRESH_TIMEOUT_TICKS
-        for number in renewal.take(letter.part, letter.message):
-            self._say(sender, JOIN, part=number)
-        if renewal.is_complete:
-            _, carried = renewal.result()
-            self.shared.carried = proposals.for_hub(self._last_texts, carried)
-            self._renewal = None
-            period = (
-                REFRESH_INTERVAL_TICKS
-                if carried or self._own.schema.most_carried
-                else REFRESH_TIMEOUT_TICKS
-            )
-            self._next_renewal = self._now + period + TICKS_FOR_BYTE * renewal.arrived_bytes
+        return leaver.id not in self._peers or self._refresh.lets_go(leaver, self._now)

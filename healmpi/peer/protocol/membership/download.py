@@ -2,8 +2,7 @@
 
 So the sender copies nothing, its queue stays short, and its rounds go on between the pieces. Each
 piece has the values of the moment in which it is asked for. The outer momentum, if there is one, comes
-like a second model. The state that is carried beside the
-vector (peer/training/model/carried.py) follows in further pieces, all of one moment.
+like a second model. The carried state (snapshot.py) follows in further pieces, all of one moment.
 
 If the sender dies, another member sends the rest. The newcomer then fetches the latest versions
 from the hubs; if that takes more than 5 s, its loop begins meanwhile. Both transfers are float32
@@ -18,8 +17,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.messages import Message
-from healmpi.peer.protocol.messages import LONGEST_HEAD
+from healmpi.peer.protocol.model_info import ModelInfo
+from healmpi.peer.protocol.wire_format import LONGEST_HEAD
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -35,7 +34,7 @@ WORD_BYTES = 4
 
 
 def largest_envelope(values: int) -> int:
-    """The bytes of one with a piece, or with so many values."""
+    """The most bytes of a message with a piece, or with so many values."""
     return WORD_BYTES * max(values, PIECE_VALUES) + LONGEST_HEAD
 
 
@@ -55,7 +54,7 @@ def is_last(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> boo
 
 
 def _count(vectors: Sequence[np.ndarray]) -> int:
-    """No piece reaches into the next vector."""
+    """The number of pieces. None of them reaches into the next vector."""
     return sum(math.ceil(len(vector) / PIECE_VALUES) for vector in vectors)
 
 
@@ -68,9 +67,10 @@ def _view(vectors: Sequence[np.ndarray], number: int) -> np.ndarray:
 
 
 class Download:
-    """The model of one team, while it arrives. most_carried: see BorrowedModel.
+    """The model of one team, while it arrives.
 
     - lengths: of the fragments of the model, and then of the momentum
+    - most_carried: the most bytes that its carried state can have
     - wants_values: if false, only what is carried arrives
     - room_bytes: if more is carried, it is not fetched. The model then comes without it, and a
       download without values never completes
@@ -102,6 +102,14 @@ class Download:
         self._carried = np.empty(0, np.float32)
         self._carried_bytes: int | None = None  # None: the sender's first piece has not come
 
+    @staticmethod
+    def of(model: ModelInfo, team: int, wants_values: bool = True) -> Download:
+        """A download of a model like the member's own."""
+        lengths = [stop - start for start, stop in model.layout.fragments]
+        if model.has_momentum:
+            lengths = [*lengths, *lengths]
+        return Download(team, lengths, model.schema.longest_carried, wants_values, model.room_bytes)
+
     def ask(self, sender: int) -> int:
         """Begin, or go on after a silence. Returns the piece to ask this peer for."""
         if sender != self.sender or self._carried_bytes is None:
@@ -112,19 +120,19 @@ class Download:
             self._asked = [0]
         return self._asked[-1]  # its arrival shows whether earlier ones are lost
 
-    def take(self, number: int, message: Message) -> list[int]:
-        """Keep the piece of a WELCOME. Returns those to ask for now."""
-        if number not in self._asked or type(message.payload) is not np.ndarray:
+    def take(self, number: int, values: np.ndarray, carried_bytes: int) -> list[int]:
+        """Keep a piece. Returns those to ask for now."""
+        if number not in self._asked:
             return []
-        if self._carried_bytes is None and 0 <= message.number <= self._most_carried:
-            self._expect_carried(message.number)
-        if message.number != self._carried_bytes:  # the sender has lost what it had begun to send
+        if self._carried_bytes is None and 0 <= carried_bytes <= self._most_carried:
+            self._expect_carried(carried_bytes)
+        if carried_bytes != self._carried_bytes:  # the sender has lost what it had begun to send
             self.sender = None
             return []
         target = self._place_of(number)
-        if len(target) != len(message.payload):
+        if len(target) != len(values):
             return []
-        target[:] = message.payload
+        target[:] = values
         self.arrived += 1
         self.arrived_bytes += target.nbytes
         place = self._asked.index(number)

@@ -37,10 +37,12 @@ MOST_NAMED = 5
 
 
 class FinalAgreement:
-    """Times are ticks. carried: the digests of the tensors that are not averaged, by name.
+    """One peer's part in the agreement on the last model. Times are ticks.
 
+    - linger: how long it waits for peers that still train
+    - carried: the digests of the tensors that are not averaged, by name
     - proposals: its own at first, and then the best that it has seen (proposals.py)
-    - shown: what the peer shows the others
+    - digests: what the peer shows the others
     - proof: what a peer has shown when it left
     - is_agreed: whether all have the same model
     """
@@ -50,9 +52,14 @@ class FinalAgreement:
         self._linger = linger
         self._carried = carried
         self.proposals: dict[str, str] = {}
-        self.shown: dict[str, str] = {}
+        self.digests: dict[str, str] = {}
         self.proof: Mapping[str, str] = {}
         self.is_agreed = False
+
+    @property
+    def agreed_digests(self) -> Mapping[str, str]:
+        """The proof that goes with the peer's goodbye, if it has one."""
+        return (self.digests or self.proof) if self.is_agreed else {}
 
     def missing(
         self,
@@ -63,7 +70,7 @@ class FinalAgreement:
         may_be_all: bool,
         unseen: Sequence[str],
     ) -> str | None:
-        """None: the peer must stay. Otherwise what its model lacks, or ''.
+        """What the peer's model lacks, or '', once it may leave; None until then.
 
         - lost: address -> when a peer was lost that had not finished
         - may_be_all: false if the transport knows of further peers that have not finished
@@ -74,9 +81,9 @@ class FinalAgreement:
             training += unseen
         have_finished = may_be_all and not training
         digest = vouched(runner.conclude(now), live) if have_finished and live else ""
-        shown = [contact.shown for contact in live]
+        shown = [contact.final_digests for contact in live]
         self.proposals = greatest([self.proposals, self.proof, *shown])
-        self.shown = {**self._carried, **self.proposals, MODEL_DIGEST: digest} if digest else {}
+        self.digests = {**self._carried, **self.proposals, MODEL_DIGEST: digest} if digest else {}
         self.is_agreed = bool(digest) and self._all_show(digest, runner, live)
         if self.proof and not self.is_agreed:
             self.is_agreed = self.proof.get(MODEL_DIGEST) == runner.conclude(now)
@@ -98,7 +105,9 @@ class FinalAgreement:
     @staticmethod
     def _all_show(digest: str, runner: Runner, live: Sequence[Contact]) -> bool:
         has_hubs = {contact.id for contact in live} >= {*runner.hubs}
-        return has_hubs and all(contact.shown.get(MODEL_DIGEST) == digest for contact in live)
+        return has_hubs and all(
+            contact.final_digests.get(MODEL_DIGEST) == digest for contact in live
+        )
 
     def _causes(self, runner: Runner, training: list[str], may_be_all: bool) -> list[str]:
         causes = []
@@ -116,7 +125,9 @@ class FinalAgreement:
         remarks = []
         if gone := [address for address in lost if lost[address] > self._begun - RECENT_LOSS_TICKS]:
             remarks.append(f"it lacks the last steps of {_listed(gone)}, lost before finishing")
-        others = [shown for shown in (self.proof, *(contact.shown for contact in live)) if shown]
+        others = [
+            shown for shown in (self.proof, *(contact.final_digests for contact in live)) if shown
+        ]
         differing = [
             name
             for name, digest in self._carried.items()
@@ -135,7 +146,11 @@ class FinalAgreement:
 def vouched(digest: str, live: Sequence[Contact]) -> str:
     """The digest if all live peers that only dial out show it, and otherwise ''."""
     callers = (contact for contact in live if not contact.is_reachable)
-    return digest if all(caller.shown.get(MODEL_DIGEST) == digest for caller in callers) else ""
+    return (
+        digest
+        if all(caller.final_digests.get(MODEL_DIGEST) == digest for caller in callers)
+        else ""
+    )
 
 
 def _listed(names: list[str]) -> str:

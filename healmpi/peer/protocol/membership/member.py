@@ -1,74 +1,53 @@
-"""The second thread of a peer: it stays in touch with its team, and passes the node's messages on."""
+"""The state machine of one member of a team. states.py has its states and transitions.
+
+Its driver calls `tick` whenever bytes or updates have arrived, and at the time that `tick` returns.
+To end it, the driver calls `request_stop`, ticks until `may_leave`, and calls `leave` and `close`.
+"""
 
 from __future__ import annotations
 
-import logging
-import threading
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
-
-import numpy as np
 
 from healmpi.algorithms.heal_fast.notes import NOTE
 from healmpi.learning.privacy.options import NONE
 from healmpi.messages import Message
 from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
-from healmpi.peer import options
-from healmpi.peer.checkpoint.file_format import Snapshot
-from healmpi.peer.checkpoint.writer import CheckpointWriter
-from healmpi.peer.event_log import EventLog
-from healmpi.peer.protocol.averaging.exact import ExactRunner
+from healmpi.peer.options import Plan
+from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.averaging.payload_checks import is_sound
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
+from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext
+from healmpi.peer.protocol.environment import Environment, is_reachable
 from healmpi.peer.protocol.membership import download, progress_table, proposals
-from healmpi.peer.protocol.membership.admission import Admission, Entry, ModelInfo
+from healmpi.peer.protocol.membership.admission import Admission
 from healmpi.peer.protocol.membership.alerts import Alerts
-from healmpi.peer.protocol.membership.arrivals import ArrivalLog
-from healmpi.peer.protocol.membership.checkpoint_schedule import CheckpointSchedule, Flush
+from healmpi.peer.protocol.membership.checkpoint_schedule import CheckpointSchedule
+from healmpi.peer.protocol.membership.discovery import Discovery
+from healmpi.peer.protocol.membership.endpoint import EMPTY_TABLE, Endpoint
+from healmpi.peer.protocol.membership.failure_detector import FailureDetector
 from healmpi.peer.protocol.membership.final_agreement import FinalAgreement
-from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
+from healmpi.peer.protocol.membership.flush import Flush
+from healmpi.peer.protocol.membership.gossip import Gossip
+from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
-from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions, text_of
-from healmpi.peer.protocol.messages import (
-    ANSWER,
-    ASK,
-    BYE,
-    FOR_NOTHING,
-    FOR_ROLL,
-    FOR_VERSIONS,
-    HELLO,
-    HERE,
-    INVITATION,
-    JOIN,
-    NODE,
-    ROLL,
-    TEXT,
-    VERSIONS,
-    WELCOME,
-    WHO,
-    Envelope,
-)
-from healmpi.peer.protocol.shared_state import SharedState, Update
-from healmpi.peer.protocol.training_history import SAVED
-from healmpi.peer.status import answer_to_question
-from healmpi.peer.transport.serializer import Serializer
-from healmpi.peer.transport.tcp import Transport, is_reachable
+from healmpi.peer.protocol.membership.replica import Entry, Replica
+from healmpi.peer.protocol.membership.states import Event, MemberState, next_state
+from healmpi.peer.protocol.messages import Body, Envelope, Header
+from healmpi.peer.protocol.model_info import ModelInfo
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.transport.clock import TICKS_IN_S
 
-LOG = logging.getLogger("healmpi.peer")
-
 REVIEW_INTERVAL_TICKS = TICKS_IN_S // 2
-"""Time between two reviews of the contacts. Every second one calls the view."""
+"""Time between two *reviews*, in which a member checks its timeouts. Every second one greets."""
 
 ALONE_AFTER_REVIEWS = 10
-"""After this many reviews without a live peer, a peer is alone."""
+"""After this many reviews without a live peer, a member trains alone."""
 
 GOSSIP_FANOUT = 2
 """With so many members it exchanges the progress table at a time."""
 
 FLUSH_POLL_TICKS = TICKS_IN_S // 100
-"""How often it looks at the checkpoint writer during a shutdown."""
+"""How often it looks at the checkpoint writer during a flush."""
 
 TICKS_FOR_VALUE = 100
 """A connection is kept until the pieces under way would have arrived at 0.3 Mbit/s."""
@@ -79,643 +58,445 @@ HUBS_TIMEOUT_TICKS = 5 * TICKS_IN_S
 Steps that peers make apart at the start of a training are worth little.
 """
 
-BYTES_IN_TICK = 300
-"""How much the transport copies and encrypts in a tick. Its thread has no clock of its own."""
-
 
 class Member:
-    """One peer's part in a team. start: see Admission. It tells event log and checkpoint writer what happens.
+    """Joins a team, stays in touch with it, drives its averaging, and leaves it.
 
-    The user's thread may call `start`, `wake`, `save_soon` and `stop`, use `shared state`, and read:
+    Times are ticks since its start. Other threads may read the public attributes.
 
-    - members: the addresses of this peer and the live ones
-    - runner: None until it is in a team
-    - progress: that of its team
+    - start: the state with which it would found a team
+    - members: the addresses of this member and the live ones
     """
 
     _duty: ClassVar[int] = ORDINARY
 
     def __init__(
-        self,
-        plan: options.Plan,
-        own: ModelInfo,
-        start: Snapshot | None,
-        transport: Transport,
-        event_log: EventLog | None = None,
-        writer: CheckpointWriter | None = None,
+        self, plan: Plan, model: ModelInfo, start: Snapshot | None, environment: Environment
     ):
+        transport = environment.transport
         self._plan = plan
-        self._new_runner = _runner_class(plan)
-        self._loops_carried = own.carried
-        own = own._replace(carried=self._carried)
-        self._own = own
-        self._transport = transport
-        self._event_log = event_log
-        self._writer = writer
-        first_progress = start.progress if start and start.folder else 0
-        self._saving = CheckpointSchedule(writer, self._state, self._version, first_progress)
-        self._mark = options.schema_hash_of(own.schema.description)
-        self.peer_table = PeerTable(transport)
-        self._serializer = Serializer(transport, self.peer_table, event_log)
-        self.shared = SharedState()
-        self.runner: Runner | None = None
+        self.environment = environment
+        self.shared = environment.shared
+        self.state = MemberState.DISCOVERING
         self.members: tuple[str, ...] = (transport.address,)
-        self.progress = ProgressTracker(
-            transport.address,
-            self.shared,
-            team=0,
-            total=start.progress if start else 0,
-            rows=[],
-            now=0,
-        )
-        self._admission = Admission(own, start, self.peer_table, self.shared, self._say)
-        self._ending: FinalAgreement | None = None
-        self._attendance = ArrivalLog()
+
+        self.peer_table = PeerTable(transport)
+        self.replica = Replica(model, start, self._runner_context(model), environment)
         self.alerts = Alerts(transport, self.peer_table)
-        self._must_stop = False
-        self._origin = time.monotonic_ns()
+        self._endpoint = Endpoint(environment, self.peer_table)
+        self._detector = FailureDetector(transport, self.peer_table)
+        self._discovery = Discovery(self.peer_table, environment.rng)
+        self._admission = Admission(self.replica, self.peer_table, environment, self._send)
+        self._gossip = Gossip(self.replica, self._send, self._figures)
+        self._checkpoints = CheckpointSchedule(self.replica, environment)
+        self._agreement: FinalAgreement | None = None  # from the end of its loop
+        self._flush: Flush | None = None
+
         self._now = 0
-        self._team = 0  # see Envelope
-        self._branch = 0  # see Training
-        self._handovers = 0  # those with steps
-        self._founded = 0  # when that team was founded
-        self._entered = 0  # when this member entered it
-        self._entries = 0  # the teams that it has entered
         self._next_review = 0
         self._reviews = 0
-        self._lonely = 0  # reviews in a row without a live peer
-        self._copies: ReplicaVersions | None = None
-        self._flush: Flush | None = None
-        self._flushed_handovers: int | None = None
-        self._has_stopped = threading.Event()  # an exception in Thread.join can spoil later ones
-        self._lock = threading.Lock()  # nobody wakes a transport that is closed
-        self._thread = threading.Thread(target=self._run, name="healmpi.Peer", daemon=True)
+        self._reviews_alone = 0
 
-    # For the user's thread.
+    @property
+    def runner(self) -> Runner | None:
+        """Averages the team's model; None until the member is in a team."""
+        return self.replica.runner
 
-    def start(self) -> None:
-        self._thread.start()
+    @property
+    def progress(self) -> ProgressTracker:
+        return self.replica.progress
 
-    def stop(self) -> None:
-        """Leave the team. The thread waits only for the transport and the checkpoint writer, with deadlines."""
-        self.wake(stops=True)
-        self._has_stopped.wait()
-        self._thread.join()
+    # For the driver.
 
-    def save_soon(self) -> None:
-        if self._writer:
-            self._writer.hurry()
-
-    def wake(self, stops: bool = False) -> None:
-        """Make the thread look at the shared state."""
-        with self._lock:
-            if not self._must_stop:
-                self._must_stop = stops
-                self._transport.wake()
-
-    # The thread.
-
-    def _run(self) -> None:
-        try:
-            with np.errstate(over="ignore", invalid="ignore"):  # averages reject such models
-                self._serve()
-        except Exception as error:  # the user's thread raises it
-            self.shared.failure = error
-        finally:
-            self.wake(stops=True)
-            self.shared.has_joined.set()
-            self.shared.has_ended.set()
-            try:
-                self._transport.close()
-            finally:
-                self._has_stopped.set()
-
-    def _serve(self) -> None:
-        """It saves at its end, also after an error of its own."""
-        try:
-            while not (self._must_stop and self._may_stop()):
-                next_turn = self._turn()
-                self._transport.wait((next_turn - self._tick()) / TICKS_IN_S)
-            if self.runner is not None:
-                self._take_handovers(self.runner)
-                self.alerts.warn_if_lonely()
-            self._say_goodbye()
-        finally:
-            is_flushed = self._ending is None and self._handovers == self._flushed_handovers
-            self._saving.finish(self._now, is_flushed)
-            self._saving.report_failure(self.progress.total)
-
-    def _may_stop(self) -> bool:
-        return True
-
-    def _tick(self) -> int:
-        return (time.monotonic_ns() - self._origin) // 1000
-
-    def _effort(self) -> int:
-        moved = self._serializer.bytes_sent + self._serializer.bytes_received
-        return time.thread_time_ns() // 1000 + moved // BYTES_IN_TICK
-
-    def _turn(self) -> int:
-        """Do all that is due. Returns when to do so again."""
-        now = self._tick()
+    def tick(self, now: int) -> int:
+        """Handle messages, updates and timeouts. Returns when to do so again at the latest."""
         self._now = now
-        if self.shared.missing is not None:  # the model must stay the one that it has shown
-            while self._transport.receive() is not None:
-                pass
+        if self.state is MemberState.FINISHED:  # the model must stay the one that it has shown
+            self._endpoint.discard_arrivals()
             return now + REVIEW_INTERVAL_TICKS
-        arrivals = self._arrived()
-        if self.runner is None:
-            entry = self._admission.founding(
-                now, self._transport.may_found, self._transport.has_join
-            )
-            if entry is not None:
-                self._enter(entry)
-        if self.runner is not None:
-            self._average(self.runner, arrivals)
+        arrivals = self._receive()
+        self._follow_download()
+        if self.state is MemberState.DISCOVERING and (entry := self._admission.founding(now)):
+            self._enter(entry)
+        if runner := self.runner:
+            self._work_in_team(runner, arrivals)
         if now >= self._next_review:
             self._next_review = now + REVIEW_INTERVAL_TICKS
             self._review()
         wake = now + FLUSH_POLL_TICKS if self._flush else self._next_review
-        return wake if self.runner is None else min(wake, self.runner.wake)
+        return min(wake, runner.wake) if runner else wake
 
-    def _average(self, runner: Runner, arrivals: list[Arrival]) -> None:
+    def request_stop(self) -> None:
+        self._advance(Event.STOP_REQUESTED)
+
+    def may_leave(self) -> bool:
+        """Whether a member that was asked to stop needs no further tick."""
+        return True
+
+    def leave(self) -> None:
+        """Take the loop's last updates, and say goodbye."""
+        if self.runner is not None:
+            self._take_updates(self.runner)
+            self.alerts.warn_if_lonely()
+        agreed = self._agreement.agreed_digests if self._agreement else {}
+        self._gossip.tell(self.peer_table.live(), self._now)
+        for contact in self.peer_table.live_or_served():
+            self._send(contact, messages.Goodbye(agreed))
+
+    def close(self) -> None:
+        """Save the state, also after an error."""
+        self._advance(Event.STOPPED)
+        self._checkpoints.finish(self._now, has_last_model=self._agreement is not None)
+
+    # Transitions.
+
+    def _advance(self, event: Event) -> None:
+        self.state = next_state(self.state, event)
+
+    def _follow_download(self) -> None:
+        is_downloading = self._admission.is_downloading(self._now)
+        if self.state is MemberState.DISCOVERING and is_downloading:
+            self._advance(Event.DOWNLOAD_BEGAN)
+        elif self.state is MemberState.DOWNLOADING and not is_downloading:
+            self._advance(Event.DOWNLOAD_FAILED)
+
+    def _enter(self, entry: Entry) -> None:
+        """Found or join a team. Members count as live again once they speak from that team."""
+        if entry.through is None:
+            self._advance(Event.FOUNDED)
+        else:
+            self._advance(Event.JOINED)
+            self.alerts.note_company()
+        self._admission.prepare_entry(entry)
+        known = self.peer_table.live_or_served()
+        for contact in known:
+            contact.is_live = False
+        runner = self.replica.enter(entry, self._now)
+        runner.has_finished = self._agreement is not None
+        self._gossip.write_row(self._now)
+        self.progress.review(self._now)
+        named = (self.peer_table.add(address, self._now) for address in entry.addresses)
+        self._greet([*filter(None, named), *known])
+
+    def _start_if_ready(self, runner: Runner) -> None:
+        """Let the loop begin. A founder whose model is being downloaded waits for that."""
+        waits_since = self.replica.entered_at
+        is_ready = runner.is_ready
+        if self._admission.is_awaited and not runner.has_company:
+            waits_since = max(waits_since, self._admission.served_at)
+            is_ready = False
+        if is_ready or self._now >= waits_since + HUBS_TIMEOUT_TICKS:
+            self._advance(Event.READY)
+            self.shared.has_joined.set()
+
+    def _end_loop(self, runner: Runner, linger: int) -> None:
+        self._advance(Event.LOOP_ENDED)
+        runner.has_finished = True
+        model = self.replica.model
+        self._agreement = FinalAgreement(self._now, linger, model.carried_digests())
+        if self._plan.config.privacy.unit == NONE:
+            self._agreement.proposals = proposals.proposals_of(
+                model.carried(), self.shared.steps, self.peer_table.id
+            )
+        self._gossip.tell(self.peer_table.live(), self._now)
+        self._greet(self.peer_table.live())
+
+    def _conclude(self, runner: Runner, agreement: FinalAgreement, missing: str) -> None:
+        """Give the loop its last model. missing: what that lacks, or ''."""
+        self._advance(Event.CONCLUDED)
+        is_left_alone = not (self.peer_table.live() or agreement.is_agreed)
+        if is_left_alone and runner.has_company:
+            runner.part(self._now)
+        if self._admission.is_downloading(self._now):
+            missing = "a team with more steps has answered, but its model has not arrived yet"
+        if is_left_alone and self.alerts.has_seen_hub and not self.environment.writer:
+            self.alerts.warn_of_unshared(self.progress.counted_step)
+        runner.offer_last()
+        self.shared.settled = proposals.for_peer(agreement.proposals)
+        self.shared.missing = missing
+        self.shared.has_ended.set()
+
+    # Each tick in a team.
+
+    def _work_in_team(self, runner: Runner, arrivals: list[Arrival]) -> None:
         flushed = self.shared.flushed  # it is read before the updates that it is about
-        self._take_handovers(runner)
+        self._take_updates(runner)
         if not runner.has_company and (live := self.peer_table.live()):
-            self._lonely = 0
+            self._reviews_alone = 0
             runner.meet([contact.id for contact in live], self._now)
         runner.run(self._now, arrivals)
-        if self._may_begin(runner):
-            self.shared.has_joined.set()
-        if flushed is not None and not flushed.is_set():
-            self._go_on_flushing(runner, flushed)
-        else:
+        if self.state is MemberState.STARTING:
+            self._start_if_ready(runner)
+        if flushed is None or flushed.is_set():
             self._flush = None  # the loop may have given up on it
-        self._review_end(runner)
+        elif self._advance_flush(runner, flushed):
+            flushed.set()
+        self._seek_agreement(runner)
 
-    def _go_on_flushing(self, runner: Runner, flushed: threading.Event) -> None:
-        live = self.peer_table.live()
-        if self._flush is None or self._flush.flushed is not flushed:
-            self._flush = Flush(self._saving, flushed, self._new_copies(), self._now)
-            self._gossip(live)  # the process may end before a later progress table has left
-        if not self._flush.is_done(runner, live, self._now):
-            return
-        self._saving.report_failure(self.progress.total)
-        if self._flush.is_confirmed:
-            self.alerts.note_confirmation(self.progress.counted_step)
-        elif self._writer is None or not runner.has_delivered:
-            self.alerts.warn_of_unshared(self.progress.counted_step)
-        self._flush = None
-        self._flushed_handovers = self._handovers
-        self._gossip(live)
-        flushed.set()
-
-    def _new_copies(self) -> ReplicaVersions:
-        self._copies = ReplicaVersions(lambda contacts: self._gossip(contacts, FOR_VERSIONS))
-        return self._copies
-
-    def _may_begin(self, runner: Runner) -> bool:
-        """A founder whose model is being fetched waits for that, like a newcomer for its hubs."""
-        if self._admission.is_awaited and not runner.has_company:
-            return self._now >= max(self._entered, self._admission.served_at) + HUBS_TIMEOUT_TICKS
-        return runner.is_ready or self._now >= self._entered + HUBS_TIMEOUT_TICKS
-
-    def _take_handovers(self, runner: Runner) -> None:
+    def _take_updates(self, runner: Runner) -> None:
         while not self.shared.updates.empty():
             update = self.shared.updates.get()
-            if update.team == self._entries:
-                runner.trained(update, self._now)
-                self._count(update)
+            self.replica.apply(update, is_alone=len(self.members) == 1, now=self._now)
             if update.linger is not None:
-                runner.has_finished = True
-                self._ending = FinalAgreement(self._now, update.linger, self._own.carried_digests())
-                if self._plan.config.privacy.unit == NONE:
-                    carried = self._loops_carried()
-                    self._ending.proposals = proposals.proposals_of(
-                        carried, self.shared.steps, self.peer_table.id
-                    )
-                self._gossip(self.peer_table.live())
-                self._greet(self.peer_table.live())
+                self._end_loop(runner, update.linger)
 
-    def _count(self, update: Update) -> None:
-        is_alone = len(self.members) == 1
-        branch = self._team ^ (self.peer_table.id + 1) if is_alone else self._team
-        if update.steps and branch != self._branch:
-            self._renew_history()
-            self._branch = branch
-        self.progress.submitted(update)
-        if update.steps and self.progress.has_learnt:
-            self._handovers += 1
+    def _advance_flush(self, runner: Runner, request: object) -> bool:
+        """Begin a flush, or go on with it. Returns whether it is over."""
+        now = self._now
+        live = self.peer_table.live()
+        if self._flush is None or self._flush.request is not request:
+            self._flush = Flush(request, self._checkpoints, self._gossip.collect_versions(), now)
+            self._gossip.tell(live, now)  # the process may end before a later table has left
+        if not self._flush.advance(runner, live, now):
+            return False
+        self._checkpoints.note_flush()
+        if self._flush.is_confirmed:
+            self.alerts.note_confirmation(self.progress.counted_step)
+        elif self.environment.writer is None or not runner.has_delivered:
+            self.alerts.warn_of_unshared(self.progress.counted_step)
+        self._flush = None
+        self._gossip.tell(live, now)
+        return True
+
+    def _seek_agreement(self, runner: Runner) -> None:
+        if self.state is not MemberState.FINISHING:
+            return
+        agreement = self._agreement
+        assert agreement is not None
+        live = self.peer_table.live()
+        self.alerts.note_delivery(runner, self.progress.counted_step)
+        shown = agreement.digests
+        may_be_all = self.environment.transport.finish()
+        unseen = self.progress.unseen()
+        missing = agreement.missing(
+            self._now, runner, live, self._detector.lost, may_be_all, unseen
+        )
+        if missing is not None:
+            self._conclude(runner, agreement, missing)
+        elif agreement.digests != shown:
+            self._greet(live)
+
+    # Each review.
 
     def _review(self) -> None:
         now = self._now
-        for contact in self.peer_table.review(now):
-            self._attendance.note_departure(now, contact, has_left=False)
         self._reviews += 1
+        self._detector.review(now)
         self._admission.review(now)
+        self._follow_download()
         if (runner := self.runner) is None:
             self._greet(self.peer_table.seeds)
             return
         live = self.peer_table.live()
-        self._lonely = 0 if live else self._lonely + 1
+        self._reviews_alone = 0 if live else self._reviews_alone + 1
         runner.adapt(now, live)
         runner.warn_of_silence(now, len(live))
-        if runner.has_company and self._lonely >= ALONE_AFTER_REVIEWS:
+        if runner.has_company and self._reviews_alone >= ALONE_AFTER_REVIEWS:
             runner.part(now)
-        self._call(runner, live)
-        self._count_members()
-        self._write_row()
+        self._greet_view(runner, live)
+        self._list_members(runner)
+        self._gossip.write_row(now)
         if self.progress.review(now):
             # Gossip with others would keep connections open that have no other use.
-            neighbours = {*runner.view, *runner.callers}
-            self._gossip(self.peer_table.some_live(GOSSIP_FANOUT, neighbours), FOR_ROLL)
-        self._saving.review(now)
+            neighbours = self._discovery.some_live(GOSSIP_FANOUT, {*runner.view, *runner.callers})
+            self._gossip.tell(neighbours, now, messages.ProgressRequest)
+        self._checkpoints.review(now)
         self.alerts.review(now, self.progress.present)
         if self._flush is None:
             self.alerts.note_delivery(runner, self.progress.counted_step)
 
-    def _call(self, runner: Runner, live: list[Contact]) -> None:
-        """Renew the view, and greet it. Peers that only dial out learn their addresses that way."""
-        peer_table = self.peer_table
+    def _greet_view(self, runner: Runner, live: list[Contact]) -> None:
+        """Renew the view, and greet it. Members that only dial out so learn its addresses."""
         view: list[int] = []
         size = self._plan.config.chosen.topology.view_size
         if runner.has_company:
-            view = peer_table.renewed(runner.view, size, self._now)
+            view = self._discovery.renewed_view(runner.view, size, self._now)
             runner.set_view(view)
-        called = live if self._ending or self._shown else []
+        called = live if self._agreement or self._final_digests else []
         if self._reviews % 2:
-            viewed = filter(None, map(peer_table.get, (*view, *runner.callers)))
-            called = [*called, *viewed, *peer_table.to_call(len(view) < size)]
-        self._greet(called, addresses=peer_table.addresses(view))
+            viewed = filter(None, map(self.peer_table.get, (*view, *runner.callers)))
+            called = [*called, *viewed, *self._discovery.to_probe(len(view) < size)]
+        self._greet(called, self.peer_table.addresses(view))
 
-    def _greet(self, contacts: list[Contact], **fields: object) -> None:
-        for contact in {contact.id: contact for contact in contacts}.values():
-            if not contact.is_live and contact in self.peer_table.seeds:
-                self._say(contact, WHO, addresses=[contact.address])
-            self._say(contact, HELLO, stamp=self._now, description=self._shown, **fields)
-
-    def _count_members(self) -> None:
+    def _list_members(self, runner: Runner) -> None:
         live = self.peer_table.live()
-        if self.runner is not None:
-            self.runner.callers = [contact.id for contact in live if not contact.is_reachable]
-        addresses = [contact.address for contact in live]
-        self.members = tuple(sorted((self._transport.address, *addresses)))
-        self._attendance.note_arrivals(addresses)
+        runner.callers = [contact.id for contact in live if not contact.is_reachable]
+        addresses = [self.environment.transport.address, *(contact.address for contact in live)]
+        self.members = tuple(sorted(addresses))
+        self._detector.announce_arrivals()
         if live:
             self.alerts.note_company()
-        if self._event_log:
-            self._event_log.saw(self.members)
-
-    # The progress table.
-
-    def _write_row(self) -> None:
-        runner = self.runner
-        assert runner is not None
-        flags = {
-            progress_table.IS_HUB: runner.is_hub,
-            progress_table.LEADS: runner.leads,
-            progress_table.HAS_NO_DATA: self._duty == DEDICATED,
-            progress_table.HAS_FINISHED: self._has_finished,
-            progress_table.HAS_LEFT: self._must_stop,
-            progress_table.HAS_FOLDER: self._writer is not None,
-        }
-        self.progress.write(
-            self._now,
-            runner.averaged_at,
-            flags=sum(flag for flag, holds in flags.items() if holds),
-            bytes_sent=self._serializer.bytes_sent,
-            bytes_received=self._serializer.bytes_received,
-            **self._saving.figures(self._now),
-        )
-
-    def _roll(self) -> str:
-        self._write_row()
-        return self.progress.as_json(self._now)
-
-    def _gossip(self, contacts: list[Contact], asks: int = FOR_NOTHING) -> None:
-        description = {TEXT: self._roll()} if contacts else {}
-        for contact in contacts:
-            self._say(contact, ROLL, description=description, part=asks)
-
-    def _hear_roll(self, letter: Envelope, sender: Contact) -> None:
-        assert self.runner is not None
-        self.progress.hear(letter.description.get(TEXT, ""), self._now)
-        if self._copies and VERSIONS in letter.description:
-            self._copies.hear(sender, letter.description[VERSIONS])
-        if letter.part == FOR_ROLL:
-            self._gossip([sender])
-        elif letter.part == FOR_VERSIONS and self._lets_go(sender):
-            versions = text_of(self.runner.versions)
-            self._say(sender, ROLL, description={TEXT: self._roll(), VERSIONS: versions})
-
-    def _lets_go(self, leaver: Contact) -> bool:
-        """Whether it needs nothing more from a member that is about to leave."""
-        return True
-
-    # Checkpoints.
-
-    def _carried(self) -> bytes:
-        """Until the loop has loaded the state of this team, its model has another one."""
-        taken = self.shared.taken
-        is_loaded = bool(taken) and taken[0].team == self._entries
-        return (
-            self._loops_carried() if is_loaded or not self.shared.carried else self.shared.carried
-        )
-
-    def _version(self) -> tuple[int, ...] | None:
-        if (runner := self.runner) is None or not self.progress.total:
-            return None
-        return self._entries, self.progress.total, self._handovers, runner.round, runner.heard_at
-
-    def _renew_history(self) -> None:
-        if self.runner is not None:
-            admission = self._admission
-            admission.training = admission.training.advanced(self._branch, self.progress.total)
-
-    def _state(self, is_last: bool = False) -> Snapshot:
-        runner = self.runner
-        assert runner is not None
-        self._renew_history()
-        return Snapshot(
-            schema=self._own.schema,
-            progress=self.progress.total,
-            round=runner.round,
-            fragments=runner.last_values() if is_last else [*runner.common],
-            momentum=[fragment.copy() for fragment in runner.momentum],
-            carried=self._own.carried(),
-            digests=self._own.frozen_digests(),
-            origin=self._admission.origin,
-            training=self._admission.training.told(self._team, SAVED),
-        )
-
-    # The end.
-
-    @property
-    def _has_finished(self) -> bool:
-        return self._ending is not None
-
-    @property
-    def _shown(self) -> Mapping[str, str]:
-        return self._ending.shown if self._ending else {}
-
-    def _review_end(self, runner: Runner) -> None:
-        if (ending := self._ending) is None:
-            return
-        live = self.peer_table.live()
-        self.alerts.note_delivery(runner, self.progress.counted_step)
-        shown = ending.shown
-        lost = self._attendance.lost
-        unseen = self.progress.unseen()
-        missing = ending.missing(self._now, runner, live, lost, self._transport.finish(), unseen)
-        if missing is None:
-            if ending.shown != shown:
-                self._greet(live)
-            return
-        if runner.has_company and not live and not ending.is_agreed:
-            runner.part(self._now)
-        if self._admission.is_fetching(self._now):
-            missing = "a team with more steps has answered, but its model has not arrived yet"
-        if self.alerts.has_seen_hub and not (live or ending.is_agreed or self._writer):
-            self.alerts.warn_of_unshared(self.progress.counted_step)
-        runner.offer_last()
-        self.shared.settled = proposals.for_peer(ending.proposals)
-        self.shared.missing = missing
-        self.shared.has_ended.set()
-
-    def _say_goodbye(self) -> None:
-        ending = self._ending
-        proof = (ending.shown or ending.proof) if ending and ending.is_agreed else {}
-        self._gossip(self.peer_table.live())
-        for contact in self.peer_table.acquainted():
-            self._say(contact, BYE, description=proof)
-
-    # Teams.
-
-    def _enter(self, entry: Entry) -> None:
-        state = entry.state
-        welcome = entry.welcome
-        age = welcome.age if welcome else 0
-        self._announce(entry, age)
-        self._give_up_state(entry)
-        self._admission.entered(entry)
-        if welcome is not None:
-            self.alerts.note_company()
-        self._team = entry.team
-        self._branch = entry.team
-        self._founded = self._now - age
-        self._entered = self._now
-        self._entries += 1
-        self.shared.carried = state.carried
-        address = self._transport.address
-        self.progress = ProgressTracker(
-            address, self.shared, self._entries, state.progress, entry.rows, self._now
-        )
-        acquainted = self.peer_table.acquainted()
-        for contact in self.peer_table.live():
-            contact.is_live = False
-        around = RunnerContext(
-            plan=self._plan,
-            layout=self._own.layout,
-            node=self.peer_table.id,
-            shared=self.shared,
-            send=self._send,
-            effort=self._effort,
-            event_log=self._event_log,
-            duty=self._duty if is_reachable(address) else UNREACHABLE,
-        )
-        cycle = welcome.cycle if welcome else 0
-        standing = TeamPosition(self._entries, state.fragments, state.momentum, cycle, state.round)
-        runner = self._new_runner(around, standing, self._now)
-        runner.has_finished = self._ending is not None
-        self.runner = runner
-        self._write_row()
-        self.progress.review(self._now)
-        named = (welcome.sender, *welcome.addresses) if welcome else self._transport.seeds
-        contacts = (self.peer_table.add(name, self._now) for name in named)
-        self._greet([*filter(None, contacts), *acquainted])
-
-    def _give_up_state(self, entry: Entry) -> None:
-        """Warn if the new team lacks training that this member has, and keep that."""
-        self._renew_history()
-        warning = self._admission.loss(entry, self.progress.total, self.progress.has_learnt)
-        if warning and self._writer:
-            place = self._writer.give_up(self._admission.start or self._state(is_last=True))
-            LOG.warning("%s. It is kept in %s", warning, place)
-        elif warning:
-            LOG.warning("%s", warning)
-
-    def _announce(self, entry: Entry, age: int) -> None:
-        address = self._transport.address
-        state = entry.state
-        through = entry.welcome.sender if entry.welcome else None
-        steps = f", with {state.progress} steps" if state.progress else ""
-        if through is None:
-            LOG.info("the peer at %s has founded a team%s", address, steps)
-            if self._writer and state.folder not in (None, self._writer.folder.path):
-                LOG.warning(
-                    "this peer goes on from the folder of another address, %s", state.folder
-                )
-        else:
-            LOG.info(
-                "the peer at %s has joined a team through %s, and taken its model of round %d%s",
-                address,
-                through,
-                state.round,
-                steps,
-            )
-        if self._event_log:
-            self._event_log.entered(entry.team, age / TICKS_IN_S, state.round, through)
+        if self.environment.event_log:
+            self.environment.event_log.saw(self.members)
 
     # Receiving.
 
-    def _arrived(self) -> list[Arrival]:
-        """Handle the envelopes that have arrived, and return their messages for the node."""
-        opened = []
-        for letter in self._serializer.letters():
-            if letter.says == ASK:
-                self._answer(letter.sender)
-            elif sender := self.peer_table.add(letter.sender, self._now):
-                opened.append((letter, self._open(letter, sender)))
+    def _receive(self) -> list[Arrival]:
+        """Handle the messages that have arrived, and return those for the averaging round."""
+        arrivals = []
+        for envelope in self._endpoint.receive():
+            header, body = envelope
+            if isinstance(body, messages.StatusRequest):
+                table = self._gossip.table(self._now) if self.runner else EMPTY_TABLE
+                self._endpoint.send_status(header.sender, self._header(), table)
+            elif sender := self.peer_table.add(header.sender, self._now):
+                arrivals.append((header.team, self._handle(envelope, sender)))
         # The member may have left the team of the first ones.
-        return [
-            (letter.part, message)
-            for letter, message in opened
-            if message is not None and letter.team == self._team
-        ]
+        return [arrival for team, arrival in arrivals if arrival and team == self.replica.team]
 
-    def _answer(self, asker: str) -> None:
-        head = self._head(ROLL)
-        answer = answer_to_question(head, self._roll()) if self.runner else answer_to_question(head)
-        self._serializer.answer(asker, answer)
+    def _handle(self, envelope: Envelope, sender: Contact) -> Arrival | None:
+        """Handle a message from anybody."""
+        match envelope.body:
+            case messages.AddressRequest(called):
+                self._send(sender, messages.AddressReply(called))
+            case messages.AddressReply(called):
+                if self.peer_table.rename(called, sender, self._now):
+                    self._greet([sender])
+            case _ if envelope.header.schema_hash != self.replica.schema_hash:
+                self._admission.refusals.handle_other_schema(envelope, sender, self._header())
+            case _:
+                self._choose_team(envelope, sender)
+                if self.runner is not None:
+                    return self._handle_in_team(self.runner, envelope, sender)
+        return None
 
-    def _open(self, letter: Envelope, sender: Contact) -> Message | None:
-        if letter.says in (WHO, HERE):
-            self._locate(letter, sender)
-            return None
-        if letter.mark != self._mark:
-            self._admission.meet_stranger(letter, sender, self._head(HELLO))
-            return None
-        if letter.says == INVITATION and self.runner is None:
+    def _choose_team(self, envelope: Envelope, sender: Contact) -> None:
+        if self.runner is None and isinstance(envelope.body, messages.Invitation):
             self._admission.is_awaited = True
-        if letter.team not in (0, self._team):
-            entry = self._admission.consider(letter, sender, self._head(HELLO), self._now)
+        if envelope.header.team not in (0, self.replica.team):
+            entry = self._admission.consider(envelope, sender, self._header(), self._now)
+            self._follow_download()
             if entry is not None:
                 self._enter(entry)
-        if (runner := self.runner) is None:
-            return None
-        if letter.says == HELLO:
-            self._say(sender, ANSWER, stamp=letter.stamp)
-        elif letter.says == BYE and not letter.team:
-            self._admission.refuses(letter, sender, self._head(HELLO))
-        elif letter.says == JOIN:
-            self._renew_history()
-            self._admission.welcome(sender, letter.part, runner, self._roll(), self._now)
-        if letter.team != self._team:
+
+    def _handle_in_team(
+        self, runner: Runner, envelope: Envelope, sender: Contact
+    ) -> Arrival | None:
+        """Answer any member with the same schema, and listen to those of the own team."""
+        header, body = envelope
+        match body:
+            case messages.Hello(sent_at):
+                self._send(sender, messages.HelloReply(sent_at))
+            case messages.Goodbye() if not header.team:
+                self._admission.refusals.refuses_training(header, sender, self._header())
+            case messages.PieceRequest(index):
+                self._admission.serve_piece(sender, index, self._gossip.table(self._now), self._now)
+        if header.team != self.replica.team:
             sender.is_live = False
             return None
-        if not (sender.has_left and letter.says == NODE):  # a goodbye can overtake slices
-            self._note(letter, sender)
-        runner.heard_round = max(runner.heard_round, letter.round)
-        runner.heard_cycle = max(runner.heard_cycle, letter.cycle)
-        return self._for_node(letter.message, sender) if letter.says == NODE else None
+        # A goodbye can overtake slices, which must not revive their sender.
+        if not (sender.has_left and isinstance(body, messages.RoundMessage)):
+            self._hear_teammate(runner, envelope, sender)
+        runner.heard_round = max(runner.heard_round, header.round)
+        runner.heard_cycle = max(runner.heard_cycle, header.cycle)
+        return self._arrival(body, sender) if isinstance(body, messages.RoundMessage) else None
 
-    def _locate(self, letter: Envelope, sender: Contact) -> None:
-        """The address at which a seed is called need not be the one that it advertises."""
-        if not letter.addresses:
-            return
-        called = letter.addresses[0]
-        if letter.says == WHO:
-            self._say(sender, HERE, addresses=[called])
-        elif self.peer_table.rename(called, sender, self._now):
-            self._greet([sender])
-
-    def _note(self, letter: Envelope, sender: Contact) -> None:
-        """Note what a peer of the team tells of itself and of others."""
+    def _hear_teammate(self, runner: Runner, envelope: Envelope, sender: Contact) -> None:
+        header, body = envelope
         was_live = sender.is_live
-        now = self._now
-        sender.is_live = True
-        sender.has_left = letter.says == BYE
-        sender.seen = now
-        sender.work = letter.work
-        if letter.says in (HELLO, ANSWER, BYE):  # models can be overtaken by these
-            sender.has_finished = letter.has_finished
-            self._admission.training = self._admission.training.told(letter.training, letter.source)
-        if letter.says == NODE:
-            sender.lag = letter.stamp
-        elif letter.says == HELLO:
-            sender.shown = letter.description
-        elif letter.says == ANSWER and was_live:  # the first one has waited for the connection
-            sender.round_trip = max(0, min(CONNECT_TIMEOUT_TICKS, now - letter.stamp))
-        elif letter.says == ROLL:
-            self._hear_roll(letter, sender)
-        elif letter.says == BYE:
-            self.peer_table.drop(sender)
-            self._attendance.note_departure(now, sender, has_left=True)
-            if self._ending is not None and letter.description:
-                self._ending.proof = letter.description
-        for address in letter.addresses:
-            self.peer_table.add(address, now)
+        self._detector.hear(envelope, sender, self._now)
+        # These overtake models, whose headers may therefore be out of date.
+        if isinstance(body, (messages.Hello, messages.HelloReply, messages.Goodbye)):
+            sender.has_finished = header.has_finished
+            self.replica.training = self.replica.training.told(header.training, header.source)
+        match body:
+            case messages.RoundMessage() | messages.Hello() | messages.Piece():
+                for address in body.addresses:
+                    self.peer_table.add(address, self._now)
+            case messages.ProgressReport() | messages.ProgressRequest() | messages.VersionsReply():
+                self._gossip.hear(body, sender, self._now)
+            case messages.VersionsRequest():
+                self._gossip.hear(body, sender, self._now)
+                if self._lets_go(sender):
+                    self._gossip.tell_versions(sender, runner.versions, self._now)
+            case messages.Goodbye(final_digests) if final_digests and self._agreement:
+                self._agreement.proof = final_digests
         if sender.is_live != was_live:
-            self._count_members()
+            self._list_members(runner)
 
-    def _for_node(self, message: Message | None, sender: Contact) -> Message | None:
-        """The message in this peer's terms; None if it is not one of the run."""
-        if message is None or message.kind >= len(self._plan.kinds):
+    def _lets_go(self, leaver: Contact) -> bool:
+        """Whether this member needs nothing more from one that is about to leave."""
+        return True
+
+    # Sending.
+
+    @property
+    def _has_finished(self) -> bool:
+        return self._agreement is not None
+
+    @property
+    def _final_digests(self) -> Mapping[str, str]:
+        return self._agreement.digests if self._agreement else {}
+
+    def _header(self) -> Header:
+        return self.replica.header(self._now, self._has_finished)
+
+    def _figures(self) -> dict[str, Any]:
+        """The fields of the member's row in the progress table, apart from its steps."""
+        assert self.runner is not None
+        flags = {
+            progress_table.IS_HUB: self.runner.is_hub,
+            progress_table.LEADS: self.runner.leads,
+            progress_table.HAS_NO_DATA: self._duty == DEDICATED,
+            progress_table.HAS_FINISHED: self._has_finished,
+            progress_table.HAS_LEFT: self.state is MemberState.LEAVING,
+            progress_table.HAS_FOLDER: self.environment.writer is not None,
+        }
+        return {
+            "flags": sum(flag for flag, holds in flags.items() if holds),
+            "bytes_sent": self._endpoint.bytes_sent,
+            "bytes_received": self._endpoint.bytes_received,
+            **self._checkpoints.figures(self._now),
+        }
+
+    def _greet(self, contacts: list[Contact], addresses: Sequence[str] = ()) -> None:
+        for contact in {contact.id: contact for contact in contacts}.values():
+            if not contact.is_live and contact in self.peer_table.seeds:
+                self._send(contact, messages.AddressRequest(contact.address))
+            self._send(contact, messages.Hello(self._now, addresses, self._final_digests))
+
+    def _send(self, to: Contact, body: Body, header: Header | None = None) -> None:
+        answer_ticks = 0
+        if isinstance(body, messages.RoundMessage) and self.runner is not None:
+            answer_ticks = self.runner.patience
+        elif isinstance(body, (messages.PieceRequest, messages.Piece)):
+            values = min(self.replica.model.layout.size, download.WINDOW_VALUES)
+            answer_ticks = TICKS_FOR_VALUE * values
+        self._endpoint.send(to, Envelope(header or self._header(), body), self._now, answer_ticks)
+
+    # For the averaging round, which knows ids and no addresses.
+
+    def _runner_context(self, model: ModelInfo) -> RunnerContext:
+        environment = self.environment
+        return RunnerContext(
+            plan=self._plan,
+            layout=model.layout,
+            node=self.peer_table.id,
+            shared=self.shared,
+            send=self._send_for_round,
+            effort=self._cpu_ticks,
+            random_bits=environment.rng.getrandbits,
+            event_log=environment.event_log,
+            duty=self._duty if is_reachable(environment.transport.address) else UNREACHABLE,
+        )
+
+    def _cpu_ticks(self) -> int:
+        return self.environment.cpu_ticks(self._endpoint.bytes_sent + self._endpoint.bytes_received)
+
+    def _send_for_round(self, message: Message, position: int) -> None:
+        if (contact := self.peer_table.get(message.target)) is not None:
+            names_peers = type(message.payload) is tuple and message.kind != NOTE
+            addresses = self.peer_table.addresses(message.payload) if names_peers else []
+            numbered = message._replace(kind=self._plan.kinds.index(message.kind))
+            lag = self.runner.lag if self.runner else 0
+            self._send(contact, messages.RoundMessage(numbered, position, lag, addresses))
+
+    def _arrival(self, body: messages.RoundMessage, sender: Contact) -> Arrival | None:
+        """The message as the round expects it; None if the round could not handle it."""
+        message = body.message
+        if message.kind >= len(self._plan.kinds):
             return None
         kind = self._plan.kinds[message.kind]
         if not is_sound(kind, message.payload, message.number):
             return None
-        return message._replace(kind=kind, source=sender.id, tick=self._now)
-
-    # Sending.
-
-    def _send(self, message: Message, part: int) -> None:
-        """Send a message of the node, with the addresses of the ids in it."""
-        if (contact := self.peer_table.get(message.target)) is not None:
-            names_peers = type(message.payload) is tuple and message.kind != NOTE
-            ids = message.payload if names_peers else ()
-            message = message._replace(kind=self._plan.kinds.index(message.kind))
-            lag = self.runner.lag if self.runner else 0
-            addresses = self.peer_table.addresses(ids)
-            self._say(contact, NODE, stamp=lag, addresses=addresses, part=part, message=message)
-
-    def _head(self, says: int) -> Envelope:
-        """What it says of itself in each envelope."""
-        if (runner := self.runner) is None:
-            return Envelope(
-                says, self._transport.address, self._mark, has_finished=self._has_finished
-            )
-        return Envelope(
-            says,
-            self._transport.address,
-            self._mark,
-            team=self._team,
-            age=self._now - self._founded,
-            round=runner.round,
-            cycle=runner.cycle,
-            work=runner.work(self._now),
-            has_finished=self._has_finished,
-            progress=self.progress.total,
-            speed=self.progress.speed,
-            training=self._admission.training.id,
-            source=self._admission.training.source,
-        )
-
-    def _say(self, to: Contact, says: int, **fields: Any) -> None:
-        letter = self._head(says)._replace(**fields)
-        needed_for = CONNECT_TIMEOUT_TICKS
-        if says in (JOIN, WELCOME):
-            needed_for += TICKS_FOR_VALUE * min(self._own.layout.size, download.WINDOW_VALUES)
-        if says == NODE and self.runner is not None:
-            needed_for += self.runner.patience
-        self._serializer.send(to, letter, self._now, needed_for)
-
-
-def _runner_class(plan: options.Plan) -> Callable[[RunnerContext, TeamPosition, int], Runner]:
-    if plan.exact:
-        return ExactRunner
-    from healmpi.peer.protocol.averaging.by_rule import (
-        RuleRunner,  # only it needs the hub groups of transport/
-    )
-
-    return RuleRunner
+        return body.position, message._replace(kind=kind, source=sender.id, tick=self._now)

@@ -1,7 +1,7 @@
 """The members of a team with their latest figures, and the sum of their steps. Peers gossip it.
 
-Each member writes only its own row. A row is passed on while it is fresh, so the progress table does not grow
-with the number of restarts, and the sum travels beside the rows. To merge two progress tables, each sum is
+Each member writes only its own row. A row is passed on while it is fresh, so the table does not grow
+with the number of restarts, and the sum travels beside the rows. To merge two tables, each sum is
 raised by the steps that only the other side knows of, and the larger one holds. So the sides of a
 partition add up, and a step that arrives on two ways counts once.
 """
@@ -30,7 +30,7 @@ LONGEST_TEXT = 2**20
 
 GOSSIP_INTERVAL_MS = 500
 GOSSIP_INTERVAL_PER_ROW_MS = 40
-"""Between two rounds of gossip. A long progress table travels less often: about 8 kB/s for each member."""
+"""A long table is gossiped less often, so that each member sends about 8 kB/s."""
 
 SPEED_PERIOD_S = 1000
 """A speed counts the steps in this time, so that a whole number does for a slow member too."""
@@ -41,10 +41,10 @@ IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER = (1 << bit for b
 class Row(NamedTuple):
     """One member since it has entered the team.
 
-    - life: a random number
+    - incarnation: a random number
     - lived_ms: when the row was written, counted from that entry
     - flags: IS_HUB and the like
-    - steps: that it has handed over
+    - steps: that it has submitted
     - speed: its steps in SPEED_PERIOD_S
     - progress: the team's steps, as it knows them
     - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
@@ -53,7 +53,7 @@ class Row(NamedTuple):
     """
 
     name: str
-    life: int
+    incarnation: int
     lived_ms: int = 0
     flags: int = 0
     steps: int = 0
@@ -75,26 +75,26 @@ class AgedRow(NamedTuple):
 
 
 class ProgressTable:
-    """Times are those of this member. total: the steps of all, the earlier members' included."""
+    """One member's table, by its own clock. total: the steps of all, earlier members included."""
 
-    def __init__(self, name: str, life: int, total: int, now_ms: int):
+    def __init__(self, name: str, incarnation: int, total: int, now_ms: int):
         self.total = total
-        self._life = life
+        self._incarnation = incarnation
         self._entered_ms = now_ms
-        self._rows = {life: Row(name, life, progress=total)}
-        self._written_ms = {life: now_ms}
+        self._rows = {incarnation: Row(name, incarnation, progress=total)}
+        self._written_ms = {incarnation: now_ms}
 
     def count(self, steps: int) -> None:
         """Add steps of this member."""
-        own = self._rows[self._life]
-        self._rows[self._life] = own._replace(steps=own.steps + steps)
+        own = self._rows[self._incarnation]
+        self._rows[self._incarnation] = own._replace(steps=own.steps + steps)
         self.total = min(LARGEST, self.total + steps)
 
     def write(self, now_ms: int, averaged_at_ms: int | None, **figures: Any) -> None:
         """Renew this member's row."""
-        own = self._rows[self._life]
-        self._written_ms[self._life] = now_ms
-        self._rows[self._life] = own._replace(
+        own = self._rows[self._incarnation]
+        self._written_ms[self._incarnation] = now_ms
+        self._rows[self._incarnation] = own._replace(
             lived_ms=max(own.lived_ms + 1, now_ms - self._entered_ms),
             averaged_ms=0 if averaged_at_ms is None else max(1, averaged_at_ms - self._entered_ms),
             progress=self.total,
@@ -103,9 +103,11 @@ class ProgressTable:
 
     def fresh(self, now_ms: int) -> list[AgedRow]:
         """The rows that are passed on, the latest first."""
-        ages = ((now_ms - written, life) for life, written in self._written_ms.items())
-        latest = sorted((age, life) for age, life in ages if age < ROW_LIFETIME_MS)
-        return [AgedRow(self._rows[life], age) for age, life in latest[:MOST_ROWS]]
+        ages = (
+            (now_ms - written, incarnation) for incarnation, written in self._written_ms.items()
+        )
+        latest = sorted((age, incarnation) for age, incarnation in ages if age < ROW_LIFETIME_MS)
+        return [AgedRow(self._rows[incarnation], age) for age, incarnation in latest[:MOST_ROWS]]
 
     def as_json(self, now_ms: int) -> str:
         rows = [(*row, age) for row, age in self.fresh(now_ms)]
@@ -114,20 +116,24 @@ class ProgressTable:
     def adopt(self, rows: list[AgedRow], now_ms: int) -> None:
         """Take rows whose steps are in `total` already."""
         for row, age in rows:
-            known = self._rows.get(row.life)
-            if row.life != self._life and (known is None or row.lived_ms > known.lived_ms):
-                self._rows[row.life] = row
-                self._written_ms[row.life] = now_ms - age
+            known = self._rows.get(row.incarnation)
+            if row.incarnation != self._incarnation and (
+                known is None or row.lived_ms > known.lived_ms
+            ):
+                self._rows[row.incarnation] = row
+                self._written_ms[row.incarnation] = now_ms - age
         if len(self._rows) > MOST_REMEMBERED:
-            others = sorted(self._rows.keys() - {self._life}, key=self._written_ms.__getitem__)
-            for life in others[:MOST_ROWS]:
-                del self._rows[life], self._written_ms[life]
+            others = sorted(
+                self._rows.keys() - {self._incarnation}, key=self._written_ms.__getitem__
+            )
+            for incarnation in others[:MOST_ROWS]:
+                del self._rows[incarnation], self._written_ms[incarnation]
 
     def merge(self, total: int, rows: list[AgedRow], now_ms: int) -> None:
         ours = self.total
         theirs = total
         for row, age in rows:
-            if (known := self._rows.get(row.life)) is not None:
+            if (known := self._rows.get(row.incarnation)) is not None:
                 ours += max(0, row.steps - known.steps)
                 theirs += max(0, known.steps - row.steps)
             elif now_ms - age - row.lived_ms > self._entered_ms - ROW_LIFETIME_MS:
@@ -144,7 +150,7 @@ def gossip_interval_ms(rows: list[AgedRow]) -> int:
 
 
 def present(rows: list[AgedRow]) -> list[AgedRow]:
-    """Those of the members that seem to live, by name. One that has restarted has its last row."""
+    """The rows of the members that seem to live, by name. One that has restarted has its last row."""
     oldest = PRESENT_MS + PRESENT_ROUNDS * gossip_interval_ms(rows)
     by_entry = sorted(rows, key=lambda heard: -heard.age_ms - heard.row.lived_ms)
     latest = {heard.row.name: heard for heard in by_entry if heard.age_ms < oldest}
@@ -155,10 +161,10 @@ def parse(text: str) -> tuple[int, list[AgedRow]]:
     """The total and the rows in any text. Raises ValueError."""
     fields = parse_json(text) if len(text) <= LONGEST_TEXT else None
     if type(fields) is not list or not 0 < len(fields) <= 1 + MOST_ROWS:
-        raise ValueError("a roll is a list of limited length")
+        raise ValueError("a progress table is a list of limited length")
     total, *rows = fields
     if not (_is_count(total) and all(map(_is_row, rows))):
-        raise ValueError("a roll has a value that is not allowed")
+        raise ValueError("a progress table has a value that is not allowed")
     return total, [AgedRow(Row(*row), age_ms) for *row, age_ms in rows]
 
 

@@ -1,6 +1,6 @@
 """Keeps a member's own row of the progress table, and tells its loop how far the team is.
 
-Steps count when they are handed over. Those of a loop that has never changed its model do not, or
+Steps count when they are submitted. Those of a loop that has never changed its model do not, or
 a peer that only watches could seem to have the furthest state.
 """
 
@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import secrets
 from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.peer.protocol.environment import is_reachable
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
@@ -21,16 +21,12 @@ from healmpi.peer.protocol.membership.progress_table import (
     ProgressTable,
 )
 from healmpi.peer.protocol.shared_state import OtherSteps, SharedState, Update
-from healmpi.peer.transport.tcp import is_reachable
 from healmpi.transport.clock import TICKS_IN_S
 
 TICKS_IN_MS = 1000
 
 SPEED_WINDOW_REVIEWS = 10
 """A member's speed is taken over so many reviews in which it has made steps."""
-
-INCARNATION_BITS = 40
-"""Of the random number that tells a member's row from all others, also from its earlier ones."""
 
 
 class _Reading(NamedTuple):
@@ -41,9 +37,10 @@ class _Reading(NamedTuple):
 
 
 class ProgressTracker:
-    """One member in one team. Times are ticks.
+    """Counts the steps of one member and of its team. Times are ticks.
 
-    - team: see shared_state.py
+    - epoch: how many teams the member has entered
+    - incarnation: the key of its row
     - total, rows: the progress table when it enters
     - present: the members at the last review. The user's thread may read it
     - speed: their steps in a second
@@ -52,15 +49,20 @@ class ProgressTracker:
     """
 
     def __init__(
-        self, name: str, shared: SharedState, team: int, total: int, rows: list[AgedRow], now: int
+        self,
+        name: str,
+        shared: SharedState,
+        epoch: int,
+        incarnation: int,
+        total: int,
+        rows: list[AgedRow],
+        now: int,
     ):
         self._name = name
         self._shared = shared
-        self._team = team
-        self._roll = ProgressTable(
-            name, secrets.randbits(INCARNATION_BITS), total, now // TICKS_IN_MS
-        )
-        self._roll.adopt(rows, now // TICKS_IN_MS)
+        self._epoch = epoch
+        self._table = ProgressTable(name, incarnation, total, now // TICKS_IN_MS)
+        self._table.adopt(rows, now // TICKS_IN_MS)
         self.counted_step = shared.steps
         self._readings = collections.deque(
             [_Reading(now, shared.steps)], maxlen=SPEED_WINDOW_REVIEWS
@@ -73,28 +75,28 @@ class ProgressTracker:
 
     @property
     def total(self) -> int:
-        return self._roll.total
+        return self._table.total
 
     def _publish(self) -> None:
-        self._shared.progress = OtherSteps(self._team, self._roll.total - self.counted_step)
+        self._shared.progress = OtherSteps(self._epoch, self._table.total - self.counted_step)
 
     def submitted(self, update: Update) -> None:
         self.has_learnt = self.has_learnt or not np.array_equal(update.values, update.base)
         if self.has_learnt and update.step > self.counted_step:
-            self._roll.count(update.step - self.counted_step)
+            self._table.count(update.step - self.counted_step)
             self.counted_step = update.step
             self._publish()
 
     def hear(self, text: str, now: int) -> None:
         with contextlib.suppress(ValueError):  # the sender is faulty
             total, rows = progress_table.parse(text)
-            self._roll.merge(total, rows, now // TICKS_IN_MS)
+            self._table.merge(total, rows, now // TICKS_IN_MS)
             self._publish()
 
     def write(self, now: int, averaged_at: int | None, **figures: Any) -> None:
         """Renew the member's row. figures: further fields of Row."""
         averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
-        self._roll.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)
+        self._table.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)
 
     def _own_speed(self, now: int) -> int:
         first = self._readings[0]
@@ -106,13 +108,13 @@ class ProgressTracker:
         return SPEED_PERIOD_S * TICKS_IN_S * steps // max(1, now - first.tick)
 
     def as_json(self, now: int) -> str:
-        return self._roll.as_json(now // TICKS_IN_MS)
+        return self._table.as_json(now // TICKS_IN_MS)
 
     def review(self, now: int) -> bool:
-        """Returns whether it is time to gossip."""
+        """Renew the speeds and the list of members. Returns whether it is time to gossip."""
         if self._shared.steps != self._readings[-1].steps:
             self._readings.append(_Reading(now, self._shared.steps))
-        fresh = self._roll.fresh(now // TICKS_IN_MS)
+        fresh = self._table.fresh(now // TICKS_IN_MS)
         self.present = progress_table.present(fresh)
         self.speed = sum(heard.row.speed for heard in self.present) // SPEED_PERIOD_S
         is_due = now >= self._told_at + TICKS_IN_MS * progress_table.gossip_interval_ms(fresh)

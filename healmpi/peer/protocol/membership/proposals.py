@@ -1,6 +1,6 @@
 """How peers end with the same values of what cannot be averaged, and how a hub gets these.
 
-Each peer proposes its named records among the texts that it shows at its end (final_agreement.py). The greatest
+Each peer proposes its named records beside its last digests (final_agreement.py). The greatest
 text of a name wins: of the loops that have changed the value, that of the one with the most steps.
 """
 
@@ -24,7 +24,7 @@ MOST_BYTES = 2**18
 
 
 def proposals_of(carried: bytes, steps: int, peer: int) -> dict[str, str]:
-    """Those of a peer that has made so many steps. The smallest records come first.
+    """The proposals of a peer that has made so many steps. The smallest records come first.
 
     - peer: its id. It breaks ties, so that both ends of a range come from one peer
     """
@@ -53,7 +53,7 @@ def greatest(shown: Iterable[Mapping[str, str]], prefix: str = VALUE_OF) -> dict
 
 
 def for_peer(winners: Mapping[str, str]) -> bytes:
-    """The named records among them, for `BorrowedModel.load_carried`."""
+    """The named records among the winning proposals, for `BorrowedModel.load_carried`."""
     named = _records_in(winners)
     named.pop("", None)
     return records.pack(named)

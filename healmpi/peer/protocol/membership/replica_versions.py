@@ -20,9 +20,9 @@ MOST_ASKED = 8
 
 
 class ReplicaVersions:
-    """The answers in one departure. ask: sends the question to these members."""
+    """Collects the versions that others hold. ask: sends the question to these members, now."""
 
-    def __init__(self, ask: Callable[[list[Contact]], None]):
+    def __init__(self, ask: Callable[[list[Contact], int], None]):
         self._ask = ask
         self._next_question = 0
         self._first: dict[int, list[int]] = {}  # versions, by the id of a member
@@ -31,7 +31,7 @@ class ReplicaVersions:
     def ask(self, live: Sequence[Contact], now: int) -> None:
         if now >= self._next_question:
             self._next_question = now + REQUEST_INTERVAL_TICKS
-            self._ask(_asked(live))
+            self._ask(_asked(live), now)
 
     def hear(self, sender: Contact, text: str) -> None:
         with contextlib.suppress(ValueError):  # the sender is faulty
@@ -60,5 +60,5 @@ def _asked(live: Sequence[Contact]) -> list[Contact]:
 
 
 def _covers(held: list[int], wanted: list[int]) -> bool:
-    """Lists of different lengths are from different rosters."""
+    """Whether each slice is new enough. Lists of other lengths are from other shard maps."""
     return len(held) == len(wanted) and all(map(operator.ge, held, wanted))

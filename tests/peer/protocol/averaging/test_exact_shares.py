@@ -38,7 +38,7 @@ def test_the_same_with_hubs_that_elevator_elects(seed, algorithm):
 @pytest.mark.parametrize("options", [None, {"learner": {"local_steps": 20}}, elevator("heal")])
 def test_a_peer_that_is_ten_times_slower_or_pauses_or_has_a_slow_link_keeps_its_share(options):
     team = team_of([0.1, 0.1, 0.1, 1.0], options)
-    team.posts[1].bytes_in_s = 5000
+    team.transports[1].bytes_in_s = 5000
     team.step_s[2] = None
     team.run(6)
     team.step_s[2] = 0.1
@@ -117,7 +117,7 @@ def test_after_a_partition_the_steps_of_both_sides_have_about_their_share(count,
 def test_in_the_end_each_step_has_moved_the_model_as_far_as_in_torch(outer):
     options = {"outer": outer, "outer_rate": 0.7, "outer_momentum": 0.5}
     team = team_of([0.1, 0.1, 0.13, 1.0], {"rule": options, "learner": {"local_steps": 5}})
-    team.posts[1].delay_s = 0.08
+    team.transports[1].delay_s = 0.08
     team.run(25)
     team.close_all()
     weight = torch.nn.Parameter(torch.zeros(1))

@@ -8,7 +8,7 @@ import pytest
 from marked_teams import MarkedTeam, random_life
 from peer_network import Network, ticks
 
-from healmpi.peer.protocol import messages
+from healmpi.peer.protocol import messages, serializer
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership import download
 
@@ -34,16 +34,16 @@ class Drifting(Network):
         self.models[number] += np.roll(self._noise, number)
 
     def limit(self, bytes_in_s):
-        for transport in self.posts.values():
+        for transport in self.transports.values():
             transport.bytes_in_s = bytes_in_s
 
     def measure(self, rounds):
         """The seconds of a round, and the models that the busiest peer sends in it."""
         self._await_round(self.members[0].runner.round + 1)
         begun = self.now
-        before = {number: transport.bytes_sent for number, transport in self.posts.items()}
+        before = {number: transport.bytes_sent for number, transport in self.transports.items()}
         self._await_round(self.members[0].runner.round + rounds)
-        sent = max(self.posts[number].bytes_sent - before[number] for number in before)
+        sent = max(self.transports[number].bytes_sent - before[number] for number in before)
         return (self.now - begun) / ticks(rounds), sent / rounds / MODEL_BYTES
 
     def _await_round(self, number):
@@ -91,7 +91,7 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
     for _ in range(400):
         team.run(0.3)
         waiting += [
-            (transport._free_at - team.now) / ticks(20) for transport in team.posts.values()
+            (transport._free_at - team.now) / ticks(20) for transport in team.transports.values()
         ]
     assert 0.1 < max(waiting) < 0.75  # in models
 
@@ -117,12 +117,12 @@ def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
     team.run(1)
     team.add(1, [0], step_s=None)
     team.run(4)
-    team.posts[0].bytes_in_s = 40_000 / 16
-    team.posts[1].delay_s = 1.5
+    team.transports[0].bytes_in_s = 40_000 / 16
+    team.transports[1].delay_s = 1.5
     waiting = []
     for _ in range(60):
         team.run(1)
-        waiting.append((team.posts[0]._free_at - team.now) / ticks(16))
+        waiting.append((team.transports[0]._free_at - team.now) / ticks(16))
     assert 0.5 < max(waiting) < 7  # in models; a request in each cycle would make it 17
 
 
@@ -184,7 +184,7 @@ def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
     team.limit(MODEL_BYTES)
     usual, _ = team.measure(3)
     team.add(2, [0], start=np.nan)
-    team.posts[2].delay_s = 0.3  # 16 of 320 pieces in each round trip
+    team.transports[2].delay_s = 0.3  # 16 of 320 pieces in each round trip
     while_fetching, _ = team.measure(4)
     assert 0 < team.members[2].shared.pieces < 320
     assert while_fetching < 1.25 * usual
@@ -198,13 +198,13 @@ def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypa
     team.add(0, start=7, step_s=None)
     team.run(1)
     team.add(1, [0], step_s=None)
-    team.posts[1].may_found = True
-    team.posts[0].bytes_in_s = 20_000
+    team.transports[1].may_found = True
+    team.transports[0].bytes_in_s = 20_000
     team.until(lambda: team.members[1].shared.pieces, "a piece has come")
     team.loss = 1  # but the connection lasts
     team.run(8)
     team.loss = 0
-    team.until(lambda: team.loops[1]._team, "it is in a team", 600)
+    team.until(lambda: team.loops[1].is_in_team, "it is in a team", 600)
     assert (team.models[1] == 7).all()
 
 
@@ -216,16 +216,17 @@ def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_die
     senders = []
 
     def note(data):
-        letter = messages.decode(data)
-        senders.extend([int(letter.sender)] * (letter.says == messages.WELCOME))
+        header, body = serializer.deserialize(data)
+        if isinstance(body, messages.Piece):
+            senders.append(int(header.sender))
         return data
 
     team.alter = note
     team.loss = 0.05
     team.add(3, [0, 1], step_s=None, start=np.nan)
-    team.posts[3].delay_s = 0.1
+    team.transports[3].delay_s = 0.1
     team.until(lambda: team.members[3].shared.pieces > 200, "most pieces have come")
     team.kill(senders[-1])
-    team.until(lambda: team.loops[3]._team, "it has joined")
+    team.until(lambda: team.loops[3].is_in_team, "it has joined")
     assert len(senders) < 1.2 * 320 and len({*senders}) == 2
     assert np.array_equal(team.models[3], np.concatenate(team.members[2].runner.common))

@@ -9,7 +9,7 @@ from marked_teams import MarkedTeam
 from peer_network import Network
 
 from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
-from healmpi.peer.protocol import messages
+from healmpi.peer.protocol import wire_format
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("codec", ["bf16", "int8"])]
 
@@ -33,10 +33,10 @@ def bytes_in_average(codec: str) -> float:
     for number in range(PEERS):
         team.add(number, [0][:number])
     team.run(4)
-    before = sum(transport.bytes_sent for transport in team.posts.values())
+    before = sum(transport.bytes_sent for transport in team.transports.values())
     first_round = team.members[0].runner.round
     team.run(4)
-    sent = sum(transport.bytes_sent for transport in team.posts.values()) - before
+    sent = sum(transport.bytes_sent for transport in team.transports.values()) - before
     return sent / (team.members[0].runner.round - first_round)
 
 
@@ -92,9 +92,9 @@ def test_peers_outlive_faulty_packed_slices_and_end_with_the_same_bits(codec):
     damaged = []
 
     def damage(data: bytes) -> bytes:
-        letter = messages.decode(data)
-        message = letter.message
-        if letter.says != messages.NODE or rng.random() > 0.2:
+        frame = wire_format.decode(data)
+        message = frame.message
+        if frame.code != wire_format.Code.ROUND or rng.random() > 0.2:
             return data
         if team._plan.kinds[message.kind] not in (SLICE, GLOBAL_SLICE):
             return data
@@ -104,7 +104,7 @@ def test_peers_outlive_faulty_packed_slices_and_end_with_the_same_bits(codec):
         words[place] = rng.choice((0, 1, 2**31, 2**32 - 1))
         payload = words[: rng.choice((1, 2, len(words) - 1, len(words)))].view(np.float32)
         damaged.append(message.kind)
-        return messages.encode(letter._replace(message=message._replace(payload=payload)))
+        return wire_format.encode(frame._replace(message=message._replace(payload=payload)))
 
     team.alter = damage
     team.run(10)

@@ -47,11 +47,11 @@ def test_peers_that_began_apart_keep_the_rounds_that_the_user_has_set(options, s
 
 def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     team = settled()
-    for transport in team.posts.values():
+    for transport in team.transports.values():
         transport.bytes_in_s = 2000  # a model takes 0.6 s, and a round at least 0.8 s
     team.run(5)
     assert 6 < steps_in_round(team) < 30
-    assert all(transport._free_at < team.now + ticks(3) for transport in team.posts.values())
+    assert all(transport._free_at < team.now + ticks(3) for transport in team.transports.values())
 
 
 @pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.625), (0.01, 0.125)])
@@ -76,7 +76,7 @@ def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause
 @pytest.mark.parametrize(("bytes_in_s", "kept"), [(1e9, 1), (1000, 0.65)])
 def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, kept):
     team = settled({"learner": {"local_steps": 40}})
-    for transport in team.posts.values():
+    for transport in team.transports.values():
         transport.bytes_in_s = bytes_in_s
     team.run(20)
     team.models[1][-1] += 1

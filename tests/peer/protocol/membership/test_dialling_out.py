@@ -105,7 +105,7 @@ def test_after_random_deaths_of_hubs_and_peers_the_team_is_exact_again(seed):
     saved = {}
     for _ in range(8):
         number = rng.choice((*HUBS, *HUBS, 1, 2))
-        if number in team.posts:
+        if number in team.transports:
             if number in team.members and team.members[number].runner:
                 saved[number] = rng.choice((None, team.saved(number)))
             team.kill(number)
@@ -114,7 +114,7 @@ def test_after_random_deaths_of_hubs_and_peers_the_team_is_exact_again(seed):
         else:
             team.add(number, HUBS, 0.2, listens=False, saved=saved.get(number))
         team.run(rng.choice((0, 0.3, 2, 9)))
-    if 20 not in team.posts:
+    if 20 not in team.transports:
         team.add_hub(20, [21], saved.get(20))
     team.run(15)
     calm_s = team.now / 1e6

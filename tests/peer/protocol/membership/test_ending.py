@@ -22,7 +22,7 @@ def team_of(count, options=None):
 @pytest.mark.parametrize("view_size", [0, 2])
 def test_on_a_slow_link_peers_that_finish_within_linger_get_the_steps_of_all(view_size):
     team = team_of(5, {"topology": {"view_size": view_size}})
-    for transport in team.posts.values():
+    for transport in team.transports.values():
         transport.bytes_in_s = 2000  # a model takes 8 s
     team.run(10)
     for number in range(5):
@@ -103,8 +103,7 @@ def test_a_peer_that_leaves_right_after_a_welcome_does_not_count_as_lost(caplog)
     while team.members[1].runner is None:
         team.run(0.0001)
     assert not team.members[0].peer_table.live()
-    team.members[0]._say_goodbye()
-    team._remove(0)
+    team.stop(0)
     team.run(8)
     assert "the peer at 0 has left" in caplog.text and "is lost" not in caplog.text
 

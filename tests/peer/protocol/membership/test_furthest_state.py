@@ -80,7 +80,7 @@ def test_a_newcomer_follows_a_hub_that_begins_a_new_team_during_its_download(cap
     team.close_all()
     team.run(4.7)
     team.add(0, [20], listens=False, saved=saved)
-    team.posts[0].delay_s = 0.15
+    team.transports[0].delay_s = 0.15
     team.run(6)
     assert team.members[0].shared.steps and not caplog.text
 

@@ -31,5 +31,5 @@ def test_with_a_view_of_4_most_of_16_peers_connect_only_to_some():
     network = team_of(16, view_size=4)
     network.run(12)
     clients = [one for one, member in network.members.items() if not member.runner.is_hub]
-    connections = [len(network.posts[one].connections) for one in clients]
+    connections = [len(network.transports[one].connections) for one in clients]
     assert len(clients) >= 8 and statistics.mean(connections) < 12

@@ -1,0 +1,83 @@
+"""All that the protocol needs of the world. peer/member_thread.py or the simulation passes it in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.transport.connection_state import State
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from healmpi.peer.checkpoint.writer import CheckpointWriter
+    from healmpi.peer.event_log import EventLog
+
+SMALL = 0
+LARGE = 1
+"""The lanes of a transport. Small messages must not wait behind models."""
+
+
+def is_reachable(address: str) -> bool:
+    """Whether a member accepts connections. One that only dials out has a name with "~"."""
+    return "~" not in address
+
+
+class Transport(Protocol):
+    """Carries bytes between members, in order within a lane. No method waits.
+
+    - address: that of this member. Addresses are texts, whatever carries the bytes
+    - seeds: the members to call first, without this one. `changes` and `rename` may change them
+    - has_join: whether there are seeds, or may be once their names are resolved
+    """
+
+    address: str
+    seeds: list[str]
+    has_join: bool
+
+    @property
+    def may_found(self) -> bool:
+        """Whether this member founds a team if no seed answers."""
+
+    @property
+    def unknown(self) -> Sequence[str]:
+        """The seeds whose host names have not been resolved so far."""
+
+    def id_of(self, address: str) -> int | None:
+        """The id of the member at an address; None if the text is no address."""
+
+    def send(self, address: str, data: Any, lane: int) -> None:
+        """Queue bytes, or a tuple of buffers that arrive joined. They must not change."""
+
+    def receive(self) -> Any | None:
+        """The next bytes that have arrived, if any."""
+
+    def changes(self) -> Iterable[tuple[str, State]]:
+        """What has happened to connections since the last call, with their addresses."""
+
+    def forget(self, address: str) -> None:
+        """Close a connection, and drop what waits for it. `send` opens a new one."""
+
+    def rename(self, seed: str, address: str) -> None:
+        """Note that the member that was called as a seed advertises another address."""
+
+    def finish(self) -> bool:
+        """Note that the loop has ended. Returns whether no peer is known to be still training."""
+
+
+class Environment(NamedTuple):
+    """The surroundings of one member. The present time is an argument of `Member.tick`.
+
+    - shared: its link to the training loop
+    - wall_ticks: returns the time of day, which becomes the id of a new team
+    - cpu_ticks: returns the processor time of the member, given the bytes that it has moved
+    """
+
+    transport: Transport
+    shared: SharedState
+    rng: Random
+    wall_ticks: Callable[[], int]
+    cpu_ticks: Callable[[int], int]
+    writer: CheckpointWriter | None = None
+    event_log: EventLog | None = None

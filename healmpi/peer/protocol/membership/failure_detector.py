@@ -1,0 +1,97 @@
+"""Decides which other members are live, and logs each arrival, departure and loss.
+
+A member is live from its first message until it says goodbye or the connection to it ends. Over TCP
+that is after about 3 s plus three round trips without heartbeats. The transport's own thread sends
+these, so a busy loop keeps its connections, and a frozen process loses them.
+
+Connections that are not used are closed, which is no failure. So a member watches only its view,
+its hubs and its clients. One that only dials out is forgotten once it is not connected.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from healmpi.peer.protocol.environment import Transport
+from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
+from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, HelloReply, RoundMessage
+from healmpi.transport.connection_state import State
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+class FailureDetector:
+    """Keeps `is_live` and the other signs of life in a peer table up to date. Times are ticks.
+
+    - lost: address -> when a peer was lost that had not finished
+    """
+
+    def __init__(self, transport: Transport, peer_table: PeerTable):
+        self._transport = transport
+        self._peer_table = peer_table
+        self._announced: set[str] = set()  # the addresses whose arrival is in the log
+        self.lost: dict[str, int] = {}
+
+    def hear(self, envelope: Envelope, sender: Contact, now: int) -> None:
+        """Take a message from a member of the same team as a sign of life."""
+        header, body = envelope
+        was_live = sender.is_live
+        sender.is_live = True
+        sender.has_left = isinstance(body, Goodbye)
+        sender.seen_at = now
+        sender.work = header.work
+        match body:
+            case RoundMessage():
+                sender.lag = body.lag
+            case Hello():
+                sender.final_digests = body.final_digests
+            case HelloReply() if was_live:  # the first one has waited for the connection
+                sender.round_trip = max(0, min(CONNECT_TIMEOUT_TICKS, now - body.sent_at))
+            case Goodbye():
+                self._peer_table.disconnect(sender)
+                self.lost.pop(sender.address, None)  # it can come after the connection's end
+                self._announce_departure(sender, "has left")
+
+    def review(self, now: int) -> None:
+        """Close the connections that have ended, have not come up, or are not needed."""
+        table = self._peer_table
+        for address, state in [*self._transport.changes()]:
+            contact = table.add(address, now)
+            if contact is not None and contact.opened_at is not None:
+                contact.state = state
+                if state is not State.UP:
+                    self._close(contact, now)
+        table.renew_seeds(now)
+        for contact in table:
+            self._check_deadlines(contact, now)
+        table.remove_oldest()
+
+    def announce_arrivals(self) -> None:
+        live = [contact.address for contact in self._peer_table.live()]
+        for address in sorted({*live} - self._announced):
+            self._announced.add(address)
+            self.lost.pop(address, None)
+            LOG.info("the peer at %s has arrived; this one knows %d", address, len(live))
+
+    def _check_deadlines(self, contact: Contact, now: int) -> None:
+        if contact.opened_at is not None:
+            is_overdue = now > contact.opened_at + CONNECT_TIMEOUT_TICKS
+            if now > contact.needed_until or (is_overdue and contact.state is not State.UP):
+                self._close(contact, now)
+        elif now >= contact.seen_at + CONNECT_TIMEOUT_TICKS:
+            contact.is_live = False
+            if not contact.is_reachable:
+                self._peer_table.remove(contact)
+
+    def _close(self, contact: Contact, now: int) -> None:
+        has_failed = contact.is_live and contact.state is not State.UP
+        self._peer_table.disconnect(contact)
+        if has_failed and contact.address in self._announced:
+            self._announce_departure(contact, "is lost")
+            if not contact.has_finished:
+                self.lost[contact.address] = now
+
+    def _announce_departure(self, contact: Contact, how: str) -> None:
+        if contact.address in self._announced:
+            self._announced.remove(contact.address)
+            LOG.info("the peer at %s %s", contact.address, how)

@@ -1,0 +1,193 @@
+"""One member's copy of its team's state: the model, the count of steps, and the training's history."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from healmpi.peer import options
+from healmpi.peer.protocol.averaging.exact import ExactRunner
+from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
+from healmpi.peer.protocol.environment import Environment
+from healmpi.peer.protocol.membership.progress_table import AgedRow
+from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
+from healmpi.peer.protocol.messages import Header
+from healmpi.peer.protocol.model_info import ModelInfo
+from healmpi.peer.protocol.shared_state import Update
+from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training
+
+INCARNATION_BITS = 40
+"""Of the random number that tells a member's progress from all others', and from its earlier one."""
+
+
+class Entry(NamedTuple):
+    """A team that a member enters, with its state.
+
+    - rows: of the progress table whose total is that of the snapshot
+    - through: the member that has sent the last piece; None: this one founds the team
+    - addresses: the members to greet first
+    - age, cycle: those of the team (messages.py:Header)
+    """
+
+    team: int
+    snapshot: Snapshot
+    rows: list[AgedRow]
+    through: str | None
+    addresses: list[str]
+    age: int = 0
+    cycle: int = 0
+
+
+class Replica:
+    """The state that a member has, before its first team and in each one. Times are ticks.
+
+    - start: the state with which it would found a team; None once it is in one
+    - team: the id of that team, or 0
+    - epoch: how many teams it has entered
+    - runner: averages the model, and holds it; None until it is in a team
+    - folder: the checkpoint from which it has its training, if any
+    - updates: how many of the loop's updates have had steps that count
+    """
+
+    def __init__(
+        self,
+        model: ModelInfo,
+        start: Snapshot | None,
+        context: RunnerContext,
+        environment: Environment,
+    ):
+        self.model = model
+        self._context = context
+        self._new_runner = _runner_class(context.plan)
+        self._address = environment.transport.address
+        self._shared = environment.shared
+        self.schema_hash = options.schema_hash_of(model.schema.description)
+        self.start = start
+        self.team = 0
+        self.epoch = 0
+        self.entered_at = 0
+        self._founded_at = 0
+        self.runner: Runner | None = None
+        total = start.progress if start else 0
+        self.progress = ProgressTracker(
+            self._address, self._shared, epoch=0, incarnation=0, total=total, rows=[], now=0
+        )
+        self.origin = start.origin if start else ""
+        self.training = start.training if start else Training()
+        self.folder = start.folder if start else None
+        self.updates = 0
+        self._branch = 0  # on which the loop makes its steps (training_history.py)
+
+    def enter(self, entry: Entry, now: int) -> Runner:
+        """Replace the state by that of a team. Returns the new runner."""
+        snapshot = entry.snapshot
+        self._adopt(snapshot.training)
+        self.origin = snapshot.origin
+        self.start = None
+        self.team = entry.team
+        self._branch = entry.team
+        self._founded_at = now - entry.age
+        self.entered_at = now
+        self.epoch += 1
+        self._shared.carried = snapshot.carried
+        incarnation = self._context.random_bits(INCARNATION_BITS)
+        self.progress = ProgressTracker(
+            self._address, self._shared, self.epoch, incarnation, snapshot.progress, entry.rows, now
+        )
+        position = TeamPosition(
+            self.epoch, snapshot.fragments, snapshot.momentum, entry.cycle, snapshot.round
+        )
+        self.runner = self._new_runner(self._context, position, now)
+        return self.runner
+
+    def _adopt(self, training: Training) -> None:
+        if training.id == UNKNOWN and self.training.source == SAVED:
+            training = training.told(self.training.id, SAVED)
+        if training.id != self.training.id:
+            self.folder = None
+        self.training = training
+
+    def apply(self, update: Update, is_alone: bool, now: int) -> None:
+        """Give an update of the loop to the runner, and count it, unless it is for an earlier team."""
+        if self.runner is None or update.team != self.epoch:
+            return
+        self.runner.trained(update, now)
+        branch = self.team ^ (self._context.node + 1) if is_alone else self.team
+        if update.steps and branch != self._branch:
+            self.renew_history()
+            self._branch = branch
+        self.progress.submitted(update)
+        if update.steps and self.progress.has_learnt:
+            self.updates += 1
+
+    def renew_history(self) -> None:
+        """Add the steps so far to the training's history."""
+        if self.runner is not None:
+            self.training = self.training.advanced(self._branch, self.progress.total)
+
+    def header(self, now: int, has_finished: bool) -> Header:
+        if (runner := self.runner) is None:
+            return Header(self._address, self.schema_hash, has_finished=has_finished)
+        return Header(
+            self._address,
+            self.schema_hash,
+            team=self.team,
+            age=now - self._founded_at,
+            round=runner.round,
+            cycle=runner.cycle,
+            work=runner.work(now),
+            has_finished=has_finished,
+            progress=self.progress.total,
+            speed=self.progress.speed,
+            training=self.training.id,
+            source=self.training.source,
+        )
+
+    def with_start(self, header: Header) -> Header:
+        """The header with the fields that a member without a team does not send."""
+        if self.start is None:
+            return header
+        return header._replace(
+            progress=self.start.progress, training=self.training.id, source=self.training.source
+        )
+
+    def carried(self) -> bytes:
+        """The team's carried state. The loop's model has another until it has loaded this team's."""
+        taken = self._shared.taken
+        is_loaded = bool(taken) and taken[0].team == self.epoch
+        if is_loaded or not self._shared.carried:
+            return self.model.carried()
+        return self._shared.carried
+
+    def version(self) -> tuple[int, ...] | None:
+        """A value that changes with the state; None while there is nothing to save."""
+        if (runner := self.runner) is None or not self.progress.total:
+            return None
+        return self.epoch, self.progress.total, self.updates, runner.round, runner.heard_at
+
+    def snapshot(self, is_last: bool = False) -> Snapshot:
+        """The present state. The last one also has the member's steps that are still under way."""
+        runner = self.runner
+        assert runner is not None
+        self.renew_history()
+        return Snapshot(
+            schema=self.model.schema,
+            progress=self.progress.total,
+            round=runner.round,
+            fragments=runner.last_values() if is_last else [*runner.common],
+            momentum=[fragment.copy() for fragment in runner.momentum],
+            carried=self.carried(),
+            digests=self.model.frozen_digests(),
+            origin=self.origin,
+            training=self.training.told(self.team, SAVED),
+        )
+
+
+def _runner_class(plan: options.Plan) -> Callable[[RunnerContext, TeamPosition, int], Runner]:
+    if plan.exact:
+        return ExactRunner
+    # Only this runner needs the hub groups of healmpi/transport.
+    from healmpi.peer.protocol.averaging.by_rule import RuleRunner
+
+    return RuleRunner

@@ -1,0 +1,46 @@
+"""What the protocol may ask about the user's model, which it never touches itself."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from healmpi.peer import options
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.schema import Schema
+from healmpi.transport.clock import TICKS_IN_S
+
+FOUND_AFTER_TICKS = 2 * TICKS_IN_S
+"""How long a member that may found a team waits for an answer of its seeds."""
+
+
+class ModelInfo(NamedTuple):
+    """Describes a member's own model.
+
+    - has_momentum: whether an outer momentum goes with the model
+    - is_counted: whether the user or a checkpoint has said how many steps the model has had
+    - found_after: the ticks after which a trained model founds a team, although `join` forbids it
+    - room_bytes: the largest carried state (snapshot.py) that fits into memory
+    - frozen_digests: returns the digests of the frozen parameters, by name
+    - carried, carried_digests: return the carried state, and the digests of its tensors
+    """
+
+    layout: Layout
+    schema: Schema
+    has_momentum: bool
+    is_counted: bool = True
+    found_after: int = FOUND_AFTER_TICKS
+    room_bytes: float = math.inf
+    frozen_digests: Callable[[], Mapping[str, str]] = dict
+    carried: Callable[[], bytes] = bytes
+    carried_digests: Callable[[], Mapping[str, str]] = dict
+
+
+def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
+    """What differs between frozen values, or ''. Those that a loop changes have no digest."""
+    names = [name for name in own if name in other]
+    ours = {name: own[name] for name in names}
+    theirs = {name: other[name] for name in names}
+    cure = "frozen values that are meant to differ belong in model.local"
+    return "" if ours == theirs else f"{options.differences(ours, theirs)}; {cure}"

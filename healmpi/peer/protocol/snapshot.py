@@ -1,0 +1,44 @@
+"""The state of a team, as a checkpoint holds it and a newcomer downloads it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.training_history import SAVED_WITH_OTHER_KEY, Training
+
+
+class Snapshot(NamedTuple):
+    """The state of a team at one moment.
+
+    - progress: the steps of all peers together
+    - fragments: the model, as float32 and cut as `schema.layout().fragments`; read-only if loaded
+    - momentum: that of the outer optimizer, cut likewise; empty without one
+    - carried: the *carried state*, which is never averaged, such as integer buffers (records.py)
+    - digests: those of the frozen parameters
+    - origin: the fingerprint of the team's first model (origin.py), or ''
+    - key: the fingerprint of the key with which it was saved, or ''
+    - folder: from which it was read
+    """
+
+    schema: Schema
+    progress: int
+    round: int
+    fragments: Sequence[np.ndarray]
+    momentum: Sequence[np.ndarray]
+    carried: bytes
+    digests: Mapping[str, str]
+    origin: str
+    training: Training = Training()
+    key: str = ""
+    folder: Path | None = None
+
+    def under_key(self, key: str) -> Snapshot:
+        """This saved state for a member whose key has that fingerprint. MPI ranks have no key."""
+        if not (key and self.key) or key == self.key:
+            return self
+        return self._replace(training=self.training._replace(source=SAVED_WITH_OTHER_KEY))

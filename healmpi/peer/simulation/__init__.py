@@ -1,0 +1,7 @@
+"""Runs a whole team in one thread, with a simulated clock and network. Minutes pass in seconds.
+
+The members and loops are the real ones. The same seed gives the same events and the same bits.
+
+network.py   the clock, the links and their faults
+team.py      peers and hubs on that network
+"""

@@ -1,0 +1,233 @@
+"""A simulated clock and network, with limited links, broken connections, freezes and partitions.
+
+Addresses are numbers, so nothing reaches a real network. "~" follows those of members that only dial
+out. Messages without a vector take no bandwidth.
+"""
+
+from __future__ import annotations
+
+import collections
+import heapq
+import itertools
+import math
+import random
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from healmpi.peer.protocol.environment import LARGE
+from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
+from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.connection_state import State
+
+
+def ticks(seconds: float) -> int:
+    return round(seconds * TICKS_IN_S)
+
+
+class SimulatedNetwork:
+    """A queue of timed events, and the faults between transports. Change the attributes at will.
+
+    - now: the time in ticks
+    - transports: of the processes that exist, by number
+    - apart: the numbers that a partition cuts off from the others
+    - frozen: those whose process stands still
+    - loss: the share of the messages that vanish
+    - alter: what becomes of bytes on their way
+    """
+
+    def __init__(self, seed: int = 0):
+        self.rng = random.Random(seed)
+        self.now = 0
+        self.transports: dict[int, SimulatedTransport] = {}
+        self.apart: set[int] = set()
+        self.frozen: set[int] = set()
+        self.loss = 0.0
+        self.alter: Callable[[bytes], bytes] = lambda data: data
+        self._events: list[tuple[int, int, Callable[..., object], tuple[object, ...]]] = []
+        self._order = itertools.count()
+
+    def at(self, tick: int, event: Callable[..., object], *arguments: object) -> None:
+        """Call a function at that time. Events of one tick keep their order."""
+        heapq.heappush(self._events, (tick, next(self._order), event, arguments))
+
+    def run(self, seconds: float) -> None:
+        end = self.now + ticks(seconds)
+        while self._events and self._events[0][0] <= end:
+            self.now, _, event, arguments = heapq.heappop(self._events)
+            event(*arguments)
+        self.now = end
+
+    def wall_ticks(self) -> int:
+        """A time of day that is never the same twice."""
+        return self.now + next(self._order)
+
+    def break_connection(self, first: int, second: int) -> None:
+        """Reset the connections between two processes. Both notice, and may connect again."""
+        self.transports[first].reset(second)
+        self.transports[second].reset(first)
+
+
+class _Packet(NamedTuple):
+    """A message under way.
+
+    - upload_ticks: how long the sender's link has needed for it
+    - resets: of its connection, when it was sent
+    """
+
+    receiver: SimulatedTransport
+    data: bytes
+    lane: int
+    upload_ticks: int
+    resets: int
+
+
+class SimulatedTransport:
+    """One process's transport (protocol/environment.py). Bytes wait until they can be sent.
+
+    - wake: is called when bytes arrive
+    - delay_s: the mean latency that it adds to all that it sends or receives
+    - bytes_in_s, download_bytes_in_s: the bandwidths of its uplink and its downlink
+    - bytes_sent: in messages with a vector
+    - connections: by the number of the other end, the bytes and lanes that wait
+    - is_killed: what it has sent and has not arrived is lost
+    """
+
+    unknown: Sequence[str] = ()
+
+    def __init__(
+        self,
+        network: SimulatedNetwork,
+        number: int,
+        seeds: Sequence[int] = (),
+        listens: bool = True,
+        wake: Callable[[], None] = lambda: None,
+    ):
+        network.transports[number] = self
+        self._network = network
+        self._number = number
+        self.listens = listens
+        self.wake = wake
+        self.address = str(number) if listens else f"{number}~"
+        self.seeds = [*map(str, seeds)]
+        self.has_join = bool(seeds)
+        self.may_found = not seeds
+        self.is_killed = False
+        self.delay_s = 0.001
+        self.bytes_in_s = 1e9
+        self.download_bytes_in_s = math.inf
+        self.bytes_sent = 0
+        self.connections: dict[int, list[tuple[bytes, int]]] = {}
+        self._arrived = collections.deque[bytes]()
+        self._addresses: dict[int, str] = {}
+        self._heard_at: dict[int, int] = {}  # when a connection that is up has last worked
+        self._last_arrivals: dict[tuple[int, int], int] = {}  # by target and lane
+        self._resets = collections.Counter[int]()
+        self._unreported_resets: set[int] = set()
+        self._free_at = 0  # when the uplink has sent its queue
+        self._downlink_free_at = 0
+
+    # The interface of a transport.
+
+    def id_of(self, address: str) -> int | None:
+        digits = address.removesuffix("~")
+        return int(digits) if digits.isdecimal() else None
+
+    def send(self, address: str, data: Any, lane: int) -> None:
+        joined = data if type(data) is bytes else b"".join(data)
+        if lane == LARGE:
+            self.bytes_sent += len(joined)
+        target = self.id_of(address)
+        assert target is not None
+        self._addresses[target] = address
+        waiting = self.connections.setdefault(target, [])
+        if joined:
+            waiting.append((self._network.alter(joined), lane))
+            if self._reaches(target):
+                self._upload(target)
+
+    def receive(self) -> bytes | None:
+        return self._arrived.popleft() if self._arrived else None
+
+    def changes(self) -> Iterator[tuple[str, State]]:
+        now = self._network.now
+        for target in [*self.connections]:
+            if target in self._unreported_resets:
+                self._unreported_resets.remove(target)
+                yield self._addresses[target], State.LOST
+            if self._reaches(target):
+                is_new = target not in self._heard_at
+                self._heard_at[target] = now
+                self._upload(target)
+                if is_new:
+                    yield self._addresses[target], State.UP
+            elif now > self._heard_at.get(target, now) + ticks(HEARTBEAT_TIMEOUT_S):
+                del self._heard_at[target]
+                yield self._addresses[target], State.LOST
+
+    def forget(self, address: str) -> None:
+        if (target := self.id_of(address)) is not None:
+            self.connections.pop(target, None)
+            self._heard_at.pop(target, None)
+            self._unreported_resets.discard(target)
+
+    def rename(self, seed: str, address: str) -> None:
+        """Do nothing, since a process has only one number."""
+
+    def finish(self) -> bool:
+        return True
+
+    # The links.
+
+    def reset(self, target: int) -> None:
+        """Lose all that is under way to another process, and the connection to it."""
+        self._resets[target] += 1
+        if target in self.connections:
+            self._heard_at.pop(target, None)
+            self._unreported_resets.add(target)
+
+    def _reaches(self, target: int) -> bool:
+        network = self._network
+        is_on_this_side = (target in network.apart) == (self._number in network.apart)
+        if target not in network.transports or target in network.frozen or not is_on_this_side:
+            return False
+        other = network.transports[target]
+        return other.listens or (self.listens and self._number in other.connections)
+
+    def _upload(self, target: int) -> None:
+        network = self._network
+        receiver = network.transports[target]
+        for data, lane in self.connections[target]:
+            leaves_at = network.now
+            upload_ticks = 0
+            if lane == LARGE:
+                upload_ticks = ticks(len(data) / self.bytes_in_s)
+                leaves_at = max(leaves_at, self._free_at) + upload_ticks
+                self._free_at = leaves_at
+            latency = ticks((self.delay_s + receiver.delay_s) * network.rng.uniform(0.5, 1.5))
+            arrives_at = max(leaves_at + latency, self._last_arrivals.get((target, lane), 0))
+            self._last_arrivals[target, lane] = arrives_at
+            if network.rng.random() >= network.loss:
+                packet = _Packet(receiver, data, lane, upload_ticks, self._resets[target])
+                network.at(arrives_at, self._download, packet)
+        self.connections[target].clear()
+
+    def _download(self, packet: _Packet) -> None:
+        """Queue a packet on its receiver's link, which can begin while the sender still sends."""
+        now = self._network.now
+        receiver = packet.receiver
+        is_limited = receiver.download_bytes_in_s < math.inf or receiver._downlink_free_at >= now
+        if packet.lane == LARGE and is_limited and not self._is_lost(packet):
+            begins_at = max(now - packet.upload_ticks, receiver._downlink_free_at)
+            duration = ticks(len(packet.data) / receiver.download_bytes_in_s)
+            receiver._downlink_free_at = max(now, begins_at + duration)
+            self._network.at(receiver._downlink_free_at, self._deliver, packet)
+        else:
+            self._deliver(packet)
+
+    def _deliver(self, packet: _Packet) -> None:
+        if not self._is_lost(packet):
+            packet.receiver._arrived.append(packet.data)
+            packet.receiver.wake()
+
+    def _is_lost(self, packet: _Packet) -> bool:
+        return self.is_killed or packet.resets != self._resets[packet.receiver._number]

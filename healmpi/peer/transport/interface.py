@@ -1,0 +1,20 @@
+"""What the background thread needs of a transport, beyond what the protocol needs."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from healmpi.peer.protocol.environment import Transport
+
+
+class BlockingTransport(Transport, Protocol):
+    """A transport on which a thread can sleep."""
+
+    def wait(self, seconds: float) -> None:
+        """Sleep until bytes arrive or `wake` is called, but at most so long."""
+
+    def wake(self) -> None:
+        """End the present or the next `wait`. Any thread may call this."""
+
+    def close(self) -> None:
+        """Send what is queued, within a deadline, and close all connections."""
