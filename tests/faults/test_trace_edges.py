@@ -1,0 +1,92 @@
+"""Traces of failures at the edges of their formats and windows."""
+
+import math
+import random
+
+import pytest
+
+from healmpi.faults import outages, trace_files
+from healmpi.faults.plan import FaultEvent, Plan, Surroundings
+
+HEAD = "node,start,end\n"
+
+
+@pytest.fixture
+def path(tmp_path):
+    return tmp_path / "trace.csv"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (HEAD + "a,1,2\na,2,9\na,3,4\nb,5,5\n", [(1, 9, "a"), (5, 5, "b")]),
+        (HEAD + "a,1,NaT\nb,1,None\nc,1,inf\n", [(1, math.inf, name) for name in "abc"]),
+        (HEAD + "a,1,1e18\n#note,,\n# b,1,2\n", [(1, 1e18, "a")]),
+        (HEAD + "a,2024/03/01 06:00+06:00,2024/03/01 12:00Z\n", [(0, 0.5, "a")]),
+        ("up,down,server\n2,1,a\n", [(1, 2, "a")]),
+        ("until,begin,hostname\n2,1,a\n", [(1, 2, "a")]),
+        ("start,machine,end\n1,add,2\n", [(1, 2, "add")]),
+        ("a,-1,\nb,2,3\n", [(-1, math.inf, "a"), (2, 3, "b")]),
+        ("3,add,a\n5,add,b\n", [(3, 5, "place 1")]),
+    ],
+)
+def test_unusual_tables_are_read(path, text, expected):
+    path.write_text(text)
+    assert [*trace_files.read(path)] == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "sentence"),
+    [
+        (HEAD + "a,1,2e18\n", "'2e18' is not a time"),
+        (HEAD + "a,<1,<2\n", "'<1' is not a time"),
+        (HEAD + "a,2024-03-01,2024-03-02 12:00Z\n", "has another unit"),
+        (HEAD + "a,1,2\nSum,1,2\n", "'Sum' is not the name of a machine"),
+        ("node,host,start,end\na,b,1,2\n", "once each, but line 1 is 'node, host, start, end'"),
+        ("node,from to\na,1\n", "once each"),
+        ("a,1,2,3\n", "once each"),
+        ("a,1\nb,2\n", "once each"),
+        ("[3]", "event 1 needs a text or number as its node_id"),
+    ],
+)
+def test_doubtful_tables_are_refused(path, text, sentence):
+    path.write_text(text)
+    with pytest.raises(ValueError, match=sentence):
+        trace_files.read(path)
+
+
+def test_a_folder_is_refused_with_the_names_of_the_included_traces(tmp_path):
+    with pytest.raises(ValueError, match=r"it is a folder; .* an included trace: bamboo-p3"):
+        trace_files.read(tmp_path)
+
+
+def test_the_included_trace_loses_four_machines_between_minutes_30_and_40(tmp_path):
+    entry = FaultEvent(kind="trace", file="bamboo-p3", window=(1.8e6, 2.4e6), until_s=10)
+    down, _ = outages.in_window(entry, tmp_path.joinpath)
+    assert len(down) == 4
+
+
+def test_a_window_includes_faults_at_both_ends_but_no_repair_at_its_start(path):
+    path.write_text(HEAD + "a,0,10\nb,5,12\nc,10,10\nd,20,25\ne,21,22\n")
+    entry = FaultEvent(kind="trace", file="x", window=(10, 20), at_s=100, until_s=200, machines=5)
+    down, _ = outages.in_window(entry, lambda _: path)
+    assert down == [(100, 120, "b"), (100, 100, "c"), (200, 250, "d")]
+
+
+@pytest.mark.parametrize(
+    ("total", "nodes", "are_ids"), [(0, 100, True), (0, 99, False), (2, 100, False)]
+)
+def test_machines_are_node_ids_if_all_fit_and_no_total_is_given(total, nodes, are_ids):
+    placed = outages.nodes_of(["7", "99"], total, nodes, random.Random(1))
+    assert (placed == {"7": 7, "99": 99}) == are_ids
+
+
+def test_a_resumed_plan_skips_earlier_faults_and_gives_the_same_answer_twice(path):
+    path.write_text(HEAD + "0,0,1\n1,2,4\n2,2,\n")
+    entry = FaultEvent(kind="trace", file=str(path), last_cycle=5, restart_from="ask")
+    plan = Plan([entry], seed=1, nodes=3)
+    for _ in range(2):
+        assert plan.due(3, Surroundings(range(3))) == [
+            (FaultEvent(cycle=3, nodes=(1,), restart_after=2, restart_from="ask"), [1]),
+            (FaultEvent(cycle=3, nodes=(2,)), [2]),
+        ]
