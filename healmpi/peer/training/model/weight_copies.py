@@ -6,7 +6,7 @@ precision. A Peer is not given the optimizer, so it infers these copies:
     the copies                         recognized by                   the change of a load
     in an optimizer's state            optimizer_state.py              is added to them
     masters that an optimizer trains   the model rounds from them      is added to them
-    masters that are trained by hand   a 16-bit model does so twice    is added to them
+    other masters of a 16-bit model    the same, in two steps          is added to them
     any others                         they undo the first load        is redone after each step
 
 That a step goes back to the values before a load proves nothing by itself: when two peers pull in

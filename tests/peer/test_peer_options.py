@@ -1,0 +1,103 @@
+"""The plan that follows from a peer's options (docs/peer.md), and how peers compare theirs."""
+
+import pytest
+
+from healmpi import UsageError
+from healmpi.peer import options
+from healmpi.peer.options import Cadence, described, differences
+
+HEAL = {"run": {"algorithm": "heal"}}
+GOSSIP = {"run": {"algorithm": "gossip"}}
+
+
+def plan(**table):
+    return options.plan_of(table, None)
+
+
+@pytest.mark.parametrize(
+    ("table", "cadence"),
+    [
+        ({}, Cadence(1, 0, is_fixed=False, pauses=True)),
+        ({"learner": {"local_steps": 7}}, Cadence(7, 0, is_fixed=False, pauses=False)),
+        ({"clock": {"period_s": 2.0}}, Cadence(1, 2_000_000, is_fixed=False, pauses=False)),
+        ({"rule": {"outer": "nesterov"}}, Cadence(20, 0, is_fixed=False, pauses=True)),
+        (GOSSIP, Cadence(20, 250_000, is_fixed=True, pauses=False)),
+    ],
+)
+def test_rounds_come_as_often_as_affordable_unless_options_say_otherwise(table, cadence):
+    assert plan(**table).cadence == cadence
+
+
+@pytest.mark.parametrize("name", ["heal-fast", "allreduce", "heal", "heal-diloco"])
+def test_exact_algorithms_differ_in_their_hubs_and_their_momentum(name, caplog):
+    exact = plan(run={"algorithm": name})
+    options.require_exact(exact, "here")
+    assert exact.has_fragments
+    assert exact.has_momentum == (name == "heal-diloco")
+    assert exact.exact.all_are_hubs == (name == "allreduce")
+    assert (exact.exact.elevator is not None) == (name in ("heal", "heal-diloco"))
+    assert exact.table == {"run": {"algorithm": name}}
+    assert described(exact)["run.algorithm"] == f'"{name}"'
+    assert caplog.text == ""
+
+
+def test_the_exact_round_takes_the_options_of_heal():
+    rule = {"codec": "int8", "weighting": "samples", "outer": "nesterov"}
+    rule |= {"outer_rate": 0.3, "outer_momentum": 0.6}
+    settings = plan(**HEAL, rule=rule).exact.settings
+    assert {name: getattr(settings, name) for name in rule} == rule
+
+
+@pytest.mark.parametrize(("name", "value"), [("fanout", 2), ("outer", "adam")])
+def test_an_option_of_the_published_round_selects_it_with_a_warning(name, value, caplog):
+    published = plan(**HEAL, rule={name: value})
+    assert not (published.has_fragments or published.has_momentum)
+    assert f"with rule.{name}, peers run HEAL's round as published" in caplog.text
+    with pytest.raises(UsageError, match="expected here one with an exact round"):
+        options.require_exact(published, "here")
+
+
+def test_an_option_that_needs_another_gets_a_warning(caplog):
+    plan(rule={"outer_momentum": 0.5})
+    assert "outer_momentum" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("table", "why"),
+    [
+        ({"learner": {"local_steps": 0}}, "at least 1"),
+        ({"clock": {"period_s": 0}}, "period_s"),
+        ({"learner": {"batch_size": 8}}, "your own loop has the data"),
+        ({"rule": {"codec": "topk"}}, "codec"),
+        (HEAL | {"rule": {"hubs_train": False}}, "expected true in a Peer"),
+        (HEAL | {"rule": {"fanout": 2, "weighting": "samples"}}, "averages exactly"),
+        ({"privacy": {"unit": "node", "epsilon": 1.0}}, "needs privacy.trainings"),
+        ({"privacy": {"unit": "node", "noise": 1.0, "randomness": "seed"}}, "from the system"),
+    ],
+)
+def test_what_a_peer_cannot_follow_is_refused(table, why):
+    with pytest.raises(UsageError, match=why):
+        plan(**table)
+
+
+def test_a_difference_in_an_option_is_named_and_changes_the_hash():
+    ours = described(plan())
+    theirs = described(plan(clock={"period_s": 1.5}))
+    assert differences(ours, theirs) == "clock.period_s is 0 here and 1.5 there"
+    assert options.schema_hash_of(ours) != options.schema_hash_of(theirs)
+    assert options.schema_hash_of({}) == "44136fa355b3678a"  # printf {} | sha256sum
+
+
+def test_five_differences_are_named_and_fit_for_a_terminal():
+    five = "; ".join(f"{name} is missing here and ? there" for name in "abcde")
+    assert differences({}, dict.fromkeys("abcde", "\n")) == five
+    assert differences({}, dict.fromkeys("abcdefg", "\n")) == five + "; and 2 more"
+    assert len(differences({}, {"a": "x" * 5000})) == 2000
+    assert "order" in differences({"a": "", "b": ""}, {"b": "", "a": ""})
+
+
+def test_an_earlier_description_keeps_its_options_and_gets_the_present_protocol():
+    saved = {options.PROTOCOL_NAME: "1", options.KINDS_NAME: "", "run.nodes": "9", "gone": "1"}
+    present = described(plan())
+    assert "another protocol" in differences(present, saved)
+    assert options.renewed(saved, plan()) == present | {"run.nodes": "9"}
