@@ -66,6 +66,7 @@ def server(listener: int) -> None:
     import importlib
     import pkgutil
 
+    gc.disable()  # imports leave little garbage
     kept = dict(os.environ)
     import healmpi
 
@@ -90,11 +91,11 @@ def server(listener: int) -> None:
     _prepare()
     assert len(os.listdir("/proc/self/task")) == 1, "only a process with one thread can be forked"
     set_here = {name: value for name, value in os.environ.items() if name not in kept}
-    gc.collect()
     gc.freeze()  # the forked processes share the memory of all objects
     os.write(1, b"ready")
     accepted = _accept(listener)
     if accepted is not None:
+        gc.enable()
         _run(*accepted, set_here)
 
 

@@ -117,6 +117,8 @@ HUGGING_FACE = (
 
 def start_forked(command: list[str | Path], cwd: Path, **environment: str) -> subprocess.Popen:
     """Start a command. Its Python processes are forked, unless a variable forbids it."""
+    # Open MPI does not know of the other tests. Its ranks would spin while their partner has no core.
+    environment = {"OMPI_MCA_mpi_yield_when_idle": "1"} | environment
     if forked and not any(name.startswith(READ_WHEN_LOADED) for name in environment):
         interpreters = [python(flavour) for flavour in PREFIXES]
         client = ["-I", "-S", SERVER, _server()]
