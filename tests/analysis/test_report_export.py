@@ -12,8 +12,6 @@ from analysis_sample import CYCLES, write, write_parts
 from healmpi_analysis.cli import main
 from healmpi_analysis.export import export
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_run_is_exported_with_one_row_per_cycle(tmp_path, capsys):
     write(tmp_path / "a.h5")

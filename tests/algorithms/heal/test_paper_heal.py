@@ -15,8 +15,6 @@ import numpy as np
 import pytest
 from simulate import Simulated, simulate
 
-pytestmark = pytest.mark.slow
-
 PUBLISHED = [
     "data.dataset=spambase", "model.name=logistic", "run.nodes=100", "elevator.hub_count=5", "topology.view_size=20", "rule.fanout=1",
     "learner.optimizer=sgd", "learner.learning_rate=0.1", "learner.batch_size=32", "results.views_every=0", "results.audit=off",
@@ -59,6 +57,7 @@ def updated(run: Simulated) -> np.ndarray:
     ).sum(axis=1)
 
 
+@pytest.mark.slow
 def test_the_published_run_reaches_85_percent_and_stays_near_90():
     """Published: 0.9001 after 1000 cycles, 0.85 in cycle 4."""
     finals = []
@@ -79,6 +78,7 @@ def test_the_published_run_reaches_85_percent_and_stays_near_90():
     assert mean(finals) == pytest.approx(0.90, abs=0.03)
 
 
+@pytest.mark.slow
 def test_the_published_weight_decay_makes_no_difference():
     """One version of the publication uses a weight decay of 0.01."""
     without, with_it = (float(fault_free(1, decay).accuracy()[-1]) for decay in (0.0, 0.01))
@@ -86,6 +86,7 @@ def test_the_published_weight_decay_makes_no_difference():
     assert with_it == pytest.approx(without, abs=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", CRASHES)
 def test_a_crash_costs_at_most_two_percent_of_the_accuracy(what):
     for seed in SEEDS:
@@ -110,6 +111,7 @@ def pause(run: Simulated) -> tuple[int, int]:
     return int(np.argmax(share >= 0.5)), int(np.flatnonzero(share < 1)[-1]) + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_learning_resumes_after_the_crash_of_all_hubs(seed):
     run = crashed(seed, "all hubs")
@@ -137,6 +139,7 @@ def test_learning_resumes_after_the_crash_of_all_hubs(seed):
     )
 
 
+@pytest.mark.slow
 def test_after_the_crash_of_all_hubs_aggregation_resumes_within_the_published_cycles():
     """Published: aggregation pauses for one or two cycles, and new hubs emerge within one or two.
 

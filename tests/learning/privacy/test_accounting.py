@@ -12,7 +12,6 @@ from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.settings import UsageError
 
 pytest.importorskip("opacus")
-pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(

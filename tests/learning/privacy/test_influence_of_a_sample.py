@@ -14,7 +14,7 @@ from torch.nn.functional import cross_entropy
 import healmpi
 
 layers = pytest.importorskip("opacus.layers")
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Full backward hook is firing")]
+pytestmark = pytest.mark.filterwarnings("ignore:Full backward hook is firing")
 
 CLIP_NORM = 0.05
 OPTIONS = FAINT | {"privacy.clip_norm": CLIP_NORM}
@@ -86,6 +86,7 @@ def sum_in_a_run(folder, model, x, y):
     return (weights_of(model) - weights_of(trained)) * len(y)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clipped_sum", [sum_in_a_run, sum_in_a_peer])
 @pytest.mark.parametrize("kind", KINDS)
 def test_one_more_sample_adds_its_own_clipped_gradient(kind, clipped_sum, tmp_path):
