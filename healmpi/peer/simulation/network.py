@@ -219,8 +219,8 @@ class SimulatedTransport:
         if packet.lane == LARGE and is_limited and not self._is_lost(packet):
             begins_at = max(now - packet.upload_ticks, receiver._downlink_free_at)
             duration = ticks(len(packet.data) / receiver.download_bytes_in_s)
-            receiver._downlink_free_at = max(now, begins_at + duration)
-            self._network.at(receiver._downlink_free_at, self._deliver, packet)
+            receiver._downlink_free_at = begins_at + duration
+            self._network.at(max(now, receiver._downlink_free_at), self._deliver, packet)
         else:
             self._deliver(packet)
 

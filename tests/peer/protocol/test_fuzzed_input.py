@@ -5,8 +5,6 @@ import random
 import peer_fuzz
 import pytest
 
-pytestmark = pytest.mark.slow
-
 
 def test_damaged_envelopes_are_rejected_or_can_be_encoded_again():
     peer_fuzz.envelopes(random.Random(0), 3000)
@@ -16,14 +14,15 @@ def test_odd_pieces_give_no_wrong_message_and_hold_up_no_other():
     peer_fuzz.pieces(random.Random(0), 3000)
 
 
-def test_damaged_rolls_are_rejected_or_can_be_merged_and_shown():
+def test_damaged_progress_tables_are_rejected_or_can_be_merged_and_shown():
     peer_fuzz.progress_tables(random.Random(0), 3000)
 
 
-def test_damaged_terms_are_rejected_or_within_the_limit_of_a_hub():
+def test_damaged_schemas_are_rejected_or_within_the_limit_of_a_hub():
     peer_fuzz.schema(random.Random(0), 1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
 def test_members_outlive_well_formed_envelopes_with_odd_contents(seed):
     peer_fuzz.contents(random.Random(seed))

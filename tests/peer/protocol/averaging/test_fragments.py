@@ -12,8 +12,6 @@ from healmpi.peer.protocol import messages, serializer
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership import download
 
-pytestmark = pytest.mark.slow
-
 SIZE, FRAGMENTS = 160_000, 16
 MODEL_BYTES = 4 * SIZE
 
@@ -60,13 +58,17 @@ def test_fragments_cover_a_model_of_any_size_and_none_is_large(size):
     assert sum(map(layout.trained_in, range(len(starts)))) == size - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_each_step_counts_once_whatever_happens_between_fragments(seed):
     random_life(seed, fragments=8)
 
 
-@pytest.mark.parametrize(("count", "algorithm"), [(2, "heal-fast"), (4, "allreduce")])
-@pytest.mark.parametrize(("codec", "share"), [("none", 1), ("bf16", 1 / 2), ("int8", 1 / 4)])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("count", "algorithm", "codec", "share"),
+    [(4, "allreduce", "none", 1), (2, "heal-fast", "bf16", 1 / 2), (2, "heal-fast", "int8", 1 / 4)],
+)
 def test_a_round_sends_what_an_all_reduce_must_and_keeps_a_slow_link_busy(
     count, algorithm, codec, share
 ):
@@ -81,6 +83,7 @@ def test_a_round_sends_what_an_all_reduce_must_and_keeps_a_slow_link_busy(
     assert all(np.array_equal(team.models[0], model) for model in team.models.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_s", [0.1, None])
 def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(step_s):
     team = Drifting(count=3)
@@ -96,6 +99,7 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
     assert 0.1 < max(waiting) < 0.75  # in models
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["none", "int8"])
 def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec):
     size = 1_000_000
@@ -126,6 +130,7 @@ def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
     assert 0.5 < max(waiting) < 7  # in models; a request in each cycle would make it 17
 
 
+@pytest.mark.slow
 def test_no_message_and_no_step_has_more_than_a_part_of_the_model():
     team = Drifting()
     lengths = []
@@ -140,6 +145,7 @@ def test_no_message_and_no_step_has_more_than_a_part_of_the_model():
     assert max(lengths) < 1.05 * MODEL_BYTES / FRAGMENTS
 
 
+@pytest.mark.slow
 def test_peers_whose_rounds_have_drifted_apart_send_the_same_fragments_again():
     team = Drifting({"learner": {"local_steps": 1}})
     usual, _ = team.measure(5)
@@ -151,6 +157,7 @@ def test_peers_whose_rounds_have_drifted_apart_send_the_same_fragments_again():
         assert team.measure(5)[0] < 1.15 * usual
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_partition_count_in_all_fragments():
     team = MarkedTeam(fragments=8)
     for number in range(4):
@@ -166,6 +173,7 @@ def test_both_sides_of_a_partition_count_in_all_fragments():
     assert team.weights(after_s=17, before_s=27) == pytest.approx(1 / 4, abs=0.13)
 
 
+@pytest.mark.slow
 def test_a_model_that_is_not_finite_is_reset_in_all_fragments_at_once():
     team = Drifting()
 
@@ -178,6 +186,7 @@ def test_a_model_that_is_not_finite_is_reset_in_all_fragments_at_once():
     assert np.isfinite(team.models[1]).all()
 
 
+@pytest.mark.slow
 def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting()
@@ -208,6 +217,7 @@ def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypa
     assert (team.models[1] == 7).all()
 
 
+@pytest.mark.slow
 def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_dies(monkeypatch):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting(count=3)

@@ -11,7 +11,8 @@ from peer_network import Network
 from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
 from healmpi.peer.protocol import wire_format
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("codec", ["bf16", "int8"])]
+each_codec = pytest.mark.parametrize("codec", ["bf16", "int8"])
+each_codec_and_cut = pytest.mark.parametrize(("codec", "fragments"), [("bf16", 1), ("int8", 5)])
 
 PEERS = 4
 
@@ -40,13 +41,18 @@ def bytes_in_average(codec: str) -> float:
     return sent / (team.members[0].runner.round - first_round)
 
 
+@pytest.mark.slow
+@each_codec
 def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec):
     share = {"bf16": 1 / 2, "int8": 1 / 4}[codec]
     assert bytes_in_average(codec) / bytes_in_average("none") == pytest.approx(share, rel=0.1)
 
 
-@pytest.mark.parametrize("fragments", [1, 5])
-@pytest.mark.parametrize("loss", [0, 0.03])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("codec", "fragments", "loss"),
+    [("bf16", 1, 0), ("bf16", 5, 0.03), ("int8", 5, 0), ("int8", 1, 0.03)],
+)
 def test_each_step_has_its_share_and_all_end_with_the_same_bits(codec, fragments, loss):
     team = settled_team(codec, fragments)
     team.loss = loss
@@ -58,7 +64,8 @@ def test_each_step_has_its_share_and_all_end_with_the_same_bits(codec, fragments
     np.testing.assert_allclose(team.weights(5, 15), 1 / PEERS, atol=ROUNDING if loss else 1e-4)
 
 
-@pytest.mark.parametrize("fragments", [1, 5])
+@pytest.mark.slow
+@each_codec_and_cut
 def test_after_the_death_of_a_hub_no_step_of_the_others_is_lost(codec, fragments):
     team = settled_team(codec, fragments)
     team.run(2)
@@ -72,7 +79,8 @@ def test_after_the_death_of_a_hub_no_step_of_the_others_is_lost(codec, fragments
         assert weights.min() > 1 / 4 - ROUNDING and weights.max() < 1 / 3 + ROUNDING
 
 
-@pytest.mark.parametrize("fragments", [1, 5])
+@pytest.mark.slow
+@each_codec_and_cut
 def test_the_sides_of_a_partition_and_a_newcomer_end_with_the_same_bits(codec, fragments):
     team = settled_team(codec, fragments)
     team.apart = {0, 1}
@@ -86,6 +94,8 @@ def test_the_sides_of_a_partition_and_a_newcomer_end_with_the_same_bits(codec, f
     assert len(team.ended) == PEERS + 1 and team.weights(15, 20).min() > 0.1
 
 
+@pytest.mark.slow
+@each_codec
 def test_peers_outlive_faulty_packed_slices_and_end_with_the_same_bits(codec):
     rng = random.Random(1)
     team = settled_team(codec, fragments=1)

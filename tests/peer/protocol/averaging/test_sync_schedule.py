@@ -8,8 +8,6 @@ from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.shared_state import Update
 
-pytestmark = pytest.mark.slow
-
 WHOLE = Layout.of(300, 0, {})
 
 
@@ -29,10 +27,12 @@ def steps_in_round(team, seconds=20):
     return (member.shared.steps - steps) / (member.runner.round - rounds)
 
 
+@pytest.mark.slow
 def test_by_default_a_team_averages_every_step_or_two():
     assert 1 <= steps_in_round(settled(), seconds=5) <= 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "steps"),
     [
@@ -45,6 +45,7 @@ def test_peers_that_began_apart_keep_the_rounds_that_the_user_has_set(options, s
     assert steps_in_round(settled(options)) == pytest.approx(steps, rel=0.12)
 
 
+@pytest.mark.slow
 def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     team = settled()
     for transport in team.transports.values():
@@ -73,6 +74,7 @@ def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause
     assert turns.opens_at == ticks(1 + pause_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bytes_in_s", "kept"), [(1e9, 1), (1000, 0.65)])
 def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, kept):
     team = settled({"learner": {"local_steps": 40}})
@@ -88,6 +90,7 @@ def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, k
     assert team.models[1][-1] == pytest.approx(1 / 3)
 
 
+@pytest.mark.slow
 def test_a_private_peer_keeps_the_rounds_of_its_budget():
     pytest.importorskip("opacus")
     private = {"privacy": {"unit": "node", "noise": 1.0}}

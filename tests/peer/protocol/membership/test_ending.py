@@ -8,8 +8,6 @@ from peers import Team
 
 import healmpi
 
-pytestmark = pytest.mark.slow
-
 
 def team_of(count, options=None):
     team = MarkedTeam(options)
@@ -19,6 +17,7 @@ def team_of(count, options=None):
     return team
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("view_size", [0, 2])
 def test_on_a_slow_link_peers_that_finish_within_linger_get_the_steps_of_all(view_size):
     team = team_of(5, {"topology": {"view_size": view_size}})
@@ -35,6 +34,7 @@ def test_on_a_slow_link_peers_that_finish_within_linger_get_the_steps_of_all(vie
     assert team.weights(15).min() > 1 / 5 - 1e-5
 
 
+@pytest.mark.slow
 def test_the_end_survives_lost_messages_and_the_death_of_a_hub():
     team = team_of(5)
     team.loss = 0.05

@@ -3,8 +3,6 @@
 import pytest
 from peers import Team
 
-pytestmark = pytest.mark.slow
-
 
 # With 2 steps the first training is usually over before a hub has answered, and with 30 it is not.
 @pytest.mark.parametrize("local_steps", [2, 30])

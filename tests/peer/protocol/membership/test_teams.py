@@ -10,8 +10,6 @@ import healmpi
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.key import write_key
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def team(tmp_path):
