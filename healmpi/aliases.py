@@ -231,13 +231,13 @@ MODULES = {
     "lineage": "node.lineage",
     "nesting": "files.nesting",
     "pace": "node.pace",
-    "peer.admission": "peer.protocol.membership.admission",
-    "peer.attendance": "peer.protocol.membership.arrivals",
+    "peer.admission": "peer.protocol.membership.admission peer.protocol.membership.precedence peer.protocol.model_info",
+    "peer.attendance": "peer.protocol.membership.failure_detector",
     "peer.budget": "peer.privacy.budget",
     "peer.by_rule": "peer.protocol.averaging.by_rule",
     "peer.checkpoints": "peer.checkpoint.folder",
     "peer.contents": "peer.protocol.averaging.payload_checks",
-    "peer.courier": "peer.transport.serializer",
+    "peer.courier": "peer.protocol.membership.endpoint",
     "peer.desk": "peer.protocol.shared_state",
     "peer.diary": "peer.event_log",
     "peer.directory": "peer.protocol.membership.peer_table",
@@ -245,7 +245,7 @@ MODULES = {
     "peer.durations": "peer.protocol.averaging.durations",
     "peer.election": "peer.protocol.averaging.hub_election",
     "peer.ending": "peer.protocol.membership.final_agreement",
-    "peer.envelope": "peer.protocol.messages",
+    "peer.envelope": "peer.protocol.messages peer.protocol.wire_format",
     "peer.exact": "peer.protocol.averaging.exact",
     "peer.farewell": "peer.shutdown",
     "peer.fragment": "peer.protocol.averaging.fragment",
@@ -255,25 +255,25 @@ MODULES = {
     "peer.keeper": "peer.checkpoint.writer",
     "peer.layout": "peer.protocol.layout",
     "peer.lightning": "peer.integrations.lightning",
-    "peer.lobby": "peer.protocol.membership.hub_bootstrap",
+    "peer.lobby": "peer.protocol.membership.hub_bootstrap peer.hub_limits",
     "peer.lock": "peer.checkpoint.lock",
     "peer.loop": "peer.training.loop",
     "peer.member": "peer.protocol.membership.member",
     "peer.membership": "peer.session",
     "peer.origin": "peer.protocol.origin",
-    "peer.post": "peer.transport.tcp",
+    "peer.post": "peer.transport.tcp peer.protocol.environment",
     "peer.progress": "peer.protocol.membership.progress_tracker",
     "peer.rank_post": "peer.transport.mpi",
     "peer.repair": "peer.protocol.averaging.repair",
     "peer.roll": "peer.protocol.membership.progress_table",
     "peer.runner": "peer.protocol.averaging.runner",
     "peer.samples": "peer.training.samples",
-    "peer.saving": "peer.protocol.membership.checkpoint_schedule",
+    "peer.saving": "peer.protocol.membership.checkpoint_schedule peer.protocol.membership.flush",
     "peer.serving": "peer.serve",
     "peer.share": "peer.protocol.averaging.share",
     "peer.site": "peer.integrations.site",
     "peer.snapshot": "peer.checkpoint.file_format",
-    "peer.start": "peer.training.initial_state",
+    "peer.start": "peer.training.initial_state peer.checkpoint.resume",
     "peer.terms": "peer.protocol.schema",
     "peer.transformers": "peer.integrations.transformers",
     "peer.turns": "peer.protocol.averaging.sync_schedule",
@@ -326,6 +326,57 @@ ATTRIBUTES: dict[str, Callable[[], Any]] = {
     "realtime.host.clock_of_state": lambda: lambda clock, state: clock.resumed(state),
 }
 """Earlier functions and classes that have another name today, and how to get them."""
+
+RENAMED = {
+    "peer.admission.Belongings": "ModelInfo",
+    "peer.attendance.Attendance": "FailureDetector",
+    "peer.courier.Courier": "Endpoint",
+    "peer.desk.Handover": "Update",
+    "peer.desk.Turn": "SyncRequest",
+    "peer.desk.Desk": "SharedState",
+    "peer.diary.Diary": "EventLog",
+    "peer.directory.Directory": "PeerTable",
+    "peer.election.Election": "HubElection",
+    "peer.ending.Ending": "FinalAgreement",
+    "peer.farewell.Leaver": "Participant",
+    "peer.farewell.Farewell": "Shutdown",
+    "peer.farewell.FAREWELL": "SHUTDOWN",
+    "peer.hub.HubMember": "DedicatedHub",
+    "peer.keeper.Keeper": "CheckpointWriter",
+    "peer.lobby.Lobby": "HubBootstrap",
+    "peer.lock.Lock": "ProcessLock",
+    "peer.membership.Membership": "Session",
+    "peer.model.borrowed.Watch": "ChangeDetector",
+    "peer.model.carried.Carried": "CarriedTensors",
+    "peer.model.masters.Search": "MasterSearch",
+    "peer.model.missed.Missed": "PendingChange",
+    "peer.model.own_weights.OwnWeights": "WeightCopies",
+    "peer.model.ramp.Ramp": "Warmup",
+    "peer.options.mark_of": "schema_hash_of",
+    "peer.post.Post": "Transport",
+    "peer.post.TcpPost": "TcpTransport",
+    "peer.private_loop.batches.PoissonBatches": "PoissonSampler",
+    "peer.private_loop.calls.Call": "ForwardCall",
+    "peer.private_loop.calls.Calls": "ForwardValidator",
+    "peer.private_loop.optimizer.Account": "Accountant",
+    "peer.progress.Progress": "ProgressTracker",
+    "peer.rank_post.RankPost": "MpiTransport",
+    "peer.roll.Heard": "AgedRow",
+    "peer.roll.Roll": "ProgressTable",
+    "peer.roll.pause_ms": "gossip_interval_ms",
+    "peer.runner.Surroundings": "RunnerContext",
+    "peer.runner.Standing": "TeamPosition",
+    "peer.saving.Saving": "CheckpointSchedule",
+    "peer.sites.mirror.Mirror": "LocalView",
+    "peer.sites.orders.Order": "Command",
+    "peer.sites.orders.Orders": "CommandChannel",
+    "peer.sites.spread.spread_of": "parallel_model_of",
+    "peer.sites.stripes.Holding": "ShardLayout",
+    "peer.start.belongings_of": "model_info_of",
+    "peer.terms.Terms": "Schema",
+    "peer.turns.Turns": "SyncSchedule",
+}
+"""Earlier names, and those that they have in the successors of their modules."""
 
 PACE = {"haul": "model_hop", "apart": "lag", "spread": "start_lag", "free": "asynchronous"}
 """Earlier fields of `pace.Pace`, and today's."""
@@ -401,7 +452,7 @@ _EXTENSIONS = {
     "node.pace": _extend_pace,
     "state": _extend_state,
 }
-_WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in ATTRIBUTES}
+_WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in (*ATTRIBUTES, *RENAMED)}
 _WITH_ALIASES = {*MODULES, *_EXTENSIONS, *_WITH_ATTRIBUTES}
 
 
@@ -412,6 +463,7 @@ def _forward(module: ModuleType) -> None:
     def get(name: str) -> Any:
         if f"{earlier}.{name}" in ATTRIBUTES:
             return ATTRIBUTES[f"{earlier}.{name}"]()
+        name = RENAMED.get(f"{earlier}.{name}", name)
         # `from package import module` first asks for an attribute. That must not import others.
         inside = getattr(module.__spec__, "submodule_search_locations", None)
         if not (name.startswith("__") or (inside and PathFinder.find_spec(name, inside))):

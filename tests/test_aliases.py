@@ -7,6 +7,7 @@ from healmpi.pace import Pace
 from launch import finish, python, start
 
 from healmpi import aliases
+from healmpi.plugins import released_homes
 from healmpi.state import Stateful, in_motion
 
 DOCUMENTED = """
@@ -16,6 +17,7 @@ launch.clocks:clock_of launch.run:execute hosting.host:Host learning.data:Data
 learning.datasets.mnist:Mnist10k learning.partition:Partition learning.task:Score messages:Message
 node:Rule overlay.elevator:Elevator overlay.ring:Ring overlay.static:Graph settings:option
 state:Stateful streams:generator suite:load transport.local:LocalTransport
+pace:Pace peer.lightning:PeerCallback peer.transformers:PeerCallback peer.status:TeamStatus
 """
 
 
@@ -24,6 +26,17 @@ def test_a_documented_name_is_the_object_that_healmpi_uses(name):
     module, attribute = name.split(":")
     found = getattr(import_module(f"healmpi.{module}"), attribute)
     assert found is vars(import_module(found.__module__))[found.__name__]
+
+
+def test_a_renamed_class_is_found_by_its_earlier_module_and_name():
+    for earlier, name in aliases.RENAMED.items():
+        module, _, attribute = earlier.rpartition(".")
+        found = getattr(import_module(f"healmpi.{module}"), attribute)
+        assert found is getattr(import_module(found.__module__), name)
+
+
+def test_the_digest_of_a_custom_rule_names_moved_classes_as_released():
+    assert released_homes.of_class(Pace) == ("healmpi.pace", "Pace")
 
 
 # Importing mpi4py would initialize MPI in the process of the tests.

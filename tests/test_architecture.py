@@ -196,6 +196,17 @@ def test_protocol_code_imports_no_io_clock_torch_or_mpi():
     )
 
 
+def test_the_protocol_of_peers_gets_time_randomness_and_transport_from_outside():
+    banned = WORLD_BOUND | {"queue", "secrets", "datetime"}
+    drivers = ("healmpi.transport.tcp", "healmpi.peer.transport", "healmpi.peer.training")
+    assert_none(
+        f"{path} imports {name}"
+        for path, name in all_imports()
+        if path.startswith("peer/protocol/")
+        if name.split(".")[0] in banned or name.startswith(drivers)
+    )
+
+
 def test_analysis_imports_nothing_of_healmpi():
     """Its results.py and files.py load the shared modules by path, and name them for mypy."""
     assert_none(

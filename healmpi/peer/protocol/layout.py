@@ -17,8 +17,8 @@ from healmpi.algorithms.heal_fast.piecewise import Span
 
 Places = Mapping[str, tuple[int, int, tuple[int, ...]]]
 
-SMALLEST = 2**19
-LARGEST = 2**22
+FEWEST_FRAGMENT_VALUES = 2**19
+MOST_FRAGMENT_VALUES = 2**22
 """Values in a fragment, unless the whole model has fewer."""
 
 LARGEST_FRAGMENT = 2**31 - 1
@@ -26,16 +26,18 @@ LARGEST_FRAGMENT = 2**31 - 1
 
 USUAL_COUNT = 32
 
-UNDER_WAY = 3 / 16
+WINDOW_SHARE = 3 / 16
 """The share of the fragments that may be under way."""
 
-FEW_VALUES = 2**22
+SMALLEST_WINDOW_VALUES = 2**22
 """The number of values that always may."""
 
 
 class Layout(NamedTuple):
-    """size, buffers, parameters: see node.py:Setup.
+    """The places of a model's values in its vector.
 
+    - size, buffers: the number of values, and how many at the end are buffers
+    - parameters: start, stop and shape of each tensor, by name
     - fragments: their places in the vector, in order
     - window: how many of them may be under way
     """
@@ -48,11 +50,11 @@ class Layout(NamedTuple):
 
     @staticmethod
     def of(size: int, buffers: int, parameters: Places, count: int | None = None) -> Layout:
-        """count: of the fragments; by default it follows from the size."""
+        """Cut a vector into `count` fragments. By default that follows from the size."""
         if count is None:
-            count = max(min(USUAL_COUNT, size // SMALLEST), math.ceil(size / LARGEST))
+            count = max(min(USUAL_COUNT, size // FEWEST_FRAGMENT_VALUES), math.ceil(size / MOST_FRAGMENT_VALUES))
         ends = (size * index // count for index in range(count + 1))
-        window = max(math.ceil(UNDER_WAY * count), min(count, FEW_VALUES * count // size))
+        window = max(math.ceil(WINDOW_SHARE * count), min(count, SMALLEST_WINDOW_VALUES * count // size))
         return Layout(size, buffers, parameters, tuple(itertools.pairwise(ends)), window)
 
     @property

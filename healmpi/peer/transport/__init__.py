@@ -1,1 +1,6 @@
-"""Carries the messages of peers, over TCP or MPI."""
+"""Carries the bytes of members. interface.py says what a transport does.
+
+tcp.py              over ZeroMQ, for members with `listen` or `join`
+authentication.py   the key that they must share
+mpi.py              over MPI, for the ranks of mpirun or srun
+"""

@@ -1,1 +1,20 @@
-"""Who is in a team: joining, failure detection and leaving."""
+"""Who is in a team. Begin with states.py, and then member.py, which connects the other files.
+
+its own state   replica.py               the member's copy of the team's state
+                checkpoint_schedule.py   when it saves that
+the others      peer_table.py            their addresses and connections; endpoint.py sends to them
+                failure_detector.py      who lives
+                discovery.py             whom to call
+                alerts.py                warnings about them
+joining         admission.py             founds or joins a team; precedence.py says which
+                download.py              how a newcomer gets the model
+                refusals.py              keeps out other models and trainings
+progress        progress_table.py        the steps of all; gossip.py spreads it
+                progress_tracker.py      counts the member's own
+leaving         final_agreement.py       all end with one model, and the values of proposals.py
+                flush.py                 delivers the last steps after a signal or an exception
+                replica_versions.py      asks whether others have them
+`healmpi hub`   hub_bootstrap.py         learns what the team trains
+                dedicated_hub.py         a member without a loop
+                carried_refresh.py       fetches the state that is not averaged
+"""
