@@ -238,7 +238,7 @@ MODULES = {
     "peer.checkpoints": "peer.checkpoint.folder",
     "peer.contents": "peer.protocol.averaging.payload_checks",
     "peer.courier": "peer.protocol.membership.endpoint",
-    "peer.desk": "peer.protocol.shared_state",
+    "peer.desk": "peer.shared_state",
     "peer.diary": "peer.event_log",
     "peer.directory": "peer.protocol.membership.peer_table",
     "peer.download": "peer.protocol.membership.download",

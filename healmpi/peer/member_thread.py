@@ -12,7 +12,7 @@ from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.event_log import EventLog
 from healmpi.peer.protocol.environment import Environment, Transport
 from healmpi.peer.protocol.membership.member import Member
-from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.peer.shared_state import SharedState
 from healmpi.peer.transport.interface import BlockingTransport
 from healmpi.transport.clock import TICKS_IN_S
 

@@ -4,7 +4,7 @@ import numpy as np
 import torch
 
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Offer, SharedState, SyncRequest
+from healmpi.peer.shared_state import Offer, SharedState, SyncRequest
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 

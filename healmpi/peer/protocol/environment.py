@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.peer.shared_state import SharedState
 from healmpi.transport.connection_state import State
 
 if TYPE_CHECKING:

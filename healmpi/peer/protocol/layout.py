@@ -52,9 +52,14 @@ class Layout(NamedTuple):
     def of(size: int, buffers: int, parameters: Places, count: int | None = None) -> Layout:
         """Cut a vector into `count` fragments. By default that follows from the size."""
         if count is None:
-            count = max(min(USUAL_COUNT, size // FEWEST_FRAGMENT_VALUES), math.ceil(size / MOST_FRAGMENT_VALUES))
+            count = max(
+                min(USUAL_COUNT, size // FEWEST_FRAGMENT_VALUES),
+                math.ceil(size / MOST_FRAGMENT_VALUES),
+            )
         ends = (size * index // count for index in range(count + 1))
-        window = max(math.ceil(WINDOW_SHARE * count), min(count, SMALLEST_WINDOW_VALUES * count // size))
+        window = max(
+            math.ceil(WINDOW_SHARE * count), min(count, SMALLEST_WINDOW_VALUES * count // size)
+        )
         return Layout(size, buffers, parameters, tuple(itertools.pairwise(ends)), window)
 
     @property

@@ -20,8 +20,8 @@ from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.protocol.membership.states import MemberState
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import Schema
-from healmpi.peer.protocol.shared_state import SharedState
 from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.shared_state import SharedState
 from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport, ticks
 from healmpi.peer.training.initial_state import model_info_of, state_of
 from healmpi.peer.training.loop import Loop

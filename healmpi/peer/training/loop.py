@@ -3,7 +3,7 @@
 The model is one vector, cut into fragments as in Streaming DiLoCo. When the background thread
 requests a fragment, the loop submits its values and trains on. When that thread offers the team's
 values, the loop continues from them, plus the steps that it has not submitted yet. The loop waits
-only to join and to end. protocol/shared_state.py has what the two threads exchange.
+only to join and to end. peer/shared_state.py has what the two threads exchange.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import numpy as np
 from healmpi.algorithms.averaging import is_finite
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Offer, SharedState, SyncRequest, Update
+from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.clock import TICKS_IN_S
 

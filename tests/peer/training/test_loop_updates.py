@@ -10,7 +10,7 @@ import torch
 from lone_loop import LoneLoop, Vector
 
 from healmpi import UsageError
-from healmpi.peer.protocol.shared_state import OtherSteps, SyncRequest
+from healmpi.peer.shared_state import OtherSteps, SyncRequest
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of
 

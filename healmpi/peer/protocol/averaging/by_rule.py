@@ -30,7 +30,7 @@ from healmpi.node.pace import Pace
 from healmpi.peer.protocol.averaging.groups import Groups
 from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.shared_state import Update
+from healmpi.peer.shared_state import Update
 
 LAST_ROUNDS = 2
 LAST_ROUNDS_WITHOUT_HUBS = 12

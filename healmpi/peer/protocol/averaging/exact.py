@@ -32,7 +32,7 @@ from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContex
 from healmpi.peer.protocol.averaging.share import Share
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.shared_state import Update
+from healmpi.peer.shared_state import Update
 from healmpi.transport.clock import TICKS_IN_S
 
 LONGEST_CYCLE_TICKS = TICKS_IN_S // 4

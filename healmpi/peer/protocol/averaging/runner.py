@@ -23,7 +23,7 @@ from healmpi.overlay.topology import Start
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.protocol.shared_state import Offer, SharedState, SyncRequest, Update
+from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import collections
 import statistics
 from typing import NamedTuple
 
-from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.peer.shared_state import SharedState
 from healmpi.transport.clock import TICKS_IN_S
 
 PAUSE_TICKS = 10 * TICKS_IN_S

@@ -18,7 +18,7 @@ import math
 
 from healmpi.peer.options import Cadence
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Update
+from healmpi.peer.shared_state import Update
 from healmpi.transport.clock import TICKS_IN_S
 
 LOOP_TIME_SHARE = 0.08

@@ -13,7 +13,7 @@ from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.messages import Piece, PieceRequest
 from healmpi.peer.protocol.model_info import ModelInfo
-from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.peer.shared_state import SharedState
 from healmpi.transport.clock import TICKS_IN_S
 
 REFRESH_INTERVAL_TICKS = 2 * TICKS_IN_S

@@ -20,7 +20,7 @@ from healmpi.peer.protocol.membership.progress_table import (
     AgedRow,
     ProgressTable,
 )
-from healmpi.peer.protocol.shared_state import OtherSteps, SharedState, Update
+from healmpi.peer.shared_state import OtherSteps, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
 
 TICKS_IN_MS = 1000

@@ -13,9 +13,9 @@ from healmpi.peer.protocol.membership.progress_table import AgedRow
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
 from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.model_info import ModelInfo
-from healmpi.peer.protocol.shared_state import Update
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training
+from healmpi.peer.shared_state import Update
 
 INCARNATION_BITS = 40
 """Of the random number that tells a member's progress from all others', and from its earlier one."""

@@ -3,7 +3,7 @@
 import pytest
 
 from healmpi.peer.protocol.averaging.share import Share
-from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.peer.shared_state import SharedState
 
 SECOND = 10**6
 HOP = 100

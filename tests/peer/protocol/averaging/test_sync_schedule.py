@@ -6,7 +6,7 @@ from peer_network import Network, ticks
 from healmpi.peer.options import described, plan_of
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Update
+from healmpi.peer.shared_state import Update
 
 WHOLE = Layout.of(300, 0, {})
 

@@ -5,7 +5,7 @@ import pytest
 from healmpi.peer.options import Cadence
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.protocol.shared_state import Update
+from healmpi.peer.shared_state import Update
 
 ADAPTIVE = Cadence(steps=1, period=0, is_fixed=False, pauses=True)
 CHOSEN = Cadence(steps=10, period=700, is_fixed=False)

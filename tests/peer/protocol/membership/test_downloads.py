@@ -11,7 +11,7 @@ from healmpi.peer.protocol.membership.proposals import proposals_of
 from healmpi.peer.protocol.messages import Piece
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import Schema
-from healmpi.peer.protocol.shared_state import SharedState
+from healmpi.peer.shared_state import SharedState
 
 PIECE = 2**16
 TWENTY = [np.full(2, number, np.float32) for number in range(20)]

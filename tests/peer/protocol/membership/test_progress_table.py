@@ -19,7 +19,7 @@ from healmpi.peer.protocol.membership.progress_table import (
 )
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
 from healmpi.peer.protocol.messages import Header
-from healmpi.peer.protocol.shared_state import SharedState, Update
+from healmpi.peer.shared_state import SharedState, Update
 
 
 def tell(sender, receiver, now_ms=1000):
