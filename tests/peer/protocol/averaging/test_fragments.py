@@ -115,6 +115,7 @@ def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec):
     assert 1 < (peak / (4 * size) - of_steps) / 2 < 4
 
 
+@pytest.mark.slow
 def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
     team = Network(size=10_000)
     team.add(0)

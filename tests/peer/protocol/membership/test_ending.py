@@ -123,6 +123,7 @@ def test_a_peer_whose_trained_model_is_replaced_warns(caplog):
 # With threads and sockets.
 
 
+@pytest.mark.slow
 def test_close_warns_if_another_peer_trains_on(tmp_path, caplog):
     with Team(tmp_path) as team:
         early = team.add(0, linger=0.2)

@@ -69,12 +69,12 @@ def test_a_newcomer_goes_through_the_states_in_order(network, founder):
 
 
 def test_a_member_with_its_last_model_answers_nobody(network, founder):
+    caller = ScriptedPeer(network, 1)
     del network.members[0]  # the test drives it
     network.loops[0].submit_last(linger_s=0)
     founder.tick(network.now)
     assert founder.state is MemberState.FINISHED
     network.transports[0].wake = lambda: founder.tick(network.now)
-    caller = ScriptedPeer(network, 1)
     caller.send(HELLO)
     assert caller.inbox == []
 
