@@ -10,7 +10,7 @@ STEP_S = 0.25
 
 TWO_STEPS = {"learner": {"local_steps": 2}}
 GOSSIP = TWO_STEPS | {"run": {"algorithm": "gossip"}}
-ELECTED = {"run": {"algorithm": "heal"}, "elevator": {"hub_count": 1}}
+ELECTED = {"run": {"algorithm": "heal"}, "elevator": {"hub_count": 2}}
 PUBLISHED = TWO_STEPS | {"run": {"algorithm": "heal"}, "rule": {"hub_exchange": "group"}}
 ALL_HUBS = {"run": {"algorithm": "allreduce"}}
 
@@ -120,8 +120,45 @@ def test_peers_agree_on_their_leader_hubs_and_versions():
 
 def test_elevator_names_as_many_hubs_as_it_is_told():
     team = team_of(3, ELECTED, seconds=5, step_s=1)
-    (hub,) = [number for number, member in team.members.items() if member.runner.is_hub]
-    assert all(runner.is_hub or runner.hubs == [hub] for runner in runners(team))
+    hubs = {number for number, runner in enumerate(runners(team)) if runner.is_hub}
+    assert len(hubs) == 2
+    assert [set(runner.hubs) for runner in runners(team)] == [hubs - {own} for own in range(3)]
+
+
+def test_on_a_fast_link_a_team_averages_at_about_every_step():
+    team = team_of(2, seconds=2, step_s=0.05)
+    runner, _ = runners(team)
+    before = runner.round
+    team.run(20 * 0.05)
+    assert 15 <= runner.round - before <= 22
+
+
+def test_the_share_of_a_peer_grows_when_another_has_finished():
+    team = team_of(2)
+    team.close(1, linger_s=60)
+    team.run(2)
+    team.models[0][-1] = 8
+    team.close_all()
+    assert last_values(team) == pytest.approx([8, 8])
+
+
+def test_without_answers_a_loop_submits_only_a_window_of_fragments():
+    team = team_of(2, ALL_HUBS, fragments=8)
+    team.loss = 1
+    team.step_s[1] = 0.05
+    shared = team.members[1].shared
+    before = shared.sync_request.serial
+    team.run(0.7)
+    assert shared.sync_request.serial - before <= 2
+
+
+@pytest.mark.parametrize(("steps", "training_s"), [(2, 1), (8, 8 * STEP_S)])
+def test_a_private_peer_cannot_be_called_so_it_is_awaited_for_half_a_training(steps, training_s):
+    pytest.importorskip("opacus")
+    length = {"learner": {"local_steps": steps}, "clock": {"period_s": 1.0}}
+    team = team_of(2, length | {"privacy": {"unit": "node", "noise": 1.0}}, seconds=2)
+    runner, _ = runners(team)
+    assert runner.work(team.now) == pytest.approx(ticks(training_s / 2), rel=0.2)
 
 
 def test_a_fast_peer_calls_a_slow_one_into_its_rounds():
@@ -205,6 +242,31 @@ def test_peers_conclude_with_the_same_text_only_for_the_same_model(count):
 
 
 # The rounds of other rules.
+
+
+def test_a_rule_counts_rounds_and_delivers_changes_only_while_models_arrive():
+    team = team_of(2, GOSSIP)
+    runner, _ = runners(team)
+    assert runner.node.id == 0
+    team.loss = 1
+    team.run(1)
+    rounds = runner.round
+    team.models[0][-1] = 7
+    team.run(1)
+    assert runner.round == rounds >= 2
+    assert not runner.has_delivered
+    assert runner.last_values()[0][-1] == 7
+
+
+def test_a_last_change_counts_although_the_rule_has_not_asked_for_a_training():
+    team = team_of(2, PUBLISHED)
+    runner, _ = runners(team)
+    team.step_s[1] = None
+    team.until(lambda: not runner.node.training, "it waits for the other")
+    team.models[0][-1] = 7
+    team.close(0, linger_s=60)
+    team.run(0.001)
+    assert runner.last_values()[0][-1] == 7
 
 
 def test_a_rule_waits_for_four_trainings_of_a_typical_peer():
