@@ -408,3 +408,31 @@ def test_all_ranks_raise_the_refusal_of_the_first(site, arguments, why):
             site(Net(), **(arguments if rank == 0 else {}))
 
     on_ranks(work)
+
+
+def test_only_the_first_rank_has_the_status_and_after_an_error_the_average(site):
+    def work(rank):
+        with contextlib.suppress(KeyError), site(Net(), progress=4) as peer:
+            peer.record(loss=1)
+            raise KeyError
+        peer.close()
+        if rank == 0:
+            return peer.status()["progress"], peer.global_model().values()
+        for method in peer.status, peer.global_model:
+            with pytest.raises(UsageError, match=r"only (the first rank|rank 0)"):
+                method()
+        return None
+
+    assert on_ranks(work)[0] == (4, FIRST_VALUES)
+
+
+def test_a_group_must_have_all_ranks_of_the_model():
+    def work(rank):
+        alone, _ = distributed.new_subgroups(group_size=1)
+        for model in Net(Shard(0)), nn.parallel.DistributedDataParallel(nn.Linear(1, 1)):
+            with pytest.raises(UsageError, match=r"the ranks .*\[0, 1\]"):
+                parallel_model_of(model, [], Ranks(alone))
+
+    on_ranks(work)
+    with pytest.raises(UsageError, match="expected a torch process group"):
+        Ranks("world")

@@ -14,7 +14,9 @@ from torch.utils.data import DataLoader, TensorDataset
 
 from healmpi import UsageError
 from healmpi.learning.privacy.options import PrivacySettings
+from healmpi.peer.options import plan_of
 from healmpi.peer.privacy.guard import Guard
+from healmpi.peer.training.initial_state import model_info_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 pytest.importorskip("opacus")
@@ -305,3 +307,18 @@ def test_a_model_that_cannot_be_replayed_gets_one_warning(guard_of, caplog, midd
     private_steps(guard_of, net, call, torch.eye(2))
     (warning,) = caplog.messages
     assert why in warning
+
+
+def test_a_private_peer_shares_no_later_change_of_its_carried_state(caplog):
+    net = nn.Linear(1, 1)
+    net.register_buffer("count", torch.tensor(7, dtype=torch.uint8))
+    net.register_buffer("lowest", torch.tensor(math.inf))
+    net.register_buffer("mask", torch.tensor(-math.inf))
+    model = BorrowedModel(net)
+    info = model_info_of(model, plan_of({"privacy": {"unit": "node", "noise": 1.0}}, None))
+    net.count += 1
+    net.lowest.fill_(3)
+    model.read()
+    assert info.carried() == bytes([0, 0, 0, 0, 7])
+    assert info.carried_digests() == info.frozen_digests() == {}
+    assert ": lowest, since the changes have no noise" in caplog.text
