@@ -467,7 +467,7 @@ def _forward(module: ModuleType) -> None:
         # `from package import module` first asks for an attribute. That must not import others.
         inside = getattr(module.__spec__, "submodule_search_locations", None)
         if not (name.startswith("__") or (inside and PathFinder.find_spec(name, inside))):
-            for successor in map(_module, MODULES.get(earlier, "").split()):
+            for successor in map(_module, MODULES.get(earlier, earlier).split()):
                 if name in vars(successor):
                     return vars(successor)[name]
         raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")

@@ -1,8 +1,8 @@
 """Averaging with hubs, in which each step of the loop counts once, with the peer's share.
 
 The round is that of `heal-fast` (algorithms/heal_fast/exchange.py). Here the loop trains all the
-time, sync_schedule.py says when it hands over, and share.py with which share. A peer without an open round
-asks its hubs for new versions, so it follows the team even if its loop does nothing.
+time, sync_schedule.py says when it hands over, and share.py with which share. A peer without an
+open round asks its hubs for new versions, so it follows the team even if its loop does nothing.
 
 Each fragment has such a round of its own, and all follow one roster. A fragment is sent or fetched
 only while few others are under way (`Layout.window`), so a slow link fills no queue.

@@ -1,8 +1,8 @@
 """One fragment of the model in an exact round. It has its own slices, versions and receipts.
 
-The *position* of a slice counts the fragments of all laps before it (sync_schedule.py). Once any peer is a
-window ahead of a position, or in a later lap, hubs wait no longer for slices there. So peers that lag
-behind are answered at once, and catch up with those that are waited for.
+The *position* of a slice counts the fragments of all laps before it (sync_schedule.py). Once any
+peer is a window ahead of a position, or in a later lap, hubs wait no longer for slices there. So
+peers that lag behind are answered at once, and catch up with those that are waited for.
 
 If slices are cut anew while messages are lost or a hub dies, one slice may be merged as after a
 partition, so that its last steps count less.

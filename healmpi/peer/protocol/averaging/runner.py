@@ -62,7 +62,10 @@ class RunnerContext(NamedTuple):
 
 
 class TeamPosition(NamedTuple):
-    """Where a team stands when a peer enters it. A founder begins in cycle 0. team: see shared_state.py."""
+    """Where a team stands when a peer enters it. A founder begins in cycle 0.
+
+    - team: how many teams the peer has entered
+    """
 
     team: int
     fragments: Sequence[np.ndarray]

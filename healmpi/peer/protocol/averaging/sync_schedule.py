@@ -30,7 +30,7 @@ IDLE_CORE_SHARE = 0.4
 LEAST_KEPT_SHARE = 0.65
 PROMPT_STEPS = 2
 HALVING_STEPS = 3
-"""A loop keeps all of its change if answers come within PROMPT_STEPS, and else down to LEAST_KEPT_SHARE of it.
+"""A loop keeps all of its change if answers come within PROMPT_STEPS, and else a smaller share.
 
 With 14 steps in a round and as many until its answer, a small transformer ends at a loss of 2.34
 with this, and at 2.40 without. With answers after 2 steps, keeping a half is worse: 2.34 for 2.26.

@@ -1,4 +1,4 @@
-"""What can be seen of a process group without further ranks. The rest is in peer/test_sites.py."""
+"""What can be seen of a process group without further ranks. The rest is in ../test_sites.py."""
 
 import pytest
 import torch
