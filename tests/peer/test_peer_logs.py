@@ -34,6 +34,7 @@ def record(path, values):
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_logs_have_the_rounds_events_and_figures_of_their_peers(team, tmp_path):
     first = team.add(0, log=tmp_path / "logs" / "{peer}.h5")
     team.until(lambda: first.global_model().counts[0] > 0)
@@ -61,7 +62,8 @@ def test_logs_have_the_rounds_events_and_figures_of_their_peers(team, tmp_path):
         averaged = log.rounds[log.rounds["averaged"] == 1]
         assert averaged["moved"].max() > 0 and averaged["peers"].max() == 2
         assert min(log.facts()["bytes sent"], log.facts()["bytes received"]) > 4 * 300
-        assert (np.diff(log.rounds["round"]) > 0).all()
+        # The number counts averages, so a round without one may repeat it.
+        assert (np.diff(log.rounds["round"]) >= log.rounds["averaged"][1:]).all()
     # The newcomer's age is that of the team, not its own.
     assert b.events[1]["team"] == alone["team"] and b.events[1]["age_s"] > alone["age_s"]
     secret = max(team.key.read_bytes().split(), key=len)
