@@ -423,7 +423,7 @@ def be_refused(place):
 
 def wait_for_nobody(place, address):
     distributed.barrier()
-    return error_of(lambda: place.peer(Tally(), join=address, timeout=2 * place.group_timeout_s))
+    return error_of(lambda: place.peer(Tally(), join=address, timeout=1.5 * place.group_timeout_s))
 
 
 def close_at_once(place):

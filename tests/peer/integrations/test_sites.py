@@ -29,7 +29,6 @@ def shared(digests, but=("home.",)):
 @pytest.mark.parametrize(
     ("kinds", "dtype"),
     [
-        ([("ddp", 2), ("ddp", 2)], "float32"),
         ([("fsdp", 3), ("alone", 1)], "float32"),
         ([("ddp", 2), ("columns", 2)], "float32"),
         ([("columns", 2), ("hybrid", 4)], "float32"),

@@ -1,14 +1,13 @@
 """Peers, hubs, checkpoints and exports have the state that cannot be averaged."""
 
 import shutil
-import subprocess
-import sys
 
 import pytest
 import torch
-from launch import SUPPORT
+from launch import SUPPORT, finish, python, start_forked
 from observed_models import Odd, Ranged, advanced, assert_has_seen
 from peers import DEADLINE_S, Team
+from sites import end
 
 from healmpi.cli.dispatch import main
 from healmpi.learning.models.files import STATE
@@ -25,16 +24,16 @@ def team(tmp_path):
 
 
 def start_hub(team, folder):
-    command = [sys.executable, "-m", "healmpi", "hub", "--listen", team.addresses[HUB]]
+    command = [python(), "-m", "healmpi", "hub", "--listen", team.addresses[HUB]]
     command += ["--key", team.key, "--checkpoint", folder]
-    hub = team.enter_context(subprocess.Popen(command))
-    team.callback(hub.kill)
+    hub = start_forked(command, folder.parent)
+    team.callback(end, hub)
     return hub
 
 
 def stop(hub):
     hub.terminate()
-    assert hub.wait(DEADLINE_S) == 0
+    assert finish(hub, DEADLINE_S).code == 0
 
 
 def advance(team, number, seen, steps=1):

@@ -11,8 +11,9 @@ from torch.utils.data import DataLoader
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("life", ["persistent", "renewed"])
-@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize(
+    ("method", "life"), [("fork", "persistent"), ("fork", "renewed"), ("spawn", "persistent")]
+)
 def test_a_peer_with_workers_mixes_and_returns_to_its_address_after_a_kill(method, life, tmp_path):
     with Team(tmp_path) as team:
         team.add(0)

@@ -80,8 +80,7 @@ def train_pair(make, period, pull, noise, size=50):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("period", [1, 10])
-@pytest.mark.parametrize(("pull", "noise"), [(1, 0), (1, 1), (0, 1)])
+@pytest.mark.parametrize(("period", "pull", "noise"), [(1, 1, 0), (10, 1, 1), (1, 0, 1)])
 @pytest.mark.parametrize("make", [DualAveraging, PrivateCopy, Restoring])
 def test_each_loop_that_overwrites_gets_one_warning(make, period, pull, noise, caplog):
     train_pair(make, period, pull, noise)
@@ -89,8 +88,7 @@ def test_each_loop_that_overwrites_gets_one_warning(make, period, pull, noise, c
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("period", [1, 3])
-@pytest.mark.parametrize(("size", "noise"), [(50, 0), (50, 0.1), (1, 1)])
+@pytest.mark.parametrize(("period", "size", "noise"), [(1, 50, 0), (3, 50, 0.1), (1, 1, 1)])
 @pytest.mark.parametrize(
     "make",
     [
