@@ -45,7 +45,7 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.checkpoint.writer import interval_of
     from healmpi.peer.protocol.membership.download import largest_envelope
     from healmpi.peer.serve import serve
-    from healmpi.peer.signals import STOP_SIGNALS, other_fatal_signals
+    from healmpi.peer.shutdown import STOP_SIGNALS, other_fatal_signals
     from healmpi.peer.transport.authentication import fingerprint_of
     from healmpi.peer.transport.tcp import TcpTransport
 

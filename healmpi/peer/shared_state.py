@@ -3,7 +3,7 @@
 Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
 needs a lock. Two counters tell stale entries from current ones:
 
-- team: how many teams the peer has entered, so it is new if one is entered again
+- epoch: how many teams the peer has entered, so it is new if one is entered again
 - serial: the number of an update in that team, from 1; elsewhere the last that the thread has seen
 """
 
@@ -20,13 +20,13 @@ class Update(NamedTuple):
     """What the loop has learnt in one fragment. Vectors are float32.
 
     - values, base: with and without its own steps since the fragment's last update
-    - step, steps: the count of its steps, and how many of them that are
+    - step, steps: all steps of the loop, and those since that update
     - cost, work: the ticks of processor time that it has spent on the peer, and in all, since it
       last submitted the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
     """
 
-    team: int
+    epoch: int
     serial: int
     values: np.ndarray
     base: np.ndarray
@@ -48,7 +48,7 @@ class Update(NamedTuple):
 class Offer(NamedTuple):
     """A fragment of the team's model, plus what it lacks of its updates up to `serial`."""
 
-    team: int
+    epoch: int
     serial: int
     model: np.ndarray
 
@@ -59,7 +59,7 @@ class SyncRequest(NamedTuple):
     - kept: how much of that change its model keeps until the answer comes; see sync_schedule.py
     """
 
-    team: int
+    epoch: int
     serial: int
     step: int
     kept: float = 1.0
@@ -69,7 +69,7 @@ class SyncRequest(NamedTuple):
 class OtherSteps(NamedTuple):
     """The steps of a team, without those that the loop has counted in `SharedState.steps`."""
 
-    team: int
+    epoch: int
     steps: int
 
 
@@ -93,8 +93,8 @@ class SharedState:
     - settled: the records that all peers end with (proposals.py)
     - progress: how far the team is
     - failure: why the thread has ended
-    - missing: None until a peer that has finished may leave; then what its model lacks, or ''
-    - has_joined, has_ended: set when the loop may begin, and after `missing`; both after a failure
+    - final_warning: None until a peer that has finished may leave; then what its model lacks, or ''
+    - has_joined, has_ended: set when the loop may begin, and after `final_warning`; both after a failure
     """
 
     def __init__(self) -> None:
@@ -110,8 +110,8 @@ class SharedState:
         self.awaits_step = False
         self.carried = b""
         self.settled = b""
-        self.progress = OtherSteps(team=0, steps=0)
+        self.progress = OtherSteps(epoch=0, steps=0)
         self.failure: Exception | None = None
-        self.missing: str | None = None
+        self.final_warning: str | None = None
         self.has_joined = threading.Event()
         self.has_ended = threading.Event()

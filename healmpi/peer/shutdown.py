@@ -9,14 +9,26 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from types import FrameType
 from typing import Any, Protocol
 
-from healmpi.peer.signals import OTHER_SIGNALS, STOP_SIGNALS, other_fatal_signals
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+OTHER_SIGNALS = (
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGALRM,
+    signal.SIGXCPU,
+)
+"""The signals by which people, terminals and schedulers end a process."""
 
 NEXT_STEP_TIMEOUT_S = 1.0
 """Longest wait for the next `peer.step()`, in which the model is known to be at rest."""
@@ -28,6 +40,27 @@ SAVE_TIMEOUT_S = 20.0
 """Longest wait until the last steps have reached the team and the disk."""
 
 SHUTDOWN_POLL_S = 0.005
+
+
+def other_fatal_signals() -> list[signal.Signals]:
+    """The OTHER_SIGNALS that would end this process. With a handler they can mean anything."""
+    caught = _caught_mask()
+    return [
+        number
+        for number in OTHER_SIGNALS
+        if signal.getsignal(number) == signal.SIG_DFL and not caught & (1 << (number - 1))
+    ]
+
+
+def _caught_mask() -> int:
+    """The kernel's bit mask of the signals that have a handler.
+
+    Python does not know the handlers of libraries, such as MPI's and faulthandler's.
+    """
+    with contextlib.suppress(OSError):
+        if line := re.search(rb"^SigCgt:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.M):
+            return int(line[1], 16)
+    return 0
 
 
 class Participant(Protocol):

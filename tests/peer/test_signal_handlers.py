@@ -10,8 +10,7 @@ from signal import SIG_DFL, SIG_IGN, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1, 
 import pytest
 from launch import wait_until
 
-from healmpi.peer.shutdown import Shutdown
-from healmpi.peer.signals import OTHER_SIGNALS, other_fatal_signals
+from healmpi.peer.shutdown import OTHER_SIGNALS, Shutdown, other_fatal_signals
 
 
 class Program:

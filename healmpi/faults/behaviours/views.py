@@ -95,8 +95,9 @@ TRIES = 300
 def best_hubs(nodes: tuple[int, ...], topology: Any) -> tuple[int, ...]:
     """Return the `hubs_wanted` attackers that should be hubs for Lift to favour their group.
 
-    It compares TRIES sets of `nodes`, and returns the one from which Lift selects the most
-    attackers as new hubs. All attackers find the same set.
+    It draws TRIES sets of `nodes`, and returns the one from which Lift selects the most
+    attackers as new hubs. All attackers find the same set. The draws repeat often, since CRC32 is
+    linear, so a full search can find a better set.
     """
 
     def choice(number: int) -> tuple[int, ...]:

@@ -61,7 +61,7 @@ def start_of(
             winner,
             start.progress,
             saved.progress,
-            writer.give_up(saved),
+            writer.queue_backup(saved),
         )
     return start
 

@@ -67,8 +67,8 @@ class CheckpointWriter:
         return self._thread is not None and self._thread.is_alive()
 
     @property
-    def has_given_up(self) -> bool:
-        """Whether a state that was passed to `give_up` is still to be written."""
+    def has_pending_backup(self) -> bool:
+        """Whether a state that was passed to `queue_backup` is still to be written."""
         return bool(self._given_up)
 
     def is_due(self, now: int) -> bool:
@@ -78,7 +78,7 @@ class CheckpointWriter:
         """Make the next save due. Any thread may call this."""
         self._due = 0
 
-    def give_up(self, state: Snapshot) -> Path:
+    def queue_backup(self, state: Snapshot) -> Path:
         """Queue a backup of a state that another replaces, and return the backup's folder.
 
         No later save succeeds before the backup is written.

@@ -69,7 +69,7 @@ class Training(NamedTuple):
         earlier = [(other, reached) for other, reached in self.history if other != branch]
         return self._replace(history=(*earlier, (branch, progress))[-MOST_BRANCHES:])
 
-    def told(self, number: int, source: int) -> Training:
+    def merged_with(self, number: int, source: int) -> Training:
         """This training with the id and the source that another member of its team knows."""
         return Training(self.id or number, max(self.source, source), self.history)
 

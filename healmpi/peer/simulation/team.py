@@ -173,8 +173,10 @@ class SimulatedTeam(SimulatedNetwork):
 
     def stop(self, number: int) -> None:
         """Let a member say goodbye without agreeing on a last model."""
-        self.members[number].request_stop()
-        self._leave_if_due(number)
+        member = self.members[number]
+        if member.state is not MemberState.LEAVING:
+            member.request_stop()
+            self._leave_if_due(number)
 
     def kill(self, number: int) -> None:
         """End a process at once. What it has sent and has not arrived is lost."""

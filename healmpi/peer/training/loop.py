@@ -83,7 +83,7 @@ class Loop:
         The background thread may be in another team already.
         """
         others = self._shared.progress
-        if others.team == self._team:
+        if others.epoch == self._team:
             self._other_steps = others.steps
         return self._other_steps + self._shared.steps
 
@@ -190,7 +190,7 @@ class Loop:
         """Whether the background thread had seen the last update when it made this request."""
         return (
             sync_request is not None
-            and sync_request.team == self._team
+            and sync_request.epoch == self._team
             and sync_request.serial == self._serial
         )
 
@@ -206,7 +206,7 @@ class Loop:
         """Wait for the team's last model. Returns what that lacks, or ''."""
         self._shared.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
         self._raise_failure()
-        return self._shared.missing or ""
+        return self._shared.final_warning or ""
 
     def take_last(self) -> str:
         """Wait for the team's last model, and load it. Returns what it lacks, or ''."""
@@ -247,14 +247,14 @@ class Loop:
     def _offers(self) -> dict[int, Offer]:
         """Enter a new team if there is one, and return `_new_offers`."""
         offers = [*self._shared.offers]
-        if offers and offers[0].team != self._team:
+        if offers and offers[0].epoch != self._team:
             self._enter(offers)
         return self._new_offers()
 
     def _new_offers(self) -> dict[int, Offer]:
         """The unseen offers of the loop's team by fragment, in round-robin order."""
         offers = self._shared.offers
-        if not offers or offers[0].team != self._team:
+        if not offers or offers[0].epoch != self._team:
             return {}
         first = self._last_taken + 1
         order = [*range(first, len(offers)), *range(min(first, len(offers)))]
@@ -272,7 +272,7 @@ class Loop:
             LOG.warning(text, self.unsent_steps)
         self._seen = [*offers]
         self._shared.taken = [*offers]
-        self._team = offers[0].team
+        self._team = offers[0].epoch
         self._serial = 0
         self._serials = [0] * len(offers)
         self._submitted_steps = [self._shared.steps] * len(offers)
@@ -348,7 +348,7 @@ class Loop:
         now_ns = self._cpu_ns()
         self._serial += 1
         update = Update(
-            team=self._team,
+            epoch=self._team,
             serial=self._serial,
             values=values,
             base=base,

@@ -126,9 +126,9 @@ def test_a_model_with_more_steps_replaces_the_checkpoint_which_is_kept(writer, c
     assert resumed(None, steps=3) == resumed(writer, steps=3) == (3, -1)
     writer.folder.save(state(5))
     assert resumed(writer, steps=5) == (5, 5)
-    assert not writer.has_given_up
+    assert not writer.has_pending_backup
     assert resumed(writer, steps=6) == (6, -1)
-    assert writer.has_given_up and writer.is_due(0)
+    assert writer.has_pending_backup and writer.is_due(0)
     save(writer, 1, None, steps=6)
     (kept,) = (writer.folder.path / "given-up").iterdir()
     assert read_latest(kept, "").progress == 5
@@ -136,12 +136,12 @@ def test_a_model_with_more_steps_replaces_the_checkpoint_which_is_kept(writer, c
         f"has 6 steps, so it replaces the checkpoint of 5 steps, which is kept in {kept}"
         in caplog.text
     )
-    assert (writer.has_given_up, writer.saved, writer.error) == (False, None, "")
+    assert (writer.has_pending_backup, writer.saved, writer.error) == (False, None, "")
 
 
 def test_the_checkpoint_of_a_neighbour_needs_no_backup(writer, tmp_path):
-    assert writer.give_up(state(5)._replace(folder=tmp_path)) == tmp_path
-    assert not writer.has_given_up
+    assert writer.queue_backup(state(5)._replace(folder=tmp_path)) == tmp_path
+    assert not writer.has_pending_backup
 
 
 @pytest.mark.parametrize(("own_steps", "folder"), [(5, "1"), (9, "own"), (12, "own")])

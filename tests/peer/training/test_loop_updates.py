@@ -86,7 +86,7 @@ def test_a_request_is_answered_once_at_its_step(peer):
     for _ in range(3):
         peer.step()
     (first,) = peer.updates()
-    assert (first.team, first.serial, first.fragment, first.step, first.steps) == (1, 1, 1, 2, 2)
+    assert (first.epoch, first.serial, first.fragment, first.step, first.steps) == (1, 1, 1, 2, 2)
     assert (first.base.tolist(), first.values.tolist(), first.linger) == ([30, 40], [32, 42], None)
     assert (peer.wakes, peer.loop.unsent_steps, peer.loop.is_interrupted) == (1, 3, False)
     peer.request(1, serial=1, step=5)
@@ -97,7 +97,7 @@ def test_a_request_is_answered_once_at_its_step(peer):
 
 
 def test_the_request_of_another_team_is_ignored(peer):
-    peer.shared.sync_request = SyncRequest(team=2, serial=0, step=0)
+    peer.shared.sync_request = SyncRequest(epoch=2, serial=0, step=0)
     peer.step()
     assert peer.updates() == []
 
@@ -188,7 +188,7 @@ def test_a_new_team_replaces_the_model(peer, caplog, change, has_submitted, warn
     peer.step(change)
     assert peer.module.values() == [1, 2, 3, 4]
     update = peer.updates()[-1]
-    assert (update.team, update.serial, update.steps) == (2, 1, 0)
+    assert (update.epoch, update.serial, update.steps) == (2, 1, 0)
     assert ("steps are lost" in caplog.text) == warns
 
 
@@ -233,7 +233,7 @@ def test_the_last_model_is_loaded_where_it_has_the_last_update(peer):
     peer.offer(0, [1, 2], serial=0)
     peer.offer(1, [3, 40 + 2**-18], serial=2)
     peer.shared.settled = carried_count(5)
-    peer.shared.missing = "a slice"
+    peer.shared.final_warning = "a slice"
     peer.shared.has_ended.set()
     assert peer.loop.take_last() == "a slice"
     assert peer.module.values() == [10, 20, 3, 40 + 2**-18]

@@ -1,7 +1,7 @@
 """Chooses which peers become hubs, for the algorithms that elect them with Elevator.
 
 In the default algorithm the team's leader chooses them by their links instead, beside all dedicated
-hubs: healmpi/overlay/roster/leader.py. Either way the leader then announces a shard map, the
+hubs: healmpi/overlay/roster/choice.py. Either way the leader then announces a shard map, the
 `Roster`, which says which hub averages which slice.
 """
 

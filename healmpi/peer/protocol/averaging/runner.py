@@ -64,10 +64,10 @@ class RunnerContext(NamedTuple):
 class TeamPosition(NamedTuple):
     """Where a team stands when a peer enters it. A founder begins in cycle 0.
 
-    - team: how many teams the peer has entered
+    - epoch: how many teams the peer has entered
     """
 
-    team: int
+    epoch: int
     fragments: Sequence[np.ndarray]
     momentum: Sequence[np.ndarray]
     cycle: int
@@ -92,7 +92,7 @@ class Runner:
 
     def __init__(self, around: RunnerContext, standing: TeamPosition, period: int, now: int):
         self._around = around
-        self._team = standing.team
+        self._epoch = standing.epoch
         self.common = [*standing.fragments]
         self.momentum = [*standing.momentum]
         self.averaged_at: int | None = None
@@ -109,7 +109,7 @@ class Runner:
         self._serials = [0] * len(self.common)  # by fragment
         self._waiting_since: int | None = None  # of the first update after the last average
         self._long = WARN_AFTER_TICKS
-        around.shared.offers = [Offer(self._team, 0, values) for values in self.common]
+        around.shared.offers = [Offer(self._epoch, 0, values) for values in self.common]
 
     # For the member. The user's thread may read `common`, `is_hub` and `round`.
 
@@ -292,13 +292,13 @@ class Runner:
         self._around.send(message, 0)
 
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
-        self._around.shared.offers[index] = Offer(self._team, self._serials[index], values)
+        self._around.shared.offers[index] = Offer(self._epoch, self._serials[index], values)
 
     def _request_sync(
         self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)
     ) -> None:
         self._around.shared.sync_request = SyncRequest(
-            self._team, self._serial, step, kept, fragments
+            self._epoch, self._serial, step, kept, fragments
         )
 
     def _count_average(self, now: int) -> None:

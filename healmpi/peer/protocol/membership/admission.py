@@ -1,4 +1,4 @@
-"""Decides which team a member is in: it founds one, or downloads the model of a further one.
+"""Decides which team a member is in: it founds one, or joins one that has more steps.
 
 A member calls the addresses that it was given. If it may, and nobody answers, it founds a team. One
 that returns with a saved state does so too, and also if the team that answers is less far. When two
@@ -203,7 +203,7 @@ class Admission:
         replica.renew_history()
         warning = self._loss(entry)
         if warning and writer:
-            place = writer.give_up(replica.start or replica.snapshot(is_last=True))
+            place = writer.queue_backup(replica.start or replica.snapshot(is_last=True))
             LOG.warning("%s. It is kept in %s", warning, place)
         elif warning:
             LOG.warning("%s", warning)

@@ -49,7 +49,7 @@ class CheckpointSchedule:
         if writer := self._writer:
             is_flushed = not has_last_model and self._flushed_updates == self._replica.updates
             writer.wait()
-            if writer.error or writer.has_given_up or not is_flushed:
+            if writer.error or writer.has_pending_backup or not is_flushed:
                 self.begin(now, is_last=True)
                 writer.wait()
             self._report_failure()

@@ -97,7 +97,10 @@ class DedicatedHub(Member):
             return True
         live = self.peer_table.live()
         self._others.ask(live, self._now)
-        return self._others.are_within(self.runner.versions, live) or self._now >= self._leaves_at
+        return (
+            self._others.have_nothing_beyond(self.runner.versions, live)
+            or self._now >= self._leaves_at
+        )
 
     @property
     def _has_finished(self) -> bool:
@@ -144,7 +147,7 @@ class DedicatedHub(Member):
         self._applicants = {}
         peers = [contact for contact in self.peer_table.live() if contact.id in self._peers]
         if self._peers and not peers:
-            self.replica.training = self.replica.training.told(self.replica.team, SAVED)
+            self.replica.training = self.replica.training.merged_with(self.replica.team, SAVED)
             if self.environment.writer:
                 self.environment.writer.hurry()
         self._peers = {contact.id for contact in peers}

@@ -67,19 +67,19 @@ class FinalAgreement:
         runner: Runner,
         live: Sequence[Contact],
         lost: Mapping[str, int],
-        may_be_all: bool,
+        all_ranks_finished: bool,
         unseen: Sequence[str],
     ) -> str | None:
         """What the peer's model lacks, or '', once it may leave; None until then.
 
         - lost: address -> when a peer was lost that had not finished
-        - may_be_all: false if the transport knows of further peers that have not finished
+        - all_ranks_finished: false if the transport knows of further peers that have not finished
         - unseen: such peers that this one cannot connect to
         """
         training = [contact.address for contact in live if not contact.has_finished]
         if live:
             training += unseen
-        have_finished = may_be_all and not training
+        have_finished = all_ranks_finished and not training
         digest = vouched(runner.conclude(now), live) if have_finished and live else ""
         shown = [contact.final_digests for contact in live]
         self.proposals = greatest([self.proposals, self.proof, *shown])
@@ -100,7 +100,9 @@ class FinalAgreement:
         end = self._begun + self._linger
         if now < min(max(end, runner.heard_at) + extension, end + MOST_EXTENSIONS * extension):
             return None
-        return "; ".join([*self._causes(runner, training, may_be_all), *self._remarks((), lost)])
+        return "; ".join(
+            [*self._causes(runner, training, all_ranks_finished), *self._remarks((), lost)]
+        )
 
     @staticmethod
     def _all_show(digest: str, runner: Runner, live: Sequence[Contact]) -> bool:
@@ -109,9 +111,9 @@ class FinalAgreement:
             contact.final_digests.get(MODEL_DIGEST) == digest for contact in live
         )
 
-    def _causes(self, runner: Runner, training: list[str], may_be_all: bool) -> list[str]:
+    def _causes(self, runner: Runner, training: list[str], all_ranks_finished: bool) -> list[str]:
         causes = []
-        if training or not may_be_all:
+        if training or not all_ranks_finished:
             who = _listed(training) or "other ranks"
             causes.append(
                 f"it lacks the further steps of {who}, which had not finished within "

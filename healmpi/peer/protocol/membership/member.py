@@ -49,8 +49,8 @@ GOSSIP_FANOUT = 2
 FLUSH_POLL_TICKS = TICKS_IN_S // 100
 """How often it looks at the checkpoint writer during a flush."""
 
-TICKS_FOR_VALUE = 100
-"""A connection is kept until the pieces under way would have arrived at 0.3 Mbit/s."""
+TRANSFER_TICKS_PER_VALUE = 100
+"""The time of a float32 at 0.3 Mbit/s. A download keeps its connection even at that rate."""
 
 HUBS_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """The longest that a newcomer with the model waits for its hubs, before its loop begins.
@@ -127,6 +127,7 @@ class Member:
         return min(wake, runner.wake) if runner else wake
 
     def request_stop(self) -> None:
+        """Begin to leave. The driver calls this once."""
         self._advance(Event.STOP_REQUESTED)
 
     def may_leave(self) -> bool:
@@ -213,7 +214,7 @@ class Member:
             self.alerts.warn_of_unshared(self.progress.counted_step)
         runner.offer_last()
         self.shared.settled = proposals.for_peer(agreement.proposals)
-        self.shared.missing = missing
+        self.shared.final_warning = missing
         self.shared.has_ended.set()
 
     # Each tick in a team.
@@ -266,10 +267,10 @@ class Member:
         live = self.peer_table.live()
         self.alerts.note_delivery(runner, self.progress.counted_step)
         shown = agreement.digests
-        may_be_all = self.environment.transport.finish()
+        all_ranks_finished = self.environment.transport.finish()
         unseen = self.progress.unseen()
         missing = agreement.missing(
-            self._now, runner, live, self._detector.lost, may_be_all, unseen
+            self._now, runner, live, self._detector.lost, all_ranks_finished, unseen
         )
         if missing is not None:
             self._conclude(runner, agreement, missing)
@@ -365,7 +366,7 @@ class Member:
             self._admission.is_awaited = True
         if envelope.header.team not in (0, self.replica.team):
             entry = self._admission.consider(envelope, sender, self._header(), self._now)
-            self._follow_download()
+            self._follow_download()  # a late piece resumes a download that had failed
             if entry is not None:
                 self._enter(entry)
 
@@ -398,7 +399,9 @@ class Member:
         # These overtake models, whose headers may therefore be out of date.
         if isinstance(body, (messages.Hello, messages.HelloReply, messages.Goodbye)):
             sender.has_finished = header.has_finished
-            self.replica.training = self.replica.training.told(header.training, header.source)
+            self.replica.training = self.replica.training.merged_with(
+                header.training, header.source
+            )
         match body:
             case messages.RoundMessage() | messages.Hello() | messages.Piece():
                 for address in body.addresses:
@@ -461,7 +464,7 @@ class Member:
             answer_ticks = self.runner.patience
         elif isinstance(body, (messages.PieceRequest, messages.Piece)):
             values = min(self.replica.model.layout.size, download.WINDOW_VALUES)
-            answer_ticks = TICKS_FOR_VALUE * values
+            answer_ticks = TRANSFER_TICKS_PER_VALUE * values
         self._endpoint.send(to, Envelope(header or self._header(), body), self._now, answer_ticks)
 
     # For the averaging round, which knows ids and no addresses.

@@ -103,14 +103,14 @@ class Replica:
 
     def _adopt(self, training: Training) -> None:
         if training.id == UNKNOWN and self.training.source == SAVED:
-            training = training.told(self.training.id, SAVED)
+            training = training.merged_with(self.training.id, SAVED)
         if training.id != self.training.id:
             self.folder = None
         self.training = training
 
     def apply(self, update: Update, is_alone: bool, now: int) -> None:
         """Give an update of the loop to the runner, and count it, unless it is for an earlier team."""
-        if self.runner is None or update.team != self.epoch:
+        if self.runner is None or update.epoch != self.epoch:
             return
         self.runner.trained(update, now)
         branch = self.team ^ (self._context.node + 1) if is_alone else self.team
@@ -155,7 +155,7 @@ class Replica:
     def carried(self) -> bytes:
         """The team's carried state. The loop's model has another until it has loaded this team's."""
         taken = self._shared.taken
-        is_loaded = bool(taken) and taken[0].team == self.epoch
+        is_loaded = bool(taken) and taken[0].epoch == self.epoch
         if is_loaded or not self._shared.carried:
             return self.model.carried()
         return self._shared.carried
@@ -180,7 +180,7 @@ class Replica:
             carried=self.carried(),
             digests=self.model.frozen_digests(),
             origin=self.origin,
-            training=self.training.told(self.team, SAVED),
+            training=self.training.merged_with(self.team, SAVED),
         )
 
 

@@ -45,7 +45,7 @@ class ReplicaVersions:
         without_loop = {contact.id for contact in _asked(live) if contact.has_finished}
         return bool(holders) and holders >= without_loop
 
-    def are_within(self, versions: list[int], live: Sequence[Contact]) -> bool:
+    def have_nothing_beyond(self, versions: list[int], live: Sequence[Contact]) -> bool:
         """Whether these versions have all that the others had when they first answered."""
         firsts = (self._first.get(contact.id) for contact in _asked(live))
         return all(first is not None and _covers(versions, first) for first in firsts)

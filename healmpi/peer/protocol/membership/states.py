@@ -7,7 +7,7 @@
                 |
               ACTIVE -> FINISHING -> FINISHED        any state -> LEAVING -> CLOSED
 
-A member that meets a further team downloads its model and joins it, and keeps its state meanwhile.
+A member that meets a team with more steps downloads its model and joins it, in whatever state.
 A dedicated hub founds a new team whenever its peers are gone. After an error a member is closed
 without leaving: it saves, but says no goodbye.
 """

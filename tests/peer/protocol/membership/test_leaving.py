@@ -27,13 +27,17 @@ def finished(number, digest="same", listens=True, **digests):
     return contact(number, listens, has_finished=True, final_digests={"": digest, **digests})
 
 
-def ending(live, linger_s=10, lost=None, may_be_all=True, unseen=(), proof=None, **of_runner):
+def ending(
+    live, linger_s=10, lost=None, all_ranks_finished=True, unseen=(), proof=None, **of_runner
+):
     """The second in which a peer may leave, what its model lacks, and the digests of its goodbye."""
     agreement = FinalAgreement(BEGUN, linger_s * S, {"count": "7"})
     agreement.proof = proof or {}
     for second in range(1000):
         now = BEGUN + second * S
-        missing = agreement.missing(now, runner(**of_runner), live, lost or {}, may_be_all, unseen)
+        missing = agreement.missing(
+            now, runner(**of_runner), live, lost or {}, all_ranks_finished, unseen
+        )
         if missing is not None:
             return second, missing, agreement.agreed_digests
     pytest.fail("it never leaves")
@@ -56,7 +60,7 @@ def test_peers_with_the_same_digest_or_a_proof_of_it_leave_at_once():
         ([*map(contact, range(7))], {}, 10, "of 0, 1, 2, 3, 4, 2 more, which"),
         ([*map(contact, range(5))], {}, 10, "of 0, 1, 2, 3, 4, which"),
         ([finished(1)], {"unseen": ["3~"]}, 10, "further steps of 3~"),
-        ([finished(1)], {"may_be_all": False}, 10, "further steps of other ranks"),
+        ([finished(1)], {"all_ranks_finished": False}, 10, "further steps of other ranks"),
         ([contact(1)], {"proof": {"": "other"}}, 10, "further steps of 1"),
         (
             [contact(1)],
@@ -97,14 +101,16 @@ def test_versions_are_safe_once_one_member_and_each_without_a_loop_has_them():
         others.ask(live, now)
     assert asked == [[20, *range(7)]] * 2
     assert not others.have([5, 5], live[:1])
-    assert not others.are_within([9, 9], live[:1])
+    assert not others.have_nothing_beyond([9, 9], live[:1])
     others.hear(live[0], "5 6")
     for text in ("9 4", "9 9 9", "damaged"):
         others.hear(live[-1], text)
         assert others.have([5, 5], live[:1]) and not others.have([5, 5], live)
     others.hear(live[-1], "9 9")
     assert others.have([5, 5], live)
-    assert others.are_within([9, 4], live[-1:]) and not others.are_within([9, 3], live[-1:])
+    assert others.have_nothing_beyond([9, 4], live[-1:]) and not others.have_nothing_beyond(
+        [9, 3], live[-1:]
+    )
 
 
 @pytest.mark.parametrize(
