@@ -53,6 +53,7 @@ def reasons_with_facts(out: Path, **facts: tuple[int, int]) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("late_us", "who", "least_ms"),
     [
@@ -75,6 +76,7 @@ def test_a_rank_is_too_busy_if_it_is_late_by_over_a_tenth_of_the_timeout(
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize(("late", "said"), [((20, 0), []), ((20, 4), ["6 %"])])
 def test_at_most_a_twentieth_of_all_messages_between_ranks_may_be_late(late, said, tmp_path):
     found = reasons_with_facts(tmp_path / "a.h5", messages_crossed=(100, 300), messages_late=late)
@@ -142,6 +144,7 @@ def test_errors_of_groups_audit_and_ranks_make_a_run_invalid(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_figures_of_merit_equal_values_computed_by_hand(tmp_path):
     rows = random_run(tmp_path, counts=(2, 2), cycles=4)
     for rank, mine in enumerate(rows):

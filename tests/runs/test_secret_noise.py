@@ -41,6 +41,7 @@ def first_update(learner):
     return learner.train([job])[0].model - job.model
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("unit", "deviation"), [("node", 1.0), ("sample", 1 / 9)])
 def test_another_rank_can_compute_seeded_noise_but_not_that_of_the_system(unit, deviation):
     """A node has 45 samples, so 9 are expected in a batch."""
