@@ -12,7 +12,7 @@ from peers import DEADLINE_S, Tally, free_address
 import healmpi
 from healmpi.transport.tcp.key import write_key
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")]
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 
 FORK = multiprocessing.get_context("fork")
 
@@ -55,6 +55,7 @@ def train(place, addresses, key, options, stages, results):
     [({}, [1 / PEERS] * PEERS), ({"rule.weighting": "samples"}, np.divide(SAMPLES, sum(SAMPLES)))],
     ids=["equal", "samples"],
 )
+@pytest.mark.slow
 def test_staggered_peers_of_any_speed_end_with_each_step_once(options, shares, tmp_path):
     write_key(tmp_path / "team.key")
     addresses = [free_address() for _ in range(PEERS)]
