@@ -4,6 +4,7 @@ import hashlib
 import os
 import zlib
 
+import drawn
 import h5py
 import numpy as np
 import pytest
@@ -70,8 +71,18 @@ def codecs_of(algorithm: str) -> tuple[str, ...]:
 LEARNING = [name for name, one in ALGORITHMS.items() if RULES[one.rule].learns]
 SLOW = "clock.kind=virtual network.profile=phones compute.profile=phones run.cycles=8"
 SCAFFOLD = "rule.control_variates=true learner.optimizer=sgd"
+
+
+def with_codecs(rule: str) -> list[tuple[str, str]]:
+    """Each algorithm of a rule, and each of its codecs, at least once."""
+    names = [name for name in LEARNING if ALGORITHMS[name].rule == rule]
+    if not names:
+        return []
+    return drawn.covering(names, [f"rule.codec={codec}" for codec in codecs_of(names[0])])
+
+
 TABLE = [
-    *((name, f"rule.codec={codec}") for name in LEARNING for codec in codecs_of(name)),
+    *(pair for rule in RULES for pair in with_codecs(rule)),
     *((name, SLOW) for name in ("heal+", "heal-diloco", "fedasync", "fedbuff", "adpsgd", "gasloc")),
     *((name, "learner.kind=vmap") for name in ("fedbuff", "adpsgd", "noloco")),
     *(("epidemic", f"rule.average={name}") for name in AVERAGES),

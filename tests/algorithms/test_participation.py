@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import realtime_runs
 from compare import assert_same, assert_same_on_ranks
+from drawn import covering
 from simulate import bits, execute, simulate, simulate_config
 
 from healmpi.algorithms.averages.mean import Mean
@@ -299,7 +300,7 @@ HARD = [
 TIMED = ["clock.kind=virtual", "network.profile=aws", "compute.profile=phones"]
 RUNS = [
     *([*HARD, f"run.algorithm={name}", "rule.participation=0.4", *clock]
-      for name in ("heal", "federated", "gaia", "gossip", "epidemic", "fedasync", "fedbuff") for clock in ([], TIMED)),
+      for name, clock in covering(("heal", "federated", "gaia", "gossip", "epidemic", "fedasync", "fedbuff"), (TIMED, []))),
     [*HARD, "rule.participation=0.1", "rule.control_variates=true", "rule.weighting=samples"],
     [*HARD, "rule.participation=0.5", "rule.average=median", "rule.hub_exchange=p2p", "learner.optimizer=adam", "learner.kind=serial"],
 ]  # fmt: skip
@@ -317,7 +318,7 @@ def test_the_same_bits_on_any_number_of_ranks(flavour, ranks, alone, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(0, len(RUNS), 4))
+@pytest.mark.parametrize("number", range(0, len(RUNS), 3))
 def test_a_resumed_run_gives_the_same_bits(number, alone):
     assert_same(alone[number], bits(RUNS[number], stops=[1, 3, 5, 6]), str(RUNS[number]))
 

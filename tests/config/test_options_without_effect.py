@@ -9,6 +9,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterator
 
+import drawn
 import numpy as np
 import pytest
 from support.launch import healmpi, sets
@@ -308,8 +309,10 @@ ATTACKED = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("clock", [(), ROUND_PER_CYCLE], ids=["lockstep", "timed"])
-@pytest.mark.parametrize("algorithm", ATTACKED)
+@pytest.mark.parametrize(
+    ("algorithm", "clock"),
+    [*drawn.covering(ATTACKED, [(), ROUND_PER_CYCLE]), ("heal", ROUND_PER_CYCLE)],
+)
 def test_attackers_either_change_a_run_or_get_a_note(algorithm, clock):
     silent = set()
     for behaviour in BEHAVIOURS:

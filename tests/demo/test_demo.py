@@ -22,7 +22,11 @@ def start_demo(tmp_path):
 
     def start(*arguments):
         command = [python(), "-m", "healmpi", "demo", *arguments]
-        started.append(start_forked(command, tmp_path, TMPDIR=str(tmp_path)))
+        started.append(
+            start_forked(
+                command, tmp_path, TMPDIR=str(tmp_path), FORK_SERVER_IMPORTS="torch._dynamo"
+            )
+        )
         return started[-1]
 
     yield start

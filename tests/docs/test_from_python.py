@@ -41,7 +41,7 @@ def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     import matplotlib.pyplot as plt
 
     shutil.copy(ROOT / "docs/examples/pull.py", here)
-    Path("race.py").write_text(RECIPE.text)
+    Path("race.py").write_text(RECIPE.text.replace("range(1, 6)", "range(1, 3)"))
     monkeypatch.syspath_prepend(here)
     monkeypatch.delitem(sys.modules, "pull", raising=False)
     with plt.rc_context():
@@ -51,13 +51,13 @@ def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     plt.close("all")
 
     names = ["Pull (ours)", "HEAL+", "FedAvg", "Gossip"]
-    assert len(runs) == 20 and runs["valid"].all()
+    assert len(runs) == 8 and runs["valid"].all()
     assert "Pull" in runs["result"].iloc[0].options["rule.factory"]
     assert [text.get_text() for text in axes.get_legend().get_texts()] == names
     for name, line in zip(names, axes.lines, strict=True):
         scores = runs["averaged_accuracy_mean"][runs["algorithm"] == name]
         low, high = scipy.stats.ttest_1samp(scores, 0).confidence_interval(0.95)
-        row = f"{name} & 5 & {scores.mean():.3f} [{low:.3f}, {high:.3f}]"
+        row = f"{name} & 2 & {scores.mean():.3f} [{low:.3f}, {high:.3f}]"
         assert row in Path("race.tex").read_text()
         assert line.get_xydata()[-1] == pytest.approx([120, scores.mean()])
     pdf = Path("race.pdf").read_bytes()

@@ -52,7 +52,10 @@ def test_two_peers_learn_the_same_weights(tmp_path):
     first, second = free_address(), free_address()
     (tmp_path / "train.py").write_text(TRAINING.replace("127.0.0.1:7460", first))
     write_key(tmp_path / "team.key")
-    peers = [start_forked([python(), "train.py", listen], tmp_path) for listen in (second, first)]
+    peers = [
+        start_forked([python(), "train.py", listen], tmp_path, FORK_SERVER_IMPORTS="torch._dynamo")
+        for listen in (second, first)
+    ]
     one, other = (finish(peer, 280) for peer in peers)
     assert (one.code, other.code) == (0, 0), one.err + other.err
     assert one.out == other.out

@@ -1,5 +1,6 @@
 """Overlay steps and rounds without messages give what messages give, and are used only then."""
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import fields
 
@@ -57,9 +58,8 @@ def test_random_runs_are_equal_with_and_without_messages(number):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("clock", ["lockstep", "virtual"])
 @pytest.mark.parametrize("rule", drawn.LEARNING)
-def test_every_rule_gives_the_same_with_and_without_messages(rule, clock):
+def test_every_rule_gives_the_same_with_and_without_messages(rule):
     """Overlay steps of Newscast and Elevator take ticks, that of 'uniform' takes none, and a static
     graph makes no step.
     """
@@ -67,7 +67,9 @@ def test_every_rule_gives_the_same_with_and_without_messages(rule, clock):
     tried = "newscast", "elevator", "uniform", "star"
     topologies = [one for one in tried if one in usable] or usable
     assert topologies
-    for topology in topologies:
+    # Only a rule with direct rounds has code of its own for them.
+    combined = itertools.product if RULES[rule].direct else drawn.covering
+    for topology, clock in combined(topologies, ["lockstep", "virtual"]):
         options = [f"topology.name={topology}", f"rule.name={rule}", f"clock.kind={clock}"]
         if topology == "newscast" and "participation" in field_names(RULES[rule].Settings):
             options.append("rule.participation=0.5")

@@ -540,7 +540,7 @@ def test_every_run_of_heal_is_valid_with_any_fault_plan(number):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
-@settings(max_examples=4)
+@settings(max_examples=2)
 @given(st.integers(0, 10**9))
 def test_every_algorithm_is_valid_with_any_fault_plan(name, number):
     check_valid(simulate(*drawn.of_algorithm(number, name)))

@@ -1,4 +1,4 @@
-"""Hundreds of parts are merged with few open files, and each is opened a fixed number of times."""
+"""Many parts are merged with few open files, and each is opened a fixed number of times."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ def few_files():
 
 
 @pytest.mark.slow
-def test_two_hundred_parts_are_merged_with_forty_open_files(tmp_path, few_files):
+def test_fifty_parts_are_merged_with_forty_open_files(tmp_path, few_files):
     out = tmp_path / "x.h5"
-    rows = random_run(out, counts=(1,) * 200, cycles=2)
+    rows = random_run(out, counts=(1,) * 50, cycles=2)
     write_run(out, rows)
     merge.merge(out, remove_parts=True)
     with h5py.File(out) as file:

@@ -781,9 +781,11 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
     found: Counter[str] = Counter()
-    # Continue until both kinds of damage have occurred. tests/support/damage.py tries many more bits.
-    while found.total() < (20 if found["cut"] and found["unreadable"] else 400):
-        place = rng.randrange(len(content))
+    # Few random bits hit data, so two are aimed. tests/support/damage.py tries many more bits.
+    with h5py.File(part) as file:
+        in_a_cycle = file["cycles/loss"].id.get_chunk_info(0).byte_offset
+        in_the_start = file["partition/label_counts"].id.get_offset()
+    for place in [in_a_cycle, in_the_start, *rng.sample(range(len(content)), 20)]:
         part.write_bytes(
             content[:place] + bytes([content[place] ^ 1 << rng.randrange(8)]) + content[place + 1 :]
         )

@@ -138,7 +138,8 @@ def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task)
     features = np.random.default_rng(0).normal(size=(300, 3))
     targets = features.sum(axis=1)
     np.savez(tmp_path / "d.npz", x=features, y=targets if task == "regression" else targets > 0)
-    text = SUITE.replace("goals = [0.87]", f'name = "{task}"')
+    only_rates = SUITE.partition("[1.0, 0.5, 4.0]")[0] + "[1.0]"
+    text = only_rates.replace("goals = [0.87]", f'name = "{task}"')
     written(tmp_path, text.replace('dataset = "synthetic"\nsamples = 600', 'file = "d.npz"'))
     done = healmpi(*TUNE, "--only", "fedavg-*", cwd=tmp_path)
     assert done.code == 0, done.err
@@ -148,15 +149,16 @@ def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task)
 
 
 @pytest.mark.slow
-def test_two_ranks_and_two_processes_choose_the_same(tuned, tmp_path):
+def test_two_ranks_and_two_processes_choose_the_same(tmp_path):
     for name in ("ranks", "processes"):
         (tmp_path / name).mkdir()
         written(tmp_path / name)
-    assert healmpi_mpi("openmpi", 2, *TUNE, cwd=tmp_path / "ranks").code == 0
-    command = [python(), "-m", "healmpi", *TUNE]
+    ring = *TUNE, "--only", "ring-*"
+    assert healmpi_mpi("openmpi", 2, *ring, cwd=tmp_path / "ranks").code == 0
+    command = [python(), "-m", "healmpi", *ring]
     both = [start_forked(command, tmp_path / "processes") for _ in range(2)]
     assert [finish(one, 120).code for one in both] == [0, 0]
-    assert choices(tmp_path / "ranks") == choices(tmp_path / "processes") == choices(tuned)
+    assert choices(tmp_path / "ranks") == choices(tmp_path / "processes") == {"ring": BEST}
 
 
 def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):

@@ -69,13 +69,14 @@ def digests(path: Path) -> dict[str, str]:
                 if f"{group}/{name}" in LEFT_OUT + YOUNGER or not table.size:
                     continue
                 if name in BY_KIND:
+                    counts = table[...]
                     used = sorted(
                         (kind, column)
                         for column, kind in enumerate(kinds)
-                        if table[:, :, column].any()
+                        if counts[:, :, column].any()
                     )
                     found |= {
-                        f"{group}/{name}/{kind}": _hash(table[:, :, column])
+                        f"{group}/{name}/{kind}": _hash(counts[:, :, column])
                         for kind, column in used
                     }
                 else:

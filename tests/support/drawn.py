@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Collection
 
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
 from healmpi.config.catalogue import ALGORITHMS, RULES, TOPOLOGIES
@@ -34,6 +35,12 @@ PAIRS = [
     if rule.needs in one.serves and (name != "gradient-tracking" or topology in BOTH_WAYS)
     if name not in ("allreduce", "butterfly") or topology in ("star", "standby")
 ]
+
+
+def covering(*axes: Collection) -> list[tuple]:
+    """Return the fewest combinations in which each value of each axis occurs."""
+    count = max(map(len, axes))
+    return [tuple([*axis][turn % len(axis)] for axis in axes) for turn in range(count)]
 
 
 def overrides(number: int) -> list[str]:

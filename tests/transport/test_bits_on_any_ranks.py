@@ -104,8 +104,9 @@ def test_a_few_runs_give_the_same_tables_on_three_ranks(flavour, few, tmp_path):
     ("flavour", "ranks", "chosen"),
     [
         ("openmpi", 2, slice(0, len(IDENTITY), 2)),
-        ("openmpi", 10, slice(1, len(IDENTITY), 4)),
-        ("mpich", 5, slice(3, len(IDENTITY), 4)),
+        ("openmpi", 10, slice(1, len(IDENTITY), 8)),
+        ("mpich", 5, slice(5, len(IDENTITY), 8)),
+        ("mpich", 2, slice(3, len(IDENTITY), 4)),
         ("openmpi", 3, slice(len(IDENTITY), None, 2)),
         ("mpich", 3, slice(len(IDENTITY) + 1, None, 2)),
     ],

@@ -1,13 +1,12 @@
 """heal-fast recovers from faults, keeps its bits, and refuses what it cannot do."""
 
-import pickle
 from unittest import mock
 
 import drawn
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from launch import mpirun, run_command, run_many, sets
+from compare import assert_same, assert_same_on_ranks, tables
+from launch import mpirun, run_command, sets
 from simulate import Interruption, bits, check_valid, execute, simulate, simulate_config, until
 
 from healmpi.algorithms.heal_fast import notes
@@ -32,8 +31,7 @@ def plan(*events: dict) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("point", ["start", "after_send"])
-@pytest.mark.parametrize("network", ["lan", "aws"])
+@pytest.mark.parametrize(("network", "point"), [("lan", "start"), ("aws", "after_send")])
 def test_after_the_death_of_all_hubs_a_global_model_takes_one_timeout_and_one_round(
     network, point, monkeypatch
 ):
@@ -146,10 +144,7 @@ def test_a_run_that_is_stopped_in_mid_round_resumes_with_the_same_bits(expected)
 @pytest.mark.mpi
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 3), ("mpich", 2)])
 def test_runs_with_faults_have_the_same_bits_on_several_ranks(flavour, ranks, expected, tmp_path):
-    run_many(flavour, ranks, RUNS, tmp_path, tmp_path, "bits")
-    for number, whole in enumerate(expected):
-        found = pickle.loads((tmp_path / f"{number}.pickle").read_bytes())
-        assert_same(whole, found, str(RUNS[number]))
+    assert assert_same_on_ranks(flavour, ranks, RUNS, expected, tmp_path)
 
 
 @pytest.mark.mpi

@@ -58,9 +58,8 @@ def test_without_a_network_every_algorithm_learns_what_it_learns_in_lockstep(nam
     """
     overrides = drawn.of_algorithm(3, name)
     expected = digests(overrides)
-    # One process computes such a run in lockstep. On several ranks each message has its own time.
-    for direct in (True, False):
-        assert digests(overrides, "clock.kind=virtual", direct=direct) == expected, direct
+    # Each message has its own time, as on several ranks. A test below compares this with the fast path.
+    assert digests(overrides, "clock.kind=virtual", direct=False) == expected
 
 
 @pytest.mark.slow

@@ -223,19 +223,31 @@ def test_there_is_a_case_for_every_option():
     assert covered | {*OF_SOME_SHAPES, *TESTED_ELSEWHERE} == options
 
 
+def formats_for(shape, case):
+    """The first format of a shape, and its share of the others.
+
+    Shapes with the same formats take turns, so each case and each shape meets each format.
+    """
+    alike = [other for other in SHAPES.values() if other.formats == shape.formats]
+    turn = (alike.index(shape) + [*CASES.values()].index(case)) % len(alike)
+    first, *others = shape.formats
+    return [first, *others[turn :: len(alike)]]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("shape_name", SHAPES)
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 def test_an_option_means_the_same_in_all_formats_and_shapes(tmp_path, case, shape_name):
     shape = SHAPES[shape_name]
-    each = [options_for(tmp_path, ending, shape, case) for ending in shape.formats]
+    formats = formats_for(shape, case)
+    each = [options_for(tmp_path, ending, shape, case) for ending in formats]
     if shape_name in case.refused_for:
         for options in each:
             assert refusal(case.task, **options).startswith(f"data.{next(iter(case.options))} = ")
         return
 
     data, *others = (read(case.task, **options) for options in each)
-    for other, ending in zip(others, shape.formats[1:], strict=True):
+    for other, ending in zip(others, formats[1:], strict=True):
         assert_same(data, other, ending)
     train = [*map(shape.row_of, data.train_x)]
     test = [*map(shape.row_of, data.test_x)]

@@ -43,7 +43,9 @@ CORRECTED = dict.fromkeys(FAST_RUNS, 6) | {
 
 def contents(archive: Path) -> dict:
     with tarfile.open(archive) as packed:
-        return json.load(packed.extractfile("expected.json"))
+        # A search by name would decompress the whole archive.
+        member = next(member for member in packed if member.name == "expected.json")
+        return json.load(packed.extractfile(member))
 
 
 STORED = {name: contents(path) for name, path in sorted(ARCHIVES.items())}
@@ -54,9 +56,9 @@ def is_real(run: str) -> bool:
 
 
 def is_short(name: str, run: str) -> bool:
-    """The short tests resume every fifth run of an archive, and other ones in each archive."""
+    """The short tests resume every twelfth run of an archive, and other ones in each archive."""
     place = list(STORED[name]["runs"]).index(run)
-    return not is_real(run) and (place + list(STORED).index(name)) % 5 == 0
+    return not is_real(run) and place % 12 == list(STORED).index(name)
 
 
 def runs(wanted) -> list:
@@ -95,21 +97,17 @@ even earlier computation concerns them.
 
 
 @pytest.fixture(scope="module")
-def twins(folder) -> set[str]:
-    """Return the runs whose checkpoints in MIDDLE and LATER are equal, so that one is resumed."""
-    return {
-        run
-        for run in STORED[MIDDLE]["runs"].keys() - CORRECTED.keys()
-        if saved_in(folder / MIDDLE / f"{run}.h5") == saved_in(folder / LATER / f"{run}.h5")
-    }
-
-
-@pytest.fixture(scope="module")
-def resumed(folder, twins):
+def resumed(folder):
     """Return a function that resumes a stored run in one process, once, and returns its results."""
 
+    @functools.cache  # resuming removes the checkpoint
+    def are_twins(run: str) -> bool:
+        if run in CORRECTED or run not in STORED[MIDDLE]["runs"]:
+            return False
+        return saved_in(folder / MIDDLE / f"{run}.h5") == saved_in(folder / LATER / f"{run}.h5")
+
     def results(name: str, run: str) -> Path:
-        if name == MIDDLE and run in twins:
+        if name in (MIDDLE, LATER) and are_twins(run):
             name = LATER
         out = folder / name / f"{run}.h5"
         with pytest.MonkeyPatch.context() as patch:

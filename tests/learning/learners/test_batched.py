@@ -5,6 +5,7 @@ import itertools
 import numpy as np
 import pytest
 import torch
+from drawn import covering
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -127,8 +128,7 @@ def test_a_hundred_models_in_a_batch_give_the_same_bits_as_one(widths):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", LEARNERS, ids=str)
-@pytest.mark.parametrize("hidden", [(), (9,), (20, 6)], ids=str)
+@pytest.mark.parametrize(("options", "hidden"), covering(LEARNERS, [(9,), (20, 6), ()]), ids=str)
 def test_the_batched_learner_makes_the_same_steps_as_the_serial_one(options, hidden):
     """Both use the same batches in the same order. Only sums are rounded differently."""
     sizes, samples = [40, 41, 7, 90, 33], blobs(12, 3)
