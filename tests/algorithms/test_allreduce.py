@@ -106,6 +106,7 @@ def test_the_number_of_simulated_messages_grows_only_linearly():
 # Failures.
 
 
+@pytest.mark.slow_but_first
 @CLOCKS
 @pytest.mark.parametrize("victim", [0, 4], ids=["coordinator", "member"])
 @pytest.mark.parametrize("point", POINTS)

@@ -83,6 +83,7 @@ def faulty(*events: dict) -> list[str]:
     ]  # fmt: skip
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("fault", FAULTS)
 def test_after_a_fault_all_nodes_average_together_and_train_in_each_cycle(fault):
     run = simulate(*faulty(FAULTS[fault]))

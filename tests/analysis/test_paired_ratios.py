@@ -152,6 +152,7 @@ def test_a_ratio_at_the_end_of_the_range_is_rarely_called_a_tie():
     assert least <= shares(lead=1 / 1.1, spread=0.05)[TIES] <= most
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("spread", [0.1, 0.2])
 def test_a_lead_of_1_3_is_found_as_often_as_the_noncentral_t_says(spread):
     shift = math.log(1.3) * math.sqrt(PAIRS) / spread

@@ -59,6 +59,7 @@ def test_a_run_has_the_bits_and_the_figures_of_the_command_line(here, capsys):
     assert run(SMALL, out="cli.h5", resume=True).valid and Path("cli.h5").read_bytes() == written
 
 
+@pytest.mark.slow
 def test_options_can_be_flat_nested_or_in_a_file_and_have_types_of_numpy(here):
     Path("a.toml").write_text('[run]\nalgorithm = "elevator"\nnodes = 9\ncycles = 2\n')
     faults = {"crash_nodes": (np.int64(1), 2), "crash_cycle": np.array(2)}
@@ -115,6 +116,7 @@ def with_targets(y, outputs, **options) -> healmpi.Result:
     return experiment.run(progress=False)
 
 
+@pytest.mark.slow
 def test_a_model_of_a_regression_has_the_reported_error_in_plain_torch():
     y = 100 + 30 * X[:, :1]
     result = with_targets(y, 1)
@@ -129,6 +131,7 @@ def test_a_model_of_a_regression_has_the_reported_error_in_plain_torch():
     assert error == pytest.approx(result.figures["rmse_mean"], rel=1e-4)
 
 
+@pytest.mark.slow
 def test_a_model_says_if_its_outputs_are_not_the_numbers_of_the_labels():
     y = X[:, :3].argmax(1) + 1
     result = with_targets(y, 3)

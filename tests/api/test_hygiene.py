@@ -129,6 +129,7 @@ def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
     assert not merged.valid and merged.curve.equals(whole.curve[:2])
 
 
+@pytest.mark.slow
 def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch):
     from healmpi.results.writer import PartWriter
 
@@ -157,6 +158,7 @@ def test_a_run_works_in_another_thread():
     assert len(found) == 1
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "variables",
     [

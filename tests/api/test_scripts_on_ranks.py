@@ -6,7 +6,7 @@ import h5py
 import pytest
 from launch import mpirun, run_command
 
-pytestmark = [pytest.mark.mpi, pytest.mark.slow]
+pytestmark = pytest.mark.mpi
 
 SCRIPT = """
 import pathlib, torch, healmpi

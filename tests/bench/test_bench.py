@@ -544,6 +544,7 @@ def test_compare_returns_an_exit_code_for_ci(tmp_path):
     assert "only in the old file: average (average)" in bad.out and "INVALID: bad.h5" in bad.out
 
 
+@pytest.mark.slow
 def test_compare_needs_no_mpi(tmp_path):
     write(tmp_path / "old.h5", noisy(np.random.default_rng(3)))
     done = healmpi(

@@ -128,6 +128,7 @@ def test_a_row_that_cannot_be_replayed_is_named(tmp_path, text, reason):
         list(pattern.read(tmp_path / "a.csv")[1])
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("words", "reason"),
     [

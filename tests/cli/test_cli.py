@@ -196,6 +196,7 @@ def assert_verdict_and_figures_last(out: str, verdict: str) -> None:
     } <= set(names)
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("command", ["info", "merge"])
 def test_info_and_merge_reject_invalid_files_in_one_line(command, tmp_path):
     (tmp_path / "garbage.h5").write_text("not a results file")

@@ -76,6 +76,7 @@ FORMS = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("place", ["owner", "test", "own test", "part"])
 @pytest.mark.parametrize("form", FORMS)
 def test_each_sample_gets_the_label_of_its_class(form, place):

@@ -181,6 +181,7 @@ def test_very_long_samples_are_not_searched_for_overlaps(has_test):
     assert "not checked for overlaps" in " ".join(data.notes)
 
 
+@pytest.mark.slow
 def test_a_factory_may_be_a_dataset_or_return_one():
     assert are_same(bits(of_factory("Jittered")), bits(of_factory("Loads")))
     data = simulate(*of_factory("two_parts")).learner.dataset

@@ -24,11 +24,16 @@ def test_the_documents_show_commands():
     }
 
 
+@pytest.fixture(scope="module")
+def parser():
+    return dispatch.parser()
+
+
 @pytest.mark.parametrize(("where", "command"), COMMANDS, ids=[where for where, _ in COMMANDS])
-def test_each_healmpi_command_in_the_documents_is_valid(where, command):
+def test_each_healmpi_command_in_the_documents_is_valid(where, command, parser):
     words = shlex.split(command)
     if "healmpi" in words:
-        dispatch.parser().parse_args(words[words.index("healmpi") + 1 :])
+        parser.parse_args(words[words.index("healmpi") + 1 :])
 
 
 NAMED = re.findall(

@@ -16,12 +16,11 @@ from documents import ROOT, blocks
 from nbclient import NotebookClient
 from traitlets.config import Config
 
-pytestmark = pytest.mark.slow
-
 BLOCKS = list(blocks((ROOT / "docs/python.md").read_text(encoding="utf-8")))
 (RECIPE,) = (block for block in BLOCKS if "`race.py`" in block.before and block.language)
 
 
+@pytest.mark.slow
 def test_the_code_of_the_page_runs(here, capsys):
     import matplotlib.pyplot as plt
 
@@ -37,11 +36,12 @@ def test_the_code_of_the_page_runs(here, capsys):
     assert {one.name for one in here.glob("*.png")} == {"curve.png", "compare.png"}
 
 
+@pytest.mark.slow
 def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     import matplotlib.pyplot as plt
 
     shutil.copy(ROOT / "docs/examples/pull.py", here)
-    Path("race.py").write_text(RECIPE.text.replace("range(1, 6)", "range(1, 3)"))
+    Path("race.py").write_text(RECIPE.text)
     monkeypatch.syspath_prepend(here)
     monkeypatch.delitem(sys.modules, "pull", raising=False)
     with plt.rc_context():
@@ -51,13 +51,13 @@ def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     plt.close("all")
 
     names = ["Pull (ours)", "HEAL+", "FedAvg", "Gossip"]
-    assert len(runs) == 8 and runs["valid"].all()
+    assert len(runs) == 20 and runs["valid"].all()
     assert "Pull" in runs["result"].iloc[0].options["rule.factory"]
     assert [text.get_text() for text in axes.get_legend().get_texts()] == names
     for name, line in zip(names, axes.lines, strict=True):
         scores = runs["averaged_accuracy_mean"][runs["algorithm"] == name]
         low, high = scipy.stats.ttest_1samp(scores, 0).confidence_interval(0.95)
-        row = f"{name} & 2 & {scores.mean():.3f} [{low:.3f}, {high:.3f}]"
+        row = f"{name} & 5 & {scores.mean():.3f} [{low:.3f}, {high:.3f}]"
         assert row in Path("race.tex").read_text()
         assert line.get_xydata()[-1] == pytest.approx([120, scores.mean()])
     pdf = Path("race.pdf").read_bytes()
@@ -99,6 +99,7 @@ def printed(cell, stream: str) -> str:
     return "".join(one["text"] for one in cell.get("outputs", ()) if one.get("name") == stream)
 
 
+@pytest.mark.slow
 def test_the_tutorial_runs_in_a_kernel(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))

@@ -21,12 +21,16 @@ def repeated(request, tmp_path_factory) -> tuple[int, Path]:
     return request.param, execute(overrides, tmp_path_factory.mktemp("repeated") / "run.h5")
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_stored_run_is_valid_and_has_the_same_views_faults_and_traffic(repeated):
     number, path = repeated
     assert split(digests(path))[0] == STORED["runs"][number]["tables"]
     assert conclusion(path)[0] == []
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_stored_run_gives_the_same_models_and_scores(repeated):
     number, path = repeated
     learnt = STORED["learnt"].get(probe())

@@ -7,7 +7,7 @@ import launch
 import many_ranks
 import pytest
 
-pytestmark = [pytest.mark.mpi, pytest.mark.slow]
+pytestmark = pytest.mark.mpi
 
 FEW, MORE, CYCLES = 3, 9, 3
 

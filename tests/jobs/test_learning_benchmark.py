@@ -13,8 +13,6 @@ from launch import ROOT, Done, python, run_command
 from learners.runs import Outcome, Results, Run
 from learners.tables import Series, Study, interval, period_for_bytes, share_of_gain
 
-pytestmark = pytest.mark.slow
-
 SCRIPT = ROOT / "jobs/benchmarks/learning.py"
 RUN = Run("transformer", steps=400, step_s=0.05)
 OUTCOME = Outcome(
@@ -84,6 +82,7 @@ def test_half_the_bytes_leave_local_sgd_the_time_of_an_average_and_a_period_for_
     assert [period_for_bytes(sent, known) for sent in (2e6, 4e6, 1e9)] == [30, 10, 1]
 
 
+@pytest.mark.slow
 def test_all_methods_train_on_loopback_on_a_slow_link_through_kills_and_with_8_bits(tmp_path):
     if not can_shape_links():
         pytest.skip("learning.py needs ip, tc and the permission to create namespaces")

@@ -21,8 +21,6 @@ from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 from healmpi.peer.protocol.membership.member import ALONE_AFTER_REVIEWS, REVIEW_INTERVAL_TICKS
 from healmpi.transport.clock import TICKS_IN_S
 
-pytestmark = pytest.mark.slow
-
 SCRIPTS = sorted(ROOT.glob("jobs/slurm/*.sh"))
 JOBS = [path for path in SCRIPTS if "\n#SBATCH " in path.read_text()]
 SHELL = [*SCRIPTS, *(ROOT / "jobs" / f"{name}.sh" for name in ("site", "launch", "main"))]
@@ -91,6 +89,7 @@ RESULTS = {
 # The scripts themselves.
 
 
+@pytest.mark.slow
 def test_shellcheck_finds_nothing_in_the_scripts():
     for path in SHELL:
         subprocess.run(["bash", "-n", path], check=True, timeout=280)
@@ -811,6 +810,7 @@ def checks_with(verdict: str, done) -> set[str]:
     return set(re.findall(rf"^\[ +{verdict} \] \(\d/3\) Healmpi(\w+)", done.out, re.MULTILINE))
 
 
+@pytest.mark.slow
 def test_reframe_passes_a_suite_a_reference_and_bench_without_a_scheduler(tmp_path):
     done = reframe(
         tmp_path,
@@ -825,6 +825,7 @@ def test_reframe_passes_a_suite_a_reference_and_bench_without_a_scheduler(tmp_pa
     assert re.search(r"valid_cases +│ case +│ +2 ", done.out), done.out
 
 
+@pytest.mark.slow
 def test_reframe_fails_an_absent_suite_one_without_a_reference_and_a_slower_bench(tmp_path):
     done = reframe(
         tmp_path,

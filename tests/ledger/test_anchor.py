@@ -20,8 +20,6 @@ from healmpi.ledger import blocks, contract
 from healmpi.ledger.folder import LedgerFolder
 from healmpi.network import urls
 
-pytestmark = pytest.mark.slow
-
 LIAR = """
 @external
 @view
@@ -80,6 +78,7 @@ def compiled(folder):
     return json.loads(done.out)
 
 
+@pytest.mark.slow
 def test_the_stored_code_is_that_of_the_source(compiled):
     assert compiled["london"] == {
         "abi": contract.ABI,
@@ -97,6 +96,7 @@ def ask(url: str, method: str, *params: object):
     return found["result"]
 
 
+@pytest.mark.slow
 def test_a_contract_with_other_code_is_refused_and_an_earlier_one_is_not(folder, compiled):
     server = start([sys.executable, SUPPORT / "ethereum_chain.py"], folder)
     try:
@@ -129,6 +129,7 @@ def chain(tmp_path):
     finish(server, 60)
 
 
+@pytest.mark.slow
 def test_an_anchored_root_is_found_with_its_first_time(chain, folder, tmp_path):
     url, key = chain
     (tmp_path / "key").write_text(f"{key}\r\n")
@@ -185,6 +186,7 @@ def with_tokens(port: int, how: str = "v3") -> str:
     return f"http://SECRETuser:SECRET%2Bword@127.0.0.1:{port}/{how}/SECRETpath?key=SECRET%7equery"
 
 
+@pytest.mark.slow
 def test_no_message_shows_a_token_of_the_url(folder):
     (folder / "poor").write_text("11" * 32)
     address, closed = "0x" + "12" * 20, with_tokens(*free_ports(1))

@@ -189,6 +189,7 @@ def test_the_final_network_is_rebuilt_from_the_same_class_only(results):
         network_of(results)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code"),
     [

@@ -45,6 +45,7 @@ def test_unwritable_output_paths_are_rejected(tmp_path):
     assert os.listdir(PartsFolder(out).path) == ["mine.txt"]
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("cycles", [82, 100, 164])  # the last chunks are differently full
 def test_the_estimated_size_is_sufficient(tmp_path, cycles):
     rows = random_run(tmp_path, counts=(50,), cycles=cycles)

@@ -219,6 +219,7 @@ def test_an_incomplete_run_has_only_this_reason_for_invalid(tmp_path):
     ]
 
 
+@pytest.mark.slow
 def test_a_run_without_survivors_has_no_final_accuracy(tmp_path):
     rows = random_run(tmp_path, counts=(2,))
     rows[0][-1].alive[:] = False

@@ -8,8 +8,6 @@ from healmpi.runs import computation
 from healmpi.runs.preparation import prepare
 from healmpi.runs.ranks import Ranks
 
-pytestmark = pytest.mark.slow
-
 OF_0_2 = 3
 
 ANIMALS = ROOT / "tests/support/extensions/animals.py"
@@ -43,6 +41,7 @@ PAIRS = {
 """Correction -> the options of a run that it concerns, and of a like one that it does not."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("correction", PAIRS)
 def test_a_correction_is_named_only_where_it_matters(correction):
     def differences(options, version=OF_0_2):

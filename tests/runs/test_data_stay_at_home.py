@@ -13,7 +13,7 @@ from hosts import Hosts
 from launch import ROOT, finish, sets, start
 from simulate import execute
 
-pytestmark = [pytest.mark.hosts, pytest.mark.mpi, pytest.mark.slow]
+pytestmark = [pytest.mark.hosts, pytest.mark.mpi]
 
 OWNERS = {"h1": "Ulm", "h2": "Bonn"}
 

@@ -29,6 +29,7 @@ def resolved(*options: str) -> Config:
     return Config.load(None, [*DATA, *options]).resolve()
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "options",
     [

@@ -10,8 +10,6 @@ from healmpi.datasets import uncorrected_data
 from healmpi.results.integrity import seal
 from healmpi.runs.model_export import export
 
-pytestmark = pytest.mark.slow
-
 ANIMALS = ROOT / "tests/support/extensions/animals.py"
 
 
@@ -25,10 +23,12 @@ def classes_of_export(results):
     return list(torch.load(results.with_suffix(".pt"))["metadata"]["classes"])
 
 
+@pytest.mark.slow
 def test_a_new_run_exports_the_names_of_the_aligned_classes(tmp_path):
     assert classes_of_export(run_in(tmp_path)) == ["cat", "dog", "fox"]
 
 
+@pytest.mark.slow
 def test_a_run_of_version_0_2_exports_its_two_numbers_with_a_note(tmp_path, capfd):
     with uncorrected_data.reading(False, [uncorrected_data.CLASS_NUMBERS]):
         results = run_in(tmp_path)

@@ -15,7 +15,6 @@ from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
 pytest.importorskip("opacus")
-pytestmark = pytest.mark.slow
 
 SYSTEM = "privacy.randomness=system"
 SMALL = (
@@ -41,6 +40,7 @@ def first_update(learner):
     return learner.train([job])[0].model - job.model
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 @pytest.mark.parametrize(("unit", "deviation"), [("node", 1.0), ("sample", 1 / 9)])
 def test_another_rank_can_compute_seeded_noise_but_not_that_of_the_system(unit, deviation):
@@ -67,6 +67,7 @@ def test_seeded_noise_does_not_cancel_between_runs_on_other_samples():
     assert abs(np.corrcoef(first_update(usual), first_update(other))[0, 1]) < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", ["sample", "node"])
 @pytest.mark.parametrize("randomness", ["auto", "seed"])
 def test_local_data_get_secret_noise_unless_the_seed_is_asked_for(
@@ -92,6 +93,7 @@ def test_local_data_get_secret_noise_unless_the_seed_is_asked_for(
     assert reasons == []
 
 
+@pytest.mark.slow
 def test_a_resumed_run_says_that_repeated_cycles_are_not_covered(tmp_path):
     options = *SMALL, "privacy.unit=node", SYSTEM
     text, (reasons, _) = info.ending(in_pieces(options, tmp_path, [1]))
@@ -99,6 +101,7 @@ def test_a_resumed_run_says_that_repeated_cycles_are_not_covered(tmp_path):
     assert "epsilon does not cover the first attempt" in text
 
 
+@pytest.mark.slow
 def test_a_run_with_secret_noise_cannot_be_replayed(tmp_path):
     options = *SMALL, "privacy.unit=node", SYSTEM, "clock.kind=realtime"
     with pytest.raises(UsageError, match="noise came from the operating system"):

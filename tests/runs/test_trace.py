@@ -231,6 +231,7 @@ def test_each_clock_is_traced_in_one_process(tmp_path, clock, time_name):
             np.testing.assert_array_equal(traced["cycles"][name], plain["cycles"][name])
 
 
+@pytest.mark.slow
 def test_a_rank_that_is_preempted_in_a_group_has_that_time_in_trace_and_results(
     tmp_path, monkeypatch
 ):
@@ -270,6 +271,7 @@ def test_ranks_of_hosts_are_traced(tmp_path):
     assert trace.about["clock_error_us"] == 0
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("cycles", "expected"),
     [("2", ["cycle 2"]), ("2-3", ["cycle 2", "cycle 3"]), ("5-", ["cycle 5", "end of the run"])],
@@ -295,6 +297,7 @@ def test_the_limit_of_arrows_is_said_and_long_cycles_are_written_in_batches(
     assert "cycle 5" in trace.names("cycle")
 
 
+@pytest.mark.slow
 def test_a_resumed_run_continues_its_trace(tmp_path):
     with pytest.raises(Stopped):
         run(tmp_path, OVERLAY, limits=Limits(deadline=time.monotonic() - 1))

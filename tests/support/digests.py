@@ -10,6 +10,7 @@ each platform, which `probe` identifies. `renew` keeps only the platform on whic
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import itertools
 import json
@@ -120,6 +121,7 @@ def _hash(values: np.ndarray) -> str:
     return hashlib.sha256(np.ascontiguousarray(values).tobytes()).hexdigest()[:16]
 
 
+@functools.cache
 def probe() -> str:
     """Return a hash of some training steps with plain torch, without healmpi."""
     import torch

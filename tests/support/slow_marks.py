@@ -1,10 +1,13 @@
 """Measures the processor time of each test function, and lists the marks `slow` that do not fit.
 
-    bash jobs/test.sh all --slow-marks [--processor-times FILE]
+    bash jobs/test.sh all --slow-marks [--processor-times=FILE]
 
 The time of a function is that of all its parameters, and of the processes that they start and wait
-for. A fixture counts for the test that uses it first, and so does an import. Only a time far from
-one second is listed, since times vary. No test fails because of its time.
+for. A shared fixture counts for the test that uses it first, and so does an import. All tests that
+use a slow fixture keep their mark, as do those that wait long. Only a time far from one second is
+listed, since times vary. No test fails because of its time.
+
+The mark `slow_but_first` makes all cases of a function slow except the first.
 """
 
 from __future__ import annotations
@@ -39,8 +42,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "slow_but_first: slow, except with its first parameters")
     if config.option.slow_marks or config.option.processor_times:
         config.pluginmanager.register(Measurement())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator:
+    cases = yield
+    if isinstance(cases, list):
+        for case in cases[1:]:
+            if case.get_closest_marker("slow_but_first"):
+                case.add_marker("slow")
+    return cases
 
 
 def processor_time_s() -> float:
@@ -58,10 +72,19 @@ class Measurement:
         self._all_s: Counter[str] = Counter()
         self._marked_s: Counter[str] = Counter()
         self._unmarked_s: Counter[str] = Counter()
-        self._incomplete: set[str] = set()
+        self._keeping_mark: set[str] = set()
+        self._slow_fixtures: set[tuple[Path, str]] = set()
 
     def pytest_collection_finish(self) -> None:
         self._counted_s = processor_time_s()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator:
+        begin_s = processor_time_s()
+        value = yield
+        if request.scope == "module" and processor_time_s() - begin_s > QUICK_BELOW_S:
+            self._slow_fixtures.add((request.path, request.fixturename))
+        return value
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item: pytest.Item) -> Generator:
@@ -69,15 +92,18 @@ class Measurement:
         now_s = processor_time_s()
         report.processor_s = now_s - self._counted_s
         report.marks = [mark.name for mark in item.iter_markers()]
+        report.has_slow_fixture = any(
+            (item.path, name) in self._slow_fixtures for name in item.fixturenames
+        )
         self._counted_s = now_s
         return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         function = report.nodeid.partition("[")[0]
-        if not report.passed:
-            self._incomplete.add(function)
         if not hasattr(report, "processor_s"):
             return  # xdist reports that a worker has crashed
+        if report.has_slow_fixture or not report.passed or report.duration > SLOW_ABOVE_S:
+            self._keeping_mark.add(function)
         self._all_s[function] += report.processor_s
         if DECIDING_MARKS.isdisjoint(report.marks):
             sums = self._marked_s if "slow" in report.marks else self._unmarked_s
@@ -94,5 +120,5 @@ class Measurement:
             if time_s > SLOW_ABOVE_S:
                 terminalreporter.line(f"add slow:    {time_s:5.1f} s {function}")
         for function, time_s in self._marked_s.items():
-            if time_s < QUICK_BELOW_S and function not in self._incomplete:
+            if time_s < QUICK_BELOW_S and function not in self._keeping_mark:
                 terminalreporter.line(f"remove slow: {time_s:5.1f} s {function}")

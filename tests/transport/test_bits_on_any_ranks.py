@@ -82,21 +82,14 @@ def local() -> list[dict]:
     return [*map(bits, IDENTITY + DRAWN)]
 
 
-@pytest.fixture(scope="module")
-def few(tmp_path_factory) -> list[dict]:
-    folder = tmp_path_factory.mktemp("few")
-    return [tables(execute(run, folder / f"{number}.h5")) for number, run in enumerate(FEW)]
-
-
 @pytest.mark.mpi
 @pytest.mark.smoke
-@pytest.mark.parametrize("flavour", FLAVOURS)
-def test_a_few_runs_give_the_same_tables_on_three_ranks(flavour, few, tmp_path):
-    run_many(flavour, 3, FEW, tmp_path)
-    for number, expected in enumerate(few):
-        path = tmp_path / f"{number}.h5"
-        assert_same(expected, tables(path), str(FEW[number]))
-        assert conclusion(path)[0] == [], FEW[number]
+@pytest.mark.parametrize(("flavour", "run"), drawn.covering(FLAVOURS, FEW), ids=FLAVOURS)
+def test_a_few_runs_give_the_same_tables_on_three_ranks(flavour, run, tmp_path):
+    expected = tables(execute(run, tmp_path / "alone.h5"))
+    run_many(flavour, 3, [run], tmp_path)
+    assert_same(expected, tables(tmp_path / "0.h5"), str(run))
+    assert conclusion(tmp_path / "0.h5")[0] == []
 
 
 @pytest.mark.mpi

@@ -55,6 +55,7 @@ def large_and_tiny(size: int) -> np.ndarray:
     return np.float32(np.where(np.arange(size) % 2, 1e-4, 1.003))
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("clock", [(), TIMED], ids=["lockstep", "timed"])
 @pytest.mark.parametrize("codec", CODECS)
 def test_changes_far_below_a_step_of_the_rounding_arrive_in_the_sum(codec, clock, monkeypatch):
@@ -76,6 +77,7 @@ def test_with_nesterov_rounded_changes_make_the_whole_outer_step(codec, monkeypa
     np.testing.assert_allclose(move, large_and_tiny(len(move)) * 2 * 0.7 / (1 - 0.5), atol=0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "share"), [("bf16", 1 / 2), ("int8", 1 / 4)])
 def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec, share):
     plain, packed = (
@@ -89,6 +91,7 @@ def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec, share):
     assert all(len({*checksums}) == 1 for checksums in packed.column("model_crc32"))
 
 
+@pytest.mark.slow
 def test_on_slow_links_8_bits_give_several_times_as_many_global_models(monkeypatch):
     slow = *TIMED, "compute.profile=uniform", "network.model_mb=4", "run.cycles=100"
     versions = {}
@@ -107,6 +110,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("faults", FAULTS)
 @pytest.mark.parametrize("codec", CODECS)
 def test_after_faults_all_nodes_have_the_same_bits_and_send_few_bytes_again(codec, faults):
@@ -119,6 +123,7 @@ def test_after_faults_all_nodes_have_the_same_bits_and_send_few_bytes_again(code
     assert run.column("bytes_out")[-1].sum() < (0.6 if codec == "bf16" else 0.35) * as_float32
 
 
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize("codec", CODECS)
 def test_with_losses_each_change_counts_once_up_to_a_few_roundings(codec, monkeypatch):
     """A change that counts twice, or not at all, would be off by 1/6."""

@@ -229,6 +229,7 @@ def test_a_network_profile_is_rejected_in_lockstep(override, tmp_path):
     assert done.code == 2 and "unless clock.kind is 'simulated'" in " ".join(done.err.split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", ["none", "lan"])
 def test_with_a_slack_a_dead_leader_is_given_up_after_two_longer_round_trips(network):
     def cycles_without_hubs(slack_ms):

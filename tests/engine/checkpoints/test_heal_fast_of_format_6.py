@@ -21,8 +21,6 @@ from healmpi.overlay.roster.node import PULSE, ROSTER
 from healmpi.results.folder import PartsFolder
 from healmpi.transport.interface import blocks
 
-pytestmark = pytest.mark.slow
-
 NODES = range(10)
 
 
@@ -73,6 +71,7 @@ def test_the_stored_runs_have_all_messages_that_must_be_converted(stored):
     assert any(message.payload is LOST for message in messages)
 
 
+@pytest.mark.slow
 def test_the_values_of_slices_that_were_under_way_have_no_effect(stored):
     spoilt = stored("fast-eager")
     for queue in queues(spoilt):

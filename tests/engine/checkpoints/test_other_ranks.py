@@ -18,7 +18,7 @@ from healmpi.engine.guard import RunFailed
 from healmpi.results import info, merge
 from healmpi.results.folder import PartsFolder
 
-pytestmark = [pytest.mark.slow, pytest.mark.mpi]
+pytestmark = pytest.mark.mpi
 
 NAMED = "heal-busy", "heal-omniscient", "heal-diloco-topk", "heal+-ledger", "overlay", "adpsgd"
 

@@ -29,8 +29,6 @@ from healmpi.runs import computation
 from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
-pytestmark = pytest.mark.slow
-
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
 CORRECTED = dict.fromkeys(FAST_RUNS, 6) | {
@@ -126,6 +124,7 @@ def this_torch() -> str:
     return probe()
 
 
+@pytest.mark.slow
 @pytest.mark.smoke
 def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
     formats = {f"format-{one}" for one in range(checkpoint.OLDEST, checkpoint.VERSION + 1)}
@@ -137,6 +136,7 @@ def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
 SAME = runs(lambda run, is_corrected: not is_real(run) and not is_corrected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), SAME)
 def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run, resumed):
     out, stored = resumed(name, run), STORED[name]["runs"][run]
@@ -149,6 +149,7 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run
         assert "computed_differently" not in file["provenance"].attrs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), SAME)
 def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, this_torch):
     if this_torch != STORED[name]["probe"]:
@@ -163,6 +164,7 @@ UNAFFECTED = [("format-7-computation-5", "fast-eager"), ("format-7-computation-5
 """These are told of a correction, but nothing that it concerns happens after their stop."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), DIFFERENT)
 def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resumed, capfd):
     out = resumed(name, run)
@@ -183,6 +185,7 @@ def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resu
 REAL = runs(lambda run, is_corrected: is_real(run) and not is_corrected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), REAL)
 def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resumed, this_torch):
     out = resumed(name, run)
@@ -204,6 +207,7 @@ def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resume
 CORRECTED_REAL = runs(lambda run, is_corrected: is_real(run) and is_corrected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), CORRECTED_REAL)
 def test_a_corrected_run_in_real_time_resumes_and_says_why_it_has_no_replay(name, run, resumed):
     out = resumed(name, run)
@@ -217,6 +221,7 @@ def test_a_corrected_run_in_real_time_resumes_and_says_why_it_has_no_replay(name
         replay(out)
 
 
+@pytest.mark.slow
 def test_a_run_whose_samples_were_split_differently_says_so(tmp_path, capfd):
     """Its part is given the partition that a version with another split would have written."""
     out = until(RUNS["epidemic"], tmp_path / "x.h5", STOP)

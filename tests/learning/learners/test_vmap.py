@@ -253,6 +253,7 @@ def test_the_bits_of_a_node_do_not_depend_on_the_rank_or_on_diverged_nodes(name,
     assert exactly(found) == {node: expected[node] for node in NODES[1:]}
 
 
+@pytest.mark.slow
 def test_training_pauses_after_each_step_and_leaves_the_generators_alone():
     paused, other = (make(Vmap, RANDOM["dropout"]) for _ in range(2))
     jobs = [TrainJob(node, 0, 1, paused.initial(node)) for node in (0, 1, 6)]
@@ -266,6 +267,7 @@ def test_training_pauses_after_each_step_and_leaves_the_generators_alone():
         assert np.array_equal(one.model, expected.model)
 
 
+@pytest.mark.slow
 def test_chunks_are_full_and_no_wider_than_the_option():
     found = slots(dict.fromkeys(range(100), 90), Vmap.Settings(chunk_size=32), pads=True)
     assert {(one.rows, one.width) for one in found.values()} == {((32, 32, 26), 25)}

@@ -10,7 +10,7 @@ from compare import assert_same
 from launch import SUPPORT, Done, mpirun, run_command
 from simulate import bits
 
-pytestmark = [pytest.mark.mpi, pytest.mark.slow]
+pytestmark = pytest.mark.mpi
 
 TEN = ["run.nodes=10", "run.cycles=7", "topology.view_size=5", "elevator.hub_count=3"]
 CRASHES = (

@@ -19,8 +19,6 @@ from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.links import PIECE_BYTES, Links
 
-pytestmark = pytest.mark.slow
-
 MBIT_PER_S = 0.5
 HARD_LIMIT = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 
@@ -58,6 +56,7 @@ def pass_on(source, target, bytes_per_s):
             time.sleep(len(data) / bytes_per_s)
 
 
+@pytest.mark.slow
 def test_a_piece_may_take_longer_than_the_timeout_and_wait_in_large_buffers(stack):
     sender, _ = opened(stack)
     receiver, address = opened(stack)
@@ -76,6 +75,7 @@ def test_a_piece_may_take_longer_than_the_timeout_and_wait_in_large_buffers(stac
     assert wait_until(arrived, DEADLINE_S, "the message has arrived") == message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("queue", ["32kb", "100mb"])
 def test_both_lanes_of_several_processes_share_a_slow_link_both_ways(stack, queue):
     """A short queue loses packets. A long one delays heartbeats by more than their timeout."""
@@ -96,6 +96,7 @@ def test_both_lanes_of_several_processes_share_a_slow_link_both_ways(stack, queu
     assert reports == [str(senders * (size + 50)) for senders in (3, 1, 1, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waiting_bytes", [0, 2**26])
 def test_a_frozen_process_is_lost_and_a_busy_one_is_not(stack, waiting_bytes):
     """No heartbeat of the sender could pass the bytes that wait."""
@@ -114,6 +115,7 @@ def test_a_frozen_process_is_lost_and_a_busy_one_is_not(stack, waiting_bytes):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(HARD_LIMIT < 16_000, reason="one process plays all clients")
 def test_a_hub_answers_500_clients_under_the_usual_limit_of_open_files(stack):
     address = free_address()
@@ -124,6 +126,7 @@ def test_a_hub_answers_500_clients_under_the_usual_limit_of_open_files(stack):
     assert clients.communicate(timeout=DEADLINE_S) == ("500\n", "")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(HARD_LIMIT < 4096, reason="one process plays all clients")
 @pytest.mark.parametrize("own_files", [0, 600])
 def test_a_hub_says_that_the_hard_limit_is_too_low(stack, own_files):
