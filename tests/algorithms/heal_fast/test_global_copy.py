@@ -49,6 +49,7 @@ def test_the_momentum_follows_from_the_moves_of_the_global_model():
     ]:
         copy.take([(receipt(WHOLE, version, {}, parts, 4), vector(first, 20, 30, 0))])
         assert copy.coast.tolist() == [coast, 0, 0, 0]
+    assert copy.coast.dtype == np.float32
 
 
 def test_a_momentum_that_is_not_finite_is_dropped():
