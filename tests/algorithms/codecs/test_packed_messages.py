@@ -7,6 +7,7 @@ import pytest
 from actions import plain
 
 from healmpi.algorithms.codecs.codec import floats_sent, rounding
+from healmpi.algorithms.codecs.packing import pack_changes, unpack_changes
 from healmpi.algorithms.codecs.topk import LargestChanges
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST
@@ -128,3 +129,13 @@ def test_a_new_hub_cannot_read_changes_and_a_new_client_sends_none():
     assert star.send(1, 2) == (6, None)
     star.codec.forget(1)
     assert star.send(1, 2) == (WHOLE_FLOATS, plain(model_with(1, 2)))
+
+
+@pytest.mark.parametrize("second_block", [[0, 0, 0], [2, -2, 2]])
+def test_blocks_without_changes_send_none_and_of_equal_changes_the_first_travel(second_block):
+    change = np.zeros((3, 4096), np.float32)
+    change[0, -2:] = -5, 1
+    change[1, :3] = second_block
+    places, values = unpack_changes(pack_changes(change, 2 / 4096), change.size)
+    expected = {4094: -5, 4095: 1} | ({4096: 2, 4097: -2} if any(second_block) else {})
+    assert dict(zip(places, values, strict=True)) == expected
