@@ -78,7 +78,10 @@ def with_codecs(rule: str) -> list[tuple[str, str]]:
     names = [name for name in LEARNING if ALGORITHMS[name].rule == rule]
     if not names:
         return []
-    return drawn.covering(names, [f"rule.codec={codec}" for codec in codecs_of(names[0])])
+    codecs = codecs_of(names[0])
+    pairs = drawn.covering(names, [f"rule.codec={codec}" for codec in codecs if codec != "topk"])
+    # What top-k sends depends on how the hubs change.
+    return pairs + [(name, "rule.codec=topk") for name in names if "topk" in codecs]
 
 
 TABLE = [
