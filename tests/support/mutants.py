@@ -352,7 +352,7 @@ def judge(mutant: Mutant, tests: list[pytest.Item], limit_s: int) -> tuple[bool,
         is_sound = count_passing(harmless, [failed], limit_s) == 1
         if is_sound and count_passing(mutant, [failed], limit_s) == 0:
             return True, failed.nodeid
-    return False, "no test notices it"
+    return False, "no test fails with it"
 
 
 @dataclass(eq=False)
