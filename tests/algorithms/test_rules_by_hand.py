@@ -10,6 +10,7 @@ from heal_node import ME, FixedHubs, vector
 from healmpi.algorithms.adpsgd import PAIR_ANSWER, PAIR_MODEL, AdPsgd
 from healmpi.algorithms.asynchronous_server import FedBuff, FedBuffSettings
 from healmpi.algorithms.averages.mean import Mean
+from healmpi.algorithms.averages.robust import ClippedGossip, ClippedGossipSettings
 from healmpi.algorithms.gossip import Gossip, GossipSettings
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.push_sum import INQUIRY, LATE, NOT_TAKEN, ONE, RECEIPT, TAKEN, PushSum
@@ -114,3 +115,11 @@ def test_a_client_of_fedbuff_adopts_an_answer_that_comes_in_time(is_late, kept):
         rule.alarm(150)
     hear(rule, GLOBAL_MODEL, vector(1, 1), 6)
     assert (plain(rule.hand_over()), rule.wake) == (kept, NEVER)
+
+
+@pytest.mark.parametrize(("kind", "settings"), [(PushSum, None), (Gossip, GossipSettings())])
+def test_an_average_that_clips_is_centred_on_the_own_model(kind, settings):
+    rule = new_rule(kind, settings)
+    rule.average = ClippedGossip(ClippedGossipSettings(clip_radius=2.0))
+    hear(rule, MODEL, vector(72, 2), ONE)
+    assert rule.model.tolist() == [8 + 2 / 2, 2]

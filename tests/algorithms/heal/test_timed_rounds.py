@@ -274,3 +274,14 @@ def test_without_a_group_an_average_of_the_last_round_counts_but_does_not_end_th
         sent(GLOBAL_MODEL, 20, 1150 + 70 + 400, [6, 8]),
     ]
     assert plain(rule.averagings[1].used) == [(1, 0, [7, 9], 3), (ME, 1, [3, 5], 1)]
+
+
+def test_each_of_several_messages_in_one_tick_gets_its_answer():
+    messages = [
+        Message(MODEL, 1, ME, 1, 1190, vector(1, 1)),
+        Message(MODEL_REQUEST, 2, ME, 1, 1190),
+        Message(GLOBAL_MODEL, 3, ME, 1, 1190),
+        Message(GROUP_PROPOSE, 4, ME, 1, 1190),
+    ]
+    empty = [sent(GLOBAL_MODEL, client, 1200) for client in (1, 2)]
+    assert awaiting().receive(1200, messages) == empty + refusal(4, 1200)

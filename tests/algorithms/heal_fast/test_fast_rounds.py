@@ -221,6 +221,16 @@ def test_a_strict_hub_repeats_a_fetch_and_an_outdated_node_serves_nothing():
     assert newcomer.exchange.wake == NEVER and newcomer.exchange.copy.is_outdated
 
 
+@pytest.mark.parametrize(("values", "is_apart"), [([30, 40], False), ([30, 41], True)])
+def test_a_node_with_a_model_of_its_own_takes_only_equal_slices_before_the_merge(values, is_apart):
+    client = Client()
+    client.exchange.copy.begin_again()
+    client.hear(answer(0, 2, [10, 20]) + answer(1, 2, values))
+    client.exchange.assemble()
+    assert client.exchange.is_apart == is_apart
+    assert client.exchange.expected().tolist() == [10, 20, 30, 40]
+
+
 # When a node of a run trains and sends. Its leader, node 9, says that slices take 200 ticks.
 
 PACE = Pace(hop=10, work=1000, lag=1100, asynchronous=True)
