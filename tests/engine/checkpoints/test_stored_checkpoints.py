@@ -55,6 +55,8 @@ def is_real(run: str) -> bool:
 
 def is_short(name: str, run: str) -> bool:
     """The short tests resume every twelfth run of an archive, and other ones in each archive."""
+    if (name, run) == (LATER, "fast-busy"):
+        return True  # none of those is an uncorrected run of heal-fast
     place = list(STORED[name]["runs"]).index(run)
     return not is_real(run) and place % 12 == list(STORED).index(name)
 
