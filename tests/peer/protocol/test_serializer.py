@@ -87,6 +87,14 @@ def test_a_piece_and_a_round_message_follow_their_heads():
         assert deserialize(data).body == body
 
 
+def test_texts_that_a_frame_lacks_are_empty():
+    values = np.ones(1, np.float32)
+    piece = framed(short_head(3, [0, [], {}]), Message(0, 0, 0, 0, 0, values, 0))
+    assert deserialize(piece).body == messages.Piece(0, values, 0, [], {}, "", "", "")
+    assert deserialize(framed(short_head(9, [0, [], {}]))).body == messages.ProgressReport("")
+    assert deserialize(framed(short_head(11, [0, [], {}]))).body == messages.SchemaReply("")
+
+
 def test_the_header_surrounds_the_fields_of_the_message():
     envelope = deserialize(framed(HEAD))
     assert envelope.header == ("a", "hash", 2, 3, 4, 5, 6, True, 8, 9, 10, 11)
