@@ -156,6 +156,7 @@ class Round:
         return proofs._proof(self.run, claim, accused, leaf, content).data
 
 
+@pytest.mark.smoke
 @pytest.mark.slow
 @given(
     st.sampled_from(["mean", "median", "trimmed_mean", "multi_krum", "centred_clipping"]),

@@ -77,7 +77,7 @@ def test_with_nesterov_rounded_changes_make_the_whole_outer_step(codec, monkeypa
     np.testing.assert_allclose(move, large_and_tiny(len(move)) * 2 * 0.7 / (1 - 0.5), atol=0.02)
 
 
-@pytest.mark.slow
+@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("codec", "share"), [("bf16", 1 / 2), ("int8", 1 / 4)])
 def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec, share):
     plain, packed = (
