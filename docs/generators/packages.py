@@ -37,7 +37,7 @@ LAYERS = {
         ("", "config: sections, resolution, identity", ""),
         ("", "faults: plan, boundary, attacks", ""),
         ("", "transport: one process, MPI, TCP", ""),
-        ("network: simulated links, machines", "", ""),
+        ("", "", "network: simulated links, machines"),
     ],
     "Inside a node": [
         ("learning: models, tasks, learners", "algorithms: HEAL, the baselines", ""),
