@@ -55,7 +55,7 @@ def test_each_step_counts_once_with_its_share_however_late(algorithm, fragments)
     team = marked(3, {"run": {"algorithm": algorithm}}, fragments)
     team.run(2)
     team.step_s[1] = 4 * STEP_S
-    team.posts[2].delay_s = STEP_S
+    team.transports[2].delay_s = STEP_S
     team.run(3)
     team.close_all()
     assert team.weights(SETTLED_S + 2) == exactly(1 / 3)
@@ -101,7 +101,7 @@ def test_options_set_the_steps_between_rounds(options, steps):
 
 def test_a_loop_lacks_35_percent_of_a_change_until_its_late_answer():
     team = plain(2, {"learner": {"local_steps": 40}})
-    for number, transport in team.posts.items():
+    for number, transport in team.transports.items():
         team.step_s[number] = 0.05
         transport.bytes_in_s = 1000
     team.run(15)
@@ -118,7 +118,7 @@ def test_a_round_of_two_peers_sends_two_packed_models(codec, value_bytes):
     team = plain(2, {"rule": {"codec": codec}}, size=size)
 
     def bytes_and_round():
-        sent = sum(transport.bytes_sent for transport in team.posts.values())
+        sent = sum(transport.bytes_sent for transport in team.transports.values())
         return np.array([sent, team.saved(0).round])
 
     before = bytes_and_round()

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.clocks.waits import TICKS_IN_MS
 from healmpi.peer.protocol.environment import is_reachable
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
@@ -22,8 +23,6 @@ from healmpi.peer.protocol.membership.progress_table import (
 )
 from healmpi.peer.shared_state import OtherSteps, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
-
-TICKS_IN_MS = 1000
 
 SPEED_WINDOW_REVIEWS = 10
 """A member's speed is taken over so many reviews in which it has made steps."""

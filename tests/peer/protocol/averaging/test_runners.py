@@ -220,7 +220,7 @@ def test_a_slow_link_lengthens_the_timeouts_and_holds_back_the_end():
     team = team_of(2, ALL_HUBS)
     _, runner = runners(team)
     assert runner.lag < ticks(0.01) and runner.patience < ticks(1.5)
-    for transport in team.posts.values():
+    for transport in team.transports.values():
         transport.bytes_in_s = 600  # a slice takes a second
     team.run(8)
     assert runner.lag > ticks(1) and runner.patience > ticks(4)
