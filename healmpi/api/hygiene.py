@@ -30,8 +30,6 @@ def borrowed_process() -> Iterator[None]:
         undo.callback(_set_environment, dict(os.environ))
         undo.callback(sys.path.__setitem__, slice(None), list(sys.path))
         undo.callback(gc.set_threshold, *gc.get_threshold())
-        if not gc.get_freeze_count():
-            undo.callback(gc.unfreeze)
         undo.enter_context(global_generators.isolated())
         undo.enter_context(blas.one_thread())
         undo.enter_context(_torch_switches())

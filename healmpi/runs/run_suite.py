@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -109,7 +109,10 @@ def run(
     disks.found_at(folder, ranks)
     outcomes = [Outcome(one) for one in suite.experiments]
     todo = [one for one, state in zip(outcomes, states, strict=True) if state != DONE]
-    with SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0, show) as bar:
+    with (
+        _unfrozen_afterwards(),
+        SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0, show) as bar,
+    ):
         runner = _Runner(ranks, folder, paths, force, limits, bar)
         for outcome in todo:
             runner.take(outcome)
@@ -117,6 +120,17 @@ def run(
         for outcome in [one for one in todo if one.elsewhere]:
             runner.take(outcome)
     return outcomes
+
+
+@contextlib.contextmanager
+def _unfrozen_afterwards() -> Iterator[None]:
+    """Context manager: undo `gc.freeze`, unless the caller had frozen objects of its own."""
+    had_frozen = gc.get_freeze_count() > 0
+    try:
+        yield
+    finally:
+        if not had_frozen:
+            gc.unfreeze()
 
 
 def _states(

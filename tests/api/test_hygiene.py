@@ -99,6 +99,17 @@ def test_the_process_is_afterwards_as_before(call):
     assert state() == before
 
 
+@pytest.mark.usefixtures("here")
+@pytest.mark.slow
+def test_after_a_suite_the_garbage_collector_sees_all_objects_again():
+    gc.unfreeze()  # conftest.py has frozen the imported modules
+    try:
+        CALLS["suite"]()
+        assert gc.get_freeze_count() == 0
+    finally:
+        gc.freeze()
+
+
 @pytest.mark.usefixtures("unusual")
 @pytest.mark.slow
 def test_the_settings_of_the_caller_do_not_reach_the_run():
