@@ -309,7 +309,7 @@ def file_source(path: Path) -> Source:
         return NO_SOURCE
 
 
-@functools.lru_cache(maxsize=256)
+@functools.lru_cache(maxsize=4096)
 def _digest(path: Path, *changes: int) -> str:
     """Return the SHA-256 of a file as hexadecimal digits.
 
