@@ -22,6 +22,7 @@ import pytest
 
 QUICK_BELOW_S = 0.5
 SLOW_ABOVE_S = 2.0
+LONG_WAIT_S = 1.0
 
 DECIDING_MARKS = {"mpi", "slurm", "hosts", "smoke"}
 """With one of these marks, `slow` does not decide whether a test is among the short tests."""
@@ -72,6 +73,7 @@ class Measurement:
         self._all_s: Counter[str] = Counter()
         self._marked_s: Counter[str] = Counter()
         self._unmarked_s: Counter[str] = Counter()
+        self._wall_s: Counter[str] = Counter()
         self._keeping_mark: set[str] = set()
         self._slow_fixtures: set[tuple[Path, str]] = set()
 
@@ -102,7 +104,8 @@ class Measurement:
         function = report.nodeid.partition("[")[0]
         if not hasattr(report, "processor_s"):
             return  # xdist reports that a worker has crashed
-        if report.has_slow_fixture or not report.passed or report.duration > SLOW_ABOVE_S:
+        self._wall_s[function] += report.duration
+        if report.has_slow_fixture or not report.passed or self._wall_s[function] > LONG_WAIT_S:
             self._keeping_mark.add(function)
         self._all_s[function] += report.processor_s
         if DECIDING_MARKS.isdisjoint(report.marks):

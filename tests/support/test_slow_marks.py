@@ -25,6 +25,10 @@ def test_long_but_first(time_s): spent_s.append(time_s)
 def test_quick(): spent_s.append(0.25)
 
 @pytest.mark.slow
+@pytest.mark.parametrize("case", range(3))
+def test_waiting(case): pass
+
+@pytest.mark.slow
 def test_skipped(): pytest.skip()
 
 @pytest.mark.slow
@@ -37,11 +41,20 @@ def test_second_user(costly): pass
 def test_on_ranks(): spent_s.append(7)
 """
 
+WALL_TIMES = """
+import pytest
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_logreport(report):
+    report.duration = 0.5 if "waiting" in report.nodeid and report.when == "call" else 0.0
+"""
+
 
 @pytest.mark.slow
 def test_the_marks_that_do_not_fit_are_listed_from_a_worker(tmp_path):
     (tmp_path / "pytest.ini").write_text(f"[pytest]\npythonpath = '{SUPPORT}'\n")
     (tmp_path / "test_a.py").write_text(TESTS)
+    (tmp_path / "conftest.py").write_text(WALL_TIMES)
     options = "-p", "slow_marks", "-n", "1", "--slow-marks", "--processor-times=times"
     command = [sys.executable, "-m", "pytest", "--basetemp=temporary", *options]
     printed = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=280)
