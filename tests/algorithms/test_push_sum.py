@@ -109,7 +109,6 @@ def test_a_parcel_that_was_reported_missing_is_not_taken_later():
         assert [one.kind for one in sender.trained(Trained(tick, sender.model))] == kinds
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["clock.kind=lockstep", "clock.kind=virtual network.profile=aws"])
 def test_a_resumed_run_has_the_same_bits(clock):
     loss = 'faults.plan=[{kind="loss", cycle=1, last_cycle=8, fraction=0.3}]'

@@ -59,7 +59,6 @@ def test_random_transforms_follow_the_seed_also_after_a_resume(kind):
         assert are_same(bits(options, stops=[1]), expected)
 
 
-@pytest.mark.slow
 def test_all_learners_get_the_same_transforms():
     found = []
     for kind in KINDS:

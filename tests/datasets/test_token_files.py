@@ -77,7 +77,6 @@ def test_nanogpts_folder_is_read_without_its_pickle(option, tmp_path):
     assert "test part: val.bin" in data.summary() and not (tmp_path / "unpickled").exists()
 
 
-@pytest.mark.slow
 def test_mapped_tokens_of_owners_give_the_bits_of_held_ones(monkeypatch):
     for owner, text in enumerate(np.array_split(TEXT, 4)):
         text.astype("uint16").tofile(f"writer-{owner}.bin")

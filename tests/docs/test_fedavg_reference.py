@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import pytest
 import torch
 
 from healmpi.runs import suite_file
@@ -10,7 +9,6 @@ from healmpi.runs import suite_file
 SUITE = Path(__file__).parents[2] / "docs/findings/fedavg_reference.toml"
 
 
-@pytest.mark.slow
 def test_both_runs_train_the_network_with_44426_parameters():
     experiments = suite_file.load(str(SUITE)).experiments
     assert [experiment.config.data.partition for experiment in experiments] == ["iid", "dirichlet"]

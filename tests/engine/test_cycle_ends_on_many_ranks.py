@@ -31,7 +31,6 @@ def test_rank_0_audits_for_many_ranks_only_on_request(audit, ranks, in_place):
     assert end_of_cycle.audits_in_place(config, False, ranks) == in_place
 
 
-@pytest.mark.slow
 def test_the_place_of_the_audit_changes_no_result(monkeypatch):
     private = [*HEAL, "privacy.unit=node", "privacy.noise=1.0", "results.audit=auto"]
     expected, shares = bits(private), _shares(simulate(*private))

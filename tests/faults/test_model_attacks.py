@@ -438,7 +438,6 @@ def test_an_attack_does_not_change_the_attackers_own_model():
     assert plain.host.population.digests() == attacked.host.population.digests()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("when", [ALWAYS, AS_HUB, ONCE_HUB])
 def test_nodes_that_attack_only_as_hubs_are_honest_clients(when):
     run = [

@@ -157,7 +157,6 @@ def test_the_overlay_alone_has_true_churn_too(tmp_path):
         assert file["faults"].attrs["scenario"] == "all hubs churn at 8 (new ids)"
 
 
-@pytest.mark.slow
 def test_privacy_is_accounted_for_by_place_since_newcomers_take_over_the_data():
     private = ["privacy.unit=node", "privacy.noise=1.0", "rule.weighting=models", "run.cycles=14"]
     run = simulate(*SMALL, *private, NEW, f"faults.plan=[{ALL_ARE_NEW}]")

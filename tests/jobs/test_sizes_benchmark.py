@@ -75,7 +75,6 @@ def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
     assert table["bytes sent in a round / 2(n-1)/n models, codec none"] > 0.8
 
 
-@pytest.mark.slow
 def test_a_size_that_is_not_a_number_is_refused(tmp_path):
     done = sizes(tmp_path, "--millions 3.7 nan")
     assert done.code == 2

@@ -43,7 +43,6 @@ def accuracy(done):
     return float(done.out.removeprefix("test accuracy "))
 
 
-@pytest.mark.slow
 def test_the_plain_script_learns(arguments, tmp_path):
     assert accuracy(run_command([python(), PLAIN, *arguments], tmp_path, **FOR_OPTIMIZERS)) > 0.9
 

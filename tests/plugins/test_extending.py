@@ -300,7 +300,6 @@ def test_classes_derived_from_shipped_ones_give_the_same_results(inside, tmp_pat
     assert_same(tables(execute([*run, *own], tmp_path / "own.h5")), tables(shipped), "derived")
 
 
-@pytest.mark.slow
 def test_introductions_renew_views_and_keep_them_distinct(inside):
     done = simulate(*RUNS["introductions"])
     views = done.column("views")
@@ -314,7 +313,6 @@ def test_introductions_renew_views_and_keep_them_distinct(inside):
     )
 
 
-@pytest.mark.slow
 def test_each_pull_request_is_answered_with_a_model(inside):
     done = simulate(*[one for one in RUNS["pull"] if one not in HARD])
     by_name = {

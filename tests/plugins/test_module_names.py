@@ -32,7 +32,6 @@ def folder_of_namesakes(tmp_path_factory) -> Path:
     return folder
 
 
-@pytest.mark.slow
 def test_a_name_that_a_custom_module_lacks_is_reported_for_that_module(folder_of_namesakes):
     small = sets("data.dataset=synthetic", "run.nodes=3", "run.cycles=1", "model.factory=test:g")
     done = healmpi("run", *small, "-o", "b.h5", cwd=folder_of_namesakes)
@@ -100,7 +99,6 @@ def test_custom_files_have_precedence_and_replace_no_module_for_other_code(way, 
         assert file["provenance"].attrs["topology_file"] == str(tmp_path / "numpy.py")
 
 
-@pytest.mark.slow
 def test_a_custom_function_that_returns_no_network_is_refused(tmp_path):
     (tmp_path / "test.py").write_text("def f(shape, classes):\n    return ['no module']\n")
     own = sets("model.name=custom", "model.factory=test:f")

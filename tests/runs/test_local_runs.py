@@ -169,7 +169,6 @@ def test_a_dry_run_on_ranks_describes_the_files_of_all(tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_a_dry_run_alone_checks_the_one_file_of_a_host(tmp_path):
     hospitals.write(tmp_path, "Bonn")
     done = command("run", "--dry-run", *sets("data.local=true", "data.file=Bonn.csv"), cwd=tmp_path)

@@ -345,7 +345,6 @@ def test_cycles_must_be_a_range(cycles):
         request_of("t.json", cycles)
 
 
-@pytest.mark.slow
 def test_the_command_refuses_cycles_without_a_trace(tmp_path):
     done = healmpi("run", "-o", "x.h5", "--trace-cycles", "3", cwd=tmp_path)
     assert (done.code, left_in(tmp_path)) == (2, [])

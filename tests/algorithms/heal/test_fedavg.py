@@ -41,7 +41,6 @@ def test_one_step_on_each_whole_shard_is_gradient_descent_on_all_data():
     assert fedavg < 1e-6 and federated > 1e-3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outer", ["none", "adam", "yogi"])
 def test_a_resumed_run_has_the_same_bits(outer):
     given = [*RUN, f"rule.outer={outer}", "rule.outer_correction=flower"]

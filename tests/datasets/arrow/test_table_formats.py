@@ -79,7 +79,6 @@ def test_runs_have_the_same_bits_with_all_formats():
         np.testing.assert_equal(run, runs[0])
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("ending", [".parquet", ".jsonl", ".xlsx"])
 def test_a_folder_has_a_file_for_each_owner_with_columns_in_any_order(ending):
     for one in (".csv", ending):

@@ -260,7 +260,6 @@ def test_a_truncated_image_is_named_before_the_run(tmp_path, monkeypatch, held, 
 # Runs.
 
 
-@pytest.mark.slow
 def test_images_that_are_read_lazily_give_the_same_bits(tmp_path, monkeypatch):
     striped_folder(tmp_path, 40, 8)
     run = f"data.folder={tmp_path}", "run.cycles=2", "data.augment=crop+flip"

@@ -30,7 +30,6 @@ def test_only_the_split_seed_chooses_the_scored_samples(data, fraction):
     assert not np.array_equal(scored("run.seed=0", "data.split_seed=2"), expected)
 
 
-@pytest.mark.slow
 def test_all_else_follows_the_seed_of_the_run(tmp_path):
     x = np.random.default_rng(0).normal(size=(200, 3))
     y = (x.sum(axis=1) > 0).astype(int)

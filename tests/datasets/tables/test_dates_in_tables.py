@@ -99,7 +99,6 @@ def test_all_forms_of_a_column_give_the_same_bits(tmp_path, form):
     assert read(tmp_path, cells).train_x.tobytes() == read(tmp_path, TIMES).train_x.tobytes()
 
 
-@pytest.mark.slow
 def test_typed_timestamps_with_a_zone_give_the_bits_of_their_text(tmp_path):
     arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
     days = arrow.array([one.replace(tzinfo=UTC) for one in TIMES], arrow.timestamp("ns", "+05:30"))

@@ -130,7 +130,6 @@ def test_a_run_computes_what_a_plain_loop_does(tmp_path, local, algorithm):
     assert len({model.tobytes() for model in models}) == 8
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["heal+", "fedavg", "gossip", "sgp", "gradient-tracking"])
 def test_bytes_are_those_of_a_model_with_only_the_shared_values(algorithm):
     common = [f"run.algorithm={algorithm}", "run.cycles=2", "learner.optimizer=sgd"]

@@ -81,7 +81,6 @@ def test_a_nodes_result_does_not_depend_on_other_nodes_or_the_order_of_jobs(lear
     assert len({history[-1] for history in together.values()}) == 10
 
 
-@pytest.mark.slow
 def test_with_dropout_and_batch_norm_results_do_not_depend_on_other_nodes(nets):
     task = Task(model=own(f"{nets}:Drop"))
     alone, together = (

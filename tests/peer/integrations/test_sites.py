@@ -247,7 +247,6 @@ def test_replicas_without_a_process_group_get_a_warning_that_names_the_cure(site
     assert "process_group=torch.distributed.group.WORLD" in warning
 
 
-@pytest.mark.slow
 def test_ddp_with_a_single_rank_gets_no_warning(sites):
     sites.start(programs.warn, 2, has_own_group=True)
     assert sites.results(0) == [[], []]

@@ -117,7 +117,6 @@ def test_a_submitted_copy_keeps_the_steps_of_a_peer_that_has_gone():
     assert network.saved(0).fragments[0][:2] == pytest.approx([5, 1], abs=0.01)
 
 
-@pytest.mark.slow
 def test_the_last_state_of_the_published_round_has_steps_that_no_hub_has_answered():
     network = Network({"run": {"algorithm": "heal"}, "rule": {"fanout": 1}})
     for number in range(3):

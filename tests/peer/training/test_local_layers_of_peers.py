@@ -17,7 +17,6 @@ def headed(classes):
     return model
 
 
-@pytest.mark.slow
 def test_local_layers_may_differ_and_are_left_alone(tmp_path):
     models = [headed(2), headed(4)]
     heads = [{k: v.clone() for k, v in one.head.state_dict().items()} for one in models]

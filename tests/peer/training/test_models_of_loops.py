@@ -204,7 +204,6 @@ def test_a_newcomer_with_other_frozen_values_is_refused(team):
         team.add(1, through=[0], model=stranger)
 
 
-@pytest.mark.slow
 def test_wrapped_and_plain_models_form_one_team(team):
     team.options = team.options | {"model.local": ["1.*"]}
     nets = [nn.Sequential(linear(seed), linear(seed + 10)) for seed in range(3)]
@@ -226,7 +225,6 @@ def test_a_layer_that_is_added_later_is_named_once_by_its_peer(team, caplog):
     assert "1.weight" in warning
 
 
-@pytest.mark.slow
 def test_the_global_model_of_a_peer_that_only_watches_follows_the_team(team):
     watcher = team.add(0, model=linear(0))
     net = linear(1)
@@ -242,7 +240,6 @@ def test_the_global_model_of_a_peer_that_only_watches_follows_the_team(team):
         time.sleep(0.01)
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Full backward hook")
 def test_a_private_newcomer_with_masters_stays_near_the_team(team, tmp_path, caplog):
     pytest.importorskip("opacus")

@@ -95,7 +95,6 @@ def launched(monkeypatch):
         monkeypatch.setenv(name, value)
 
 
-@pytest.mark.slow
 def test_under_a_launcher_a_peer_with_join_alone_dials_out(launched, tmp_path):
     model = Tally()
     with Team(tmp_path) as team:

@@ -195,7 +195,6 @@ def test_ranks_name_the_one_that_is_missing(tmp_path):
         assert "rank 2 on 127.0.0.1 did not connect within 1.5 s" in str(error)
 
 
-@pytest.mark.slow
 def test_ranks_with_different_lists_do_not_connect(tmp_path):
     text = listed(3)
     first, other = connect([text, text.rpartition(",")[0]], [tmp_path / "key"] * 2, wait_s=1.5)
@@ -295,7 +294,6 @@ def test_of_two_equal_sides_only_that_of_the_lowest_rank_continues(ranks, rank, 
     assert here.dead == {1 - rank}
 
 
-@pytest.mark.slow
 def test_after_its_own_freeze_a_rank_does_not_take_a_closed_port_for_a_death(ranks):
     """The other rank may have dropped it, and finished the run."""
     _, thawed = ranks(2)
