@@ -57,6 +57,7 @@ class SyncRequest(NamedTuple):
     """The loop shall submit these fragments when its count of steps has reached `step`.
 
     - kept: how much of that change its model keeps until the answer comes; see sync_schedule.py
+    - waits: the loop shall then wait until each of them has an offer with the serial of its update
     """
 
     epoch: int
@@ -64,6 +65,22 @@ class SyncRequest(NamedTuple):
     step: int
     kept: float = 1.0
     fragments: tuple[int, ...] = (0,)
+    waits: bool = False
+
+
+class Freshness(NamedTuple):
+    """How well averaging has lately kept up with a loop. All is empty until that is known.
+
+    - interval: the loop's steps between two averages of a fragment
+    - age: its steps from submitting a fragment until it can load the average; 0 if it waits
+    - codec: the precision in which changes travel, as in `rule.codec`
+    - limit: what keeps averages from being more frequent: 'link', 'processor', 'options' or ''
+    """
+
+    interval: float = 0.0
+    age: float = 0.0
+    codec: str = ""
+    limit: str = ""
 
 
 class OtherSteps(NamedTuple):
@@ -81,11 +98,15 @@ class SharedState:
     - steps, samples: how many it has made and seen
     - updates: in their order
     - flushed: an event for the thread to set once the updates so far are delivered and saved
+    - waits: whether its steps wait for their averages. It is set before the thread starts
     - taken: by fragment, the last offer that it has continued from
 
     From the thread:
 
     - offers, sync_request: the latest ones; an offer for each fragment
+    - has_offered: set after each new offer, for a loop that waits. The loop clears it
+    - share: the loop's present share in the team's model; 1 if it trains alone, 0 if unknown
+    - freshness: for the status and the log
     - portion: how many offers a step may take
     - pieces: how many of a team's model have arrived
     - awaits_step: whether each step must wake it, because the peer's share depends on that
@@ -104,6 +125,10 @@ class SharedState:
         self.flushed: threading.Event | None = None
         self.taken: list[Offer] = []
         self.offers: list[Offer] = []
+        self.waits = False
+        self.has_offered = threading.Event()
+        self.share = 0.0
+        self.freshness = Freshness()
         self.portion = 1
         self.pieces = 0
         self.sync_request: SyncRequest | None = None
