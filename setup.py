@@ -1,11 +1,24 @@
-"""Writes the git commit into wheels and source distributions. All else is in pyproject.toml."""
+"""Compiles the optional kernel, and writes the git commit into wheels and source distributions.
+
+All else is in pyproject.toml.
+"""
 
 import runpy
 from pathlib import Path
 
-from setuptools import setup
+from setuptools import Extension, setup
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
+
+# Without a compiler, numpy does the kernel's work. Both must give the same bits, so the last two
+# flags override any CFLAGS that would change rounding.
+KERNEL = Extension(
+    "healmpi.algorithms.codecs.c_kernel",
+    sources=["healmpi/algorithms/codecs/c_kernel.c"],
+    extra_compile_args=["-O3", "-g0", "-fno-wrapv", "-fno-fast-math", "-ffp-contract=off"],
+    py_limited_api=True,
+    optional=True,
+)
 
 
 def write_commit(folder: str) -> None:
@@ -30,4 +43,8 @@ class SourceWithCommit(sdist):
         write_commit(base_dir)
 
 
-setup(cmdclass={"build_py": BuildWithCommit, "sdist": SourceWithCommit})
+setup(
+    cmdclass={"build_py": BuildWithCommit, "sdist": SourceWithCommit},
+    ext_modules=[KERNEL],
+    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+)

@@ -1,0 +1,512 @@
+/* The functions of numpy_kernel.py in C. That file explains the formats and the constants.
+ *
+ * Both must give the same bits, so the compiler must not fuse or reorder float operations: see the
+ * flags in setup.py. Each block is finished while it is in the first-level cache, by loops without
+ * branches, which compilers vectorise.
+ */
+
+#define Py_LIMITED_API 0x030B0000
+#include <Python.h>
+
+#include <float.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+#if defined(__FAST_MATH__) || (FLT_EVAL_METHOD != 0 && FLT_EVAL_METHOD != 16)
+#error "each float operation must be rounded to float32"
+#endif
+
+/* The loader chooses the version that suits the processor. */
+#ifndef FOR_EACH_PROCESSOR
+#if defined(__x86_64__) && defined(__GLIBC__) && !defined(__clang__) && __GNUC__ >= 6
+#define FOR_EACH_PROCESSOR __attribute__((target_clones("avx2", "default")))
+#else
+#define FOR_EACH_PROCESSOR
+#endif
+#endif
+
+/* Inlined code is compiled for its caller's processor, and for a constant number of bits. */
+#define INLINE static inline __attribute__((always_inline))
+
+#define BLOCK 256
+#define SPARSE_ZEROS 16
+#define FIXED_PEAK 32768
+#define SMALLEST_PEAK 0x1p-80f
+#define PEAK_LIMIT 0x1p126f
+#define UPPER_HALF 0xFFFF0000u
+#define SIGN 0x80000000u
+
+/* Calls with fewer values keep the GIL: getting it back can take much longer than they do. */
+#define LARGE_CALL 65536
+
+/* ---- Numbers and lengths ---- */
+
+INLINE uint32_t bits_of(float value) {
+    uint32_t word;
+    memcpy(&word, &value, sizeof word);
+    return word;
+}
+
+INLINE float float_of(uint32_t word) {
+    float value;
+    memcpy(&value, &word, sizeof value);
+    return value;
+}
+
+INLINE size_t block_count(size_t count) {
+    return (count + BLOCK - 1) / BLOCK;
+}
+
+INLINE size_t scale_words(int bits, size_t count) {
+    return bits >= 16 ? 0 : block_count(count);
+}
+
+INLINE size_t code_words(int bits, size_t count) {
+    return bits >= 16 ? (count * bits + 31) / 32 : block_count(count) * 8 * bits;
+}
+
+/* The largest magnitude, or NaN if there is one. */
+INLINE float peak_of(const float *values, size_t count) {
+    int32_t peak = 0;
+    for (size_t i = 0; i < count; i++) {
+        int32_t magnitude = bits_of(values[i]) & ~SIGN;
+        peak = magnitude > peak ? magnitude : peak;
+    }
+    return float_of(peak);
+}
+
+/* ---- The codes of one block. Each quantizer returns the word of scales. ---- */
+
+INLINE uint32_t round_to_steps(int bits, const float *block, float peak, int32_t *codes) {
+    /* Adding this rounds to a whole number, which is then in the lowest bits. */
+    const float rounder = 0x1.8p23f;
+    float largest_code = (1 << (bits - 1)) - 1;
+    float factor = largest_code / peak;
+    for (int i = 0; i < BLOCK; i++)
+        codes[i] = bits_of(block[i] * factor + rounder) - bits_of(rounder);
+    return bits_of(peak / largest_code);
+}
+
+typedef struct {
+    float first, second, energy;
+} Means;
+
+INLINE Means group_means(int32_t second_sum, int second_count, int32_t total, int length) {
+    float first_sum = total - second_sum;
+    float first = first_sum / (length > second_count ? length - second_count : 1);
+    float second = (float)second_sum / second_count;
+    return (Means){first, second, first * first_sum + second * second_sum};
+}
+
+INLINE uint32_t word_of_levels(Means means, float peak, bool is_sparse) {
+    float unit = peak / FIXED_PEAK;
+    float first = is_sparse ? 0 : means.first * unit;
+    return bits_of(first) >> 16 | (bits_of(means.second * unit) & UPPER_HALF);
+}
+
+INLINE uint32_t split_magnitudes(const float *block, int length, float peak, int32_t *codes) {
+    float factor = FIXED_PEAK / peak;
+    int32_t fixed[BLOCK];
+    int32_t total = 0;
+    int zeros = length - BLOCK;
+    for (int i = 0; i < BLOCK; i++) {
+        fixed[i] = (int32_t)(block[i] * factor);
+        total += abs(fixed[i]);
+        zeros += fixed[i] == 0;
+    }
+    bool is_sparse = zeros >= SPARSE_ZEROS;
+    int32_t threshold = FIXED_PEAK / 5 + (is_sparse ? 0 : (float)total / (2 * length));
+
+    int32_t large_sum = 0;
+    int large_count = 0;
+    for (int i = 0; i < BLOCK; i++) {
+        int32_t large_mask = -(abs(fixed[i]) > threshold);
+        large_sum += abs(fixed[i]) & large_mask;
+        large_count -= large_mask;
+        codes[i] = (fixed[i] >> 31) * 2 - large_mask;
+    }
+    return word_of_levels(group_means(large_sum, large_count, total, length), peak, is_sparse);
+}
+
+INLINE Means means_around(int32_t threshold, const int32_t *fixed, int32_t total, int length) {
+    int32_t sum = 0;
+    int count = 0;
+    for (int i = 0; i < BLOCK; i++) {
+        int32_t above_mask = -(fixed[i] > threshold);
+        sum += fixed[i] & above_mask;
+        count -= above_mask;
+    }
+    return group_means(sum, count, total, length);
+}
+
+INLINE uint32_t split_values(const float *block, int length, float peak, int32_t *codes) {
+    int32_t highest = 0;
+    for (int i = 0; i < BLOCK; i++) {
+        int32_t word = bits_of(block[i]);
+        highest = word > highest ? word : highest;
+    }
+    bool peak_is_positive = float_of(highest) * (FIXED_PEAK / peak) >= FIXED_PEAK - 1;
+    float signed_peak = peak_is_positive ? peak : -peak;
+
+    float factor = FIXED_PEAK / signed_peak;
+    int32_t upright[BLOCK];
+    int32_t total = 0;
+    int zeros = length - BLOCK;
+    for (int i = 0; i < BLOCK; i++) {
+        upright[i] = (int32_t)(block[i] * factor);
+        total += upright[i];
+        zeros += upright[i] == 0;
+    }
+    bool is_sparse = zeros >= SPARSE_ZEROS;
+    Means by_sign = means_around(0, upright, total, length);
+    Means by_peak = means_around(FIXED_PEAK / 4, upright, total, length);
+
+    bool takes_peak = is_sparse || by_peak.energy > by_sign.energy;
+    int32_t threshold = takes_peak ? FIXED_PEAK / 4 : 0;
+    for (int i = 0; i < BLOCK; i++)
+        codes[i] = upright[i] > threshold;
+    return word_of_levels(takes_peak ? by_peak : by_sign, signed_peak, is_sparse);
+}
+
+/* The value of a code, which is given as a signed number. */
+INLINE float decoded(int bits, uint32_t scales, int32_t code) {
+    if (bits >= 4)
+        return code * float_of(scales);
+    uint32_t first = scales << 16;
+    uint32_t second = scales & UPPER_HALF;
+    uint32_t level = first ^ ((first ^ second) & -(code & 1));
+    return float_of(bits == 2 ? level ^ (code & SIGN) : level);
+}
+
+/* ---- One block. It always has BLOCK values, of which `length` are not padding. ---- */
+
+/* Fill 8 * bits words, leave the error in the block, and return the word of scales. */
+INLINE uint32_t pack_block(int bits, float *restrict block, int length, uint32_t *restrict words) {
+    float peak = peak_of(block, BLOCK);
+    if (!(peak < PEAK_LIMIT)) {
+        memset(block, 0, BLOCK * sizeof *block);
+        peak = 0;
+    }
+    if (bits == 32) {
+        memcpy(words, block, BLOCK * sizeof *block);
+        memset(block, 0, BLOCK * sizeof *block);
+        return 0;
+    }
+    if (bits == 16) {
+        uint16_t *halves = (uint16_t *)words;
+        for (int i = 0; i < BLOCK; i++) {
+            uint32_t rounded = (bits_of(block[i]) + 0x8000) & UPPER_HALF;
+            halves[i] = rounded >> 16;
+            block[i] -= float_of(rounded);
+        }
+        return 0;
+    }
+
+    int width = 8 * bits;
+    if (peak < SMALLEST_PEAK) {
+        memset(words, 0, width * sizeof *words);
+        return 0;
+    }
+    int32_t codes[BLOCK];
+    uint32_t scales;
+    if (bits >= 4)
+        scales = round_to_steps(bits, block, peak, codes);
+    else if (bits == 2)
+        scales = split_magnitudes(block, length, peak, codes);
+    else
+        scales = split_values(block, length, peak, codes);
+
+    for (int column = 0; column < width; column++) {
+        uint32_t word = 0;
+#pragma GCC unroll 32
+        for (int row = 0; row < 32 / bits; row++) {
+            int i = row * width + column;
+            word |= (codes[i] & ((1u << bits) - 1)) << row * bits;
+            block[i] -= decoded(bits, scales, codes[i]);
+        }
+        words[column] = word;
+    }
+    return scales;
+}
+
+INLINE void unpack_block(int bits, uint32_t scales, const uint32_t *words, float *restrict block) {
+    int width = 8 * bits;
+    for (int column = 0; column < width; column++) {
+#pragma GCC unroll 32
+        for (int row = 0; row < 32 / bits; row++) {
+            int32_t code = (int32_t)(words[column] << (32 - bits - row * bits)) >> (32 - bits);
+            block[row * width + column] = decoded(bits, scales, code);
+        }
+    }
+}
+
+/* ---- Whole vectors ---- */
+
+INLINE void pack_blocks(int bits, uint32_t *packed, float *error, const float *values,
+                        const float *base, float share, size_t count) {
+    uint32_t *words = packed + scale_words(bits, count);
+    for (size_t start = 0; start < count; start += BLOCK, words += 8 * bits) {
+        size_t length = Py_MIN(count - start, BLOCK);
+        if (values)
+            for (size_t i = start; i < start + length; i++)
+                error[i] += (values[i] - base[i]) * share;
+
+        uint32_t scales;
+        if (length == BLOCK) {
+            scales = pack_block(bits, error + start, BLOCK, words);
+        } else {
+            float padded[BLOCK] = {0};
+            uint32_t padded_words[BLOCK];
+            memcpy(padded, error + start, length * sizeof *error);
+            scales = pack_block(bits, padded, length, padded_words);
+            memcpy(error + start, padded, length * sizeof *error);
+            memcpy(words, padded_words, code_words(bits, length) * sizeof *words);
+        }
+        if (bits < 16)
+            packed[start / BLOCK] = scales;
+    }
+}
+
+FOR_EACH_PROCESSOR
+static void pack_vector(int bits, uint32_t *packed, float *error, const float *values,
+                        const float *base, float share, size_t count) {
+    switch (bits) {
+    case 32: pack_blocks(32, packed, error, values, base, share, count); break;
+    case 16: pack_blocks(16, packed, error, values, base, share, count); break;
+    case 8: pack_blocks(8, packed, error, values, base, share, count); break;
+    case 4: pack_blocks(4, packed, error, values, base, share, count); break;
+    case 2: pack_blocks(2, packed, error, values, base, share, count); break;
+    case 1: pack_blocks(1, packed, error, values, base, share, count); break;
+    }
+}
+
+INLINE void add_blocks(int bits, const uint32_t *packed, const float *base, float *out,
+                       size_t count) {
+    const uint32_t *words = packed + scale_words(bits, count);
+    for (size_t start = 0; start < count; start += BLOCK, words += 8 * bits) {
+        size_t length = Py_MIN(count - start, BLOCK);
+        float changes[BLOCK];
+        unpack_block(bits, packed[start / BLOCK], words, changes);
+        for (size_t i = 0; i < length; i++)
+            out[start + i] = base[start + i] + changes[i];
+    }
+}
+
+FOR_EACH_PROCESSOR
+static void add_vector(int bits, const void *packed, const float *base, float *out, size_t count) {
+    const float *floats = packed;
+    const uint16_t *halves = packed;
+    switch (bits) {
+    case 32:
+        for (size_t i = 0; i < count; i++)
+            out[i] = base[i] + floats[i];
+        break;
+    case 16:
+        for (size_t i = 0; i < count; i++)
+            out[i] = base[i] + float_of((uint32_t)halves[i] << 16);
+        break;
+    case 8: add_blocks(8, packed, base, out, count); break;
+    case 4: add_blocks(4, packed, base, out, count); break;
+    case 2: add_blocks(2, packed, base, out, count); break;
+    case 1: add_blocks(1, packed, base, out, count); break;
+    }
+}
+
+INLINE int is_bad_scale(uint32_t word, float limit) {
+    uint32_t magnitude = word & ~SIGN;
+    return (magnitude != 0) & ((magnitude < bits_of(FLT_MIN)) | (magnitude > bits_of(limit)));
+}
+
+FOR_EACH_PROCESSOR
+static bool vector_is_sound(int bits, const void *packed, size_t count) {
+    if (bits == 32)
+        return peak_of(packed, count) <= FLT_MAX;
+
+    const uint32_t *words = packed;
+    const uint16_t *halves = packed;
+    uint16_t is_bad = 0;
+    if (bits == 16)
+        for (size_t i = 0; i < 2 * code_words(bits, count); i++)
+            is_bad |= (halves[i] & 0x7F80) == 0x7F80;
+    else if (bits >= 4)
+        for (size_t i = 0; i < block_count(count); i++)
+            is_bad |= is_bad_scale(words[i], FLT_MAX / (1 << (bits - 1)));
+    else
+        for (size_t i = 0; i < 2 * block_count(count); i++)
+            is_bad |= is_bad_scale((uint32_t)halves[i] << 16, FLT_MAX);
+    return !is_bad;
+}
+
+FOR_EACH_PROCESSOR
+static void rebase_vector(const float *values, const float *base, const float *offer, float *out,
+                          size_t count) {
+    for (size_t i = 0; i < count; i++)
+        out[i] = (values[i] - base[i]) + offer[i];
+}
+
+/* ---- Arguments from Python ---- */
+
+/* The buffers that a call has borrowed. After a failure, further borrowing does nothing. */
+typedef struct {
+    Py_buffer views[4];
+    int view_count;
+    size_t count; /* of values in each vector */
+    bool has_failed;
+} Call;
+
+static void *refuse(Call *call, const char *reason) {
+    PyErr_SetString(PyExc_ValueError, reason);
+    call->has_failed = true;
+    return NULL;
+}
+
+static Py_buffer *borrow(Call *call, PyObject *array, int flags) {
+    Py_buffer *view = &call->views[call->view_count];
+    if (call->has_failed || PyObject_GetBuffer(array, view, flags | PyBUF_C_CONTIGUOUS) < 0) {
+        call->has_failed = true;
+        return NULL;
+    }
+    call->view_count++;
+    if (view->len && (uintptr_t)view->buf % 4)
+        return refuse(call, "expected an array that is aligned to 4 bytes");
+    return view;
+}
+
+/* The first vector of a call sets the count. */
+static float *borrow_vector(Call *call, PyObject *array, int flags) {
+    Py_buffer *view = borrow(call, array, flags | PyBUF_FORMAT);
+    if (!view)
+        return NULL;
+    const char *type = view->format + strspn(view->format, PY_LITTLE_ENDIAN ? "@=<" : "@=>");
+    if (view->ndim != 1 || strcmp(type, "f") != 0)
+        return refuse(call, "expected a contiguous float32 vector");
+    if (view->len != call->views[0].len)
+        return refuse(call, "the vectors differ in length");
+    call->count = view->len / sizeof(float);
+    return view->buf;
+}
+
+static void *borrow_packed(Call *call, PyObject *array, int flags, int bits) {
+    Py_buffer *view = borrow(call, array, flags);
+    if (!view)
+        return NULL;
+    if (bits < 1 || 32 % bits != 0)
+        return refuse(call, "expected 32, 16, 8, 4, 2 or 1 bits");
+    size_t words = scale_words(bits, call->count) + code_words(bits, call->count);
+    if (call->count > SIZE_MAX / 64 || (size_t)view->len != 4 * words)
+        return refuse(call, "the packed changes have the wrong length");
+    return view->buf;
+}
+
+static PyThreadState *release_gil(const Call *call) {
+    return call->count >= LARGE_CALL ? PyEval_SaveThread() : NULL;
+}
+
+static void acquire_gil(PyThreadState *thread) {
+    if (thread)
+        PyEval_RestoreThread(thread);
+}
+
+static PyObject *finish(Call *call, PyObject *result) {
+    for (int i = 0; i < call->view_count; i++)
+        PyBuffer_Release(&call->views[i]);
+    return call->has_failed ? NULL : Py_NewRef(result);
+}
+
+static PyObject *pack(PyObject *Py_UNUSED(module), PyObject *args) {
+    int bits;
+    float share;
+    PyObject *packed_array, *error_array, *values_array, *base_array;
+    if (!PyArg_ParseTuple(args, "iOOOOf", &bits, &packed_array, &error_array, &values_array,
+                          &base_array, &share))
+        return NULL;
+
+    Call call = {0};
+    bool has_values = values_array != Py_None;
+    float *error = borrow_vector(&call, error_array, PyBUF_WRITABLE);
+    const float *values = has_values ? borrow_vector(&call, values_array, 0) : NULL;
+    const float *base = has_values ? borrow_vector(&call, base_array, 0) : NULL;
+    void *packed = borrow_packed(&call, packed_array, PyBUF_WRITABLE, bits);
+    if (!call.has_failed) {
+        PyThreadState *thread = release_gil(&call);
+        pack_vector(bits, packed, error, values, base, share, call.count);
+        acquire_gil(thread);
+    }
+    return finish(&call, Py_None);
+}
+
+static PyObject *add_unpacked(PyObject *Py_UNUSED(module), PyObject *args) {
+    int bits;
+    PyObject *packed_array, *base_array, *out_array;
+    if (!PyArg_ParseTuple(args, "iOOO", &bits, &packed_array, &base_array, &out_array))
+        return NULL;
+
+    Call call = {0};
+    float *out = borrow_vector(&call, out_array, PyBUF_WRITABLE);
+    const float *base = borrow_vector(&call, base_array, 0);
+    const void *packed = borrow_packed(&call, packed_array, 0, bits);
+    if (!call.has_failed) {
+        PyThreadState *thread = release_gil(&call);
+        add_vector(bits, packed, base, out, call.count);
+        acquire_gil(thread);
+    }
+    return finish(&call, Py_None);
+}
+
+static PyObject *is_sound(PyObject *Py_UNUSED(module), PyObject *args) {
+    int bits;
+    PyObject *packed_array;
+    Py_ssize_t count;
+    if (!PyArg_ParseTuple(args, "iOn", &bits, &packed_array, &count))
+        return NULL;
+
+    Call call = {.count = count};
+    const void *packed = borrow_packed(&call, packed_array, 0, bits);
+    bool verdict = false;
+    if (!call.has_failed) {
+        /* With fewer bits only the scales are read. */
+        PyThreadState *thread = bits >= 16 ? release_gil(&call) : NULL;
+        verdict = vector_is_sound(bits, packed, call.count);
+        acquire_gil(thread);
+    }
+    return finish(&call, verdict ? Py_True : Py_False);
+}
+
+static PyObject *rebased(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *values_array, *base_array, *offer_array, *out_array;
+    if (!PyArg_ParseTuple(args, "OOOO", &values_array, &base_array, &offer_array, &out_array))
+        return NULL;
+
+    Call call = {0};
+    float *out = borrow_vector(&call, out_array, PyBUF_WRITABLE);
+    const float *values = borrow_vector(&call, values_array, 0);
+    const float *base = borrow_vector(&call, base_array, 0);
+    const float *offer = borrow_vector(&call, offer_array, 0);
+    if (!call.has_failed) {
+        PyThreadState *thread = release_gil(&call);
+        rebase_vector(values, base, offer, out, call.count);
+        acquire_gil(thread);
+    }
+    return finish(&call, Py_None);
+}
+
+static PyMethodDef functions[] = {
+    {"pack", pack, METH_VARARGS, NULL},
+    {"add_unpacked", add_unpacked, METH_VARARGS, NULL},
+    {"is_sound", is_sound, METH_VARARGS, NULL},
+    {"rebased", rebased, METH_VARARGS, NULL},
+    {0},
+};
+
+static PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT,
+    .m_name = "healmpi.algorithms.codecs.c_kernel",
+    .m_doc = "The functions of numpy_kernel.py in C.",
+    .m_methods = functions,
+};
+
+PyMODINIT_FUNC PyInit_c_kernel(void) {
+    return PyModuleDef_Init(&definition);
+}
