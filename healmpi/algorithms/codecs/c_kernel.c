@@ -18,10 +18,10 @@
 #error "each float operation must be rounded to float32"
 #endif
 
-/* The loader chooses the version that suits the processor. */
+/* The loader chooses the version that suits the processor. Tests build each version alone. */
 #ifndef FOR_EACH_PROCESSOR
 #if defined(__x86_64__) && defined(__GLIBC__) && !defined(__clang__) && __GNUC__ >= 6
-#define FOR_EACH_PROCESSOR __attribute__((target_clones("avx2", "default")))
+#define FOR_EACH_PROCESSOR __attribute__((target_clones("avx512f", "avx2", "default")))
 #else
 #define FOR_EACH_PROCESSOR
 #endif
@@ -195,7 +195,8 @@ INLINE uint32_t pack_block(int bits, float *restrict block, int length, uint32_t
         return 0;
     }
     if (bits == 16) {
-        uint16_t *halves = (uint16_t *)words;
+        typedef uint16_t __attribute__((may_alias)) Half;
+        Half *halves = (Half *)words;
         for (int i = 0; i < BLOCK; i++) {
             uint32_t rounded = (bits_of(block[i]) + 0x8000) & UPPER_HALF;
             halves[i] = rounded >> 16;
@@ -231,13 +232,18 @@ INLINE uint32_t pack_block(int bits, float *restrict block, int length, uint32_t
     return scales;
 }
 
-INLINE void unpack_block(int bits, uint32_t scales, const uint32_t *words, float *restrict block) {
+/* `out` is `base` or apart from it, so the columns are independent. */
+INLINE void add_block(int bits, uint32_t scales, const uint32_t *words, const float *base,
+                      float *out) {
     int width = 8 * bits;
-    for (int column = 0; column < width; column++) {
 #pragma GCC unroll 32
-        for (int row = 0; row < 32 / bits; row++) {
+    for (int row = 0; row < 32 / bits; row++) {
+#pragma GCC ivdep
+#pragma GCC unroll 1
+        for (int column = 0; column < width; column++) {
+            int i = row * width + column;
             int32_t code = (int32_t)(words[column] << (32 - bits - row * bits)) >> (32 - bits);
-            block[row * width + column] = decoded(bits, scales, code);
+            out[i] = base[i] + decoded(bits, scales, code);
         }
     }
 }
@@ -253,14 +259,16 @@ INLINE void pack_blocks(int bits, uint32_t *packed, float *error, const float *v
             for (size_t i = start; i < start + length; i++)
                 error[i] += (values[i] - base[i]) * share;
 
-        uint32_t scales;
-        if (length == BLOCK) {
-            scales = pack_block(bits, error + start, BLOCK, words);
-        } else {
-            float padded[BLOCK] = {0};
-            uint32_t padded_words[BLOCK];
+        bool is_short = length < BLOCK;
+        float padded[BLOCK];
+        uint32_t padded_words[BLOCK];
+        if (is_short) {
+            memset(padded, 0, sizeof padded);
             memcpy(padded, error + start, length * sizeof *error);
-            scales = pack_block(bits, padded, length, padded_words);
+        }
+        float *block = is_short ? padded : error + start;
+        uint32_t scales = pack_block(bits, block, length, is_short ? padded_words : words);
+        if (is_short) {
             memcpy(error + start, padded, length * sizeof *error);
             memcpy(words, padded_words, code_words(bits, length) * sizeof *words);
         }
@@ -287,10 +295,15 @@ INLINE void add_blocks(int bits, const uint32_t *packed, const float *base, floa
     const uint32_t *words = packed + scale_words(bits, count);
     for (size_t start = 0; start < count; start += BLOCK, words += 8 * bits) {
         size_t length = Py_MIN(count - start, BLOCK);
-        float changes[BLOCK];
-        unpack_block(bits, packed[start / BLOCK], words, changes);
-        for (size_t i = 0; i < length; i++)
-            out[start + i] = base[start + i] + changes[i];
+        uint32_t scales = packed[start / BLOCK];
+        if (length == BLOCK) {
+            add_block(bits, scales, words, base + start, out + start);
+        } else {
+            float padded[BLOCK] = {0};
+            memcpy(padded, base + start, length * sizeof *base);
+            add_block(bits, scales, words, padded, padded);
+            memcpy(out + start, padded, length * sizeof *out);
+        }
     }
 }
 

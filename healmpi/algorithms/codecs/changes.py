@@ -6,12 +6,13 @@ shrinks the error of each block of 256 values, so the error stays bounded.
 A kernel does the arithmetic. numpy_kernel.py defines the formats. c_kernel.c gives the same bits in
 less time, and is used if the installation has compiled it.
 
-Vectors are contiguous float32 [count]. Packed changes are uint8, aligned to 4 bytes.
+Vectors are contiguous float32 [count]. Packed changes are uint8, aligned to 4 bytes. Wrong types or
+lengths raise ValueError. No scale is subnormal, so `torch.set_flush_denormal` affects what is
+unpacked only where a value, a change or their sum is below 1.2e-38.
 """
 
 from __future__ import annotations
 
-import importlib
 from types import ModuleType
 
 import numpy as np
@@ -30,9 +31,10 @@ CODECS = tuple(BITS)
 
 def _fastest_kernel() -> ModuleType:
     try:
-        return importlib.import_module("healmpi.algorithms.codecs.c_kernel")
+        from healmpi.algorithms.codecs import c_kernel
     except ImportError:
         return numpy_kernel
+    return c_kernel
 
 
 _kernel = _fastest_kernel()

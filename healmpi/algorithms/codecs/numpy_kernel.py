@@ -115,11 +115,15 @@ def rebased(values: np.ndarray, base: np.ndarray, offer: np.ndarray, out: np.nda
 def _check_vectors(*vectors: np.ndarray | None) -> None:
     shapes = set()
     for vector in vectors:
-        if vector is None or vector.dtype != np.float32 or vector.strides not in ((4,), (0,)):
+        if vector is None or vector.dtype != np.float32 or not _is_flat(vector):
             raise ValueError("expected a contiguous float32 vector")
         shapes.add(vector.shape)
     if len(shapes) > 1:
         raise ValueError("the vectors differ in length")
+
+
+def _is_flat(array: np.ndarray) -> bool:
+    return array.ndim == 1 and array.flags.c_contiguous
 
 
 def _check_packed(bits: int, packed: np.ndarray, count: int) -> None:

@@ -11,7 +11,8 @@ source:
 
 build:
   noarch: python
-  script: python -m pip install --no-deps --no-build-isolation .
+  # A package for all platforms cannot contain the optional C kernel.
+  script: CC=false python -m pip install --no-deps --no-build-isolation .
   python:
     entry_points:
       - healmpi = healmpi.cli.dispatch:main

@@ -27,6 +27,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     variant("mpi", default=True, description="Run on several MPI ranks")
     variant("analysis", default=False, description="Make reports with healmpi-report")
 
+    depends_on("c", type="build")
     depends_on("python@3.11:", type=("build", "run"))
     depends_on("py-setuptools@77.0.3:", type="build")
     depends_on("py-numpy@1.26:", type=("build", "run"))

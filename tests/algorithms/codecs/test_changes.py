@@ -1,0 +1,326 @@
+"""Packed changes lose nothing, shrink the error, and have the same bits with each kernel."""
+
+import importlib.util
+import os
+import shutil
+import struct
+import subprocess
+import sys
+import sysconfig
+import zipfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+from launch import ROOT
+
+from healmpi.algorithms.codecs import changes, numpy_kernel
+from healmpi.algorithms.codecs.changes import (
+    CODECS,
+    add_unpacked,
+    is_sound,
+    pack,
+    packed_bytes,
+    rebased,
+)
+
+COUNTS = (0, 1, 2, 255, 256, 257, 300, 70_001)
+C_SOURCE = "healmpi/algorithms/codecs/c_kernel.c"
+HEADERS = Path(sysconfig.get_path("include"))
+
+each_codec = pytest.mark.parametrize("codec", CODECS)
+needs_compiler = pytest.mark.skipif(
+    not shutil.which("gcc") or not (HEADERS / "Python.h").exists(),
+    reason="no gcc, or no headers of Python",
+)
+
+
+@pytest.fixture(params=["numpy_kernel", "c_kernel"])
+def kernel(request, monkeypatch):
+    module = pytest.importorskip(f"healmpi.algorithms.codecs.{request.param}")
+    monkeypatch.setattr(changes, "_kernel", module)
+
+
+def gaussian(*shape: int) -> np.ndarray:
+    return np.random.default_rng(1).standard_normal(shape, np.float32)
+
+
+def varied(count: int, seed: int, powers: tuple[int, int] = (-60, 100)) -> np.ndarray:
+    """Return a vector in which each block has its own distribution, times a power of 2."""
+    random = np.random.default_rng(seed)
+    blocks = count // 256 + 1
+    normal = random.normal(size=(blocks, 256))
+    is_kept = random.random(normal.shape) < random.random((blocks, 1)) ** 3
+    kinds = [normal, normal**5, normal + 5, normal.round(), np.sign(normal), np.ones_like(normal)]
+    kinds += [normal * is_kept, normal + 1000 * is_kept, normal * ~is_kept]
+    values = np.choose(random.integers(len(kinds), size=(blocks, 1)), kinds)
+    values *= random.choice([-1, 1], (blocks, 1)) * 2.0 ** random.integers(*powers, (blocks, 1))
+    with np.errstate(over="ignore"):
+        return values.astype(np.float32).reshape(-1)[:count]
+
+
+def unpacked(codec: str, packed: np.ndarray, count: int) -> np.ndarray:
+    out = np.zeros(count, np.float32)
+    add_unpacked(codec, packed, out, out)
+    return out
+
+
+def rounded(codec: str, values: np.ndarray) -> np.ndarray:
+    return unpacked(codec, pack(codec, values.copy()), len(values))
+
+
+def block_energies(values: np.ndarray) -> np.ndarray:
+    return np.add.reduceat(values.astype(float) ** 2, np.arange(0, len(values), 256))
+
+
+# Formats.
+
+
+def test_the_lengths_are_whole_words_with_one_word_of_scales_for_each_block():
+    assert [packed_bytes(codec, 511) for codec in CODECS] == [2044, 1024, 520, 264, 136, 72]
+    assert [packed_bytes(codec, 0) for codec in CODECS] == [0] * 6
+
+
+@pytest.mark.parametrize(
+    ("codec", "start", "usual", "others"),
+    [
+        ("none", struct.pack("=2f", 1.5, -2), 0, {0: 1.5, 1: -2}),
+        ("bf16", struct.pack("=2H", 0x3FC0, 0xC000), 0, {0: 1.5, 1: -2}),
+        ("int8", struct.pack("=f2I", 0.5, 0xFF03, 0x7F), 0, {0: 1.5, 64: -0.5, 1: 63.5}),
+        ("int4", struct.pack("=f2I", 0.5, 0xF3, 0x7), 0, {0: 1.5, 32: -0.5, 1: 3.5}),
+        ("int2", struct.pack("=3I", 0x4000_3F80, 0b1001, 0b11), 1, {0: 2, 16: -1, 1: -2}),
+        ("int1", struct.pack("=3I", 0xC000_3F80, 0b10, 0b1), 1, {8: -2, 1: -2}),
+    ],
+    ids=CODECS,
+)
+def test_bytes_mean_what_the_format_says(kernel, codec, start, usual, others):
+    packed = np.frombuffer(start.ljust(packed_bytes(codec, 256), b"\0"), np.uint8)
+    assert unpacked(codec, packed, 256).tolist() == [others.get(i, usual) for i in range(256)]
+
+
+# Error feedback.
+
+
+@each_codec
+def test_the_error_is_what_was_due_less_what_was_sent(kernel, codec):
+    for count in COUNTS:
+        error, values, base = gaussian(3, count)
+        due = error + np.float32(0.3) * (values - base)
+        packed = pack(codec, error, values, base, 0.3)
+        assert not packed.flags.writeable and is_sound(codec, packed, count)
+
+        sent = unpacked(codec, packed, count)
+        assert np.array_equal(error, due - sent), count
+        out = np.full(count + 1, 7, np.float32)
+        add_unpacked(codec, packed, base, out[:-1])
+        assert np.array_equal(out, np.append(base + sent, 7)), count
+
+
+@each_codec
+def test_the_error_of_each_block_shrinks(kernel, codec):
+    """Sending only a block's largest value would remove at least a 256th."""
+    for count in COUNTS:
+        error = varied(count, seed=count)
+        before = block_energies(error)
+        pack(codec, error)
+        assert (block_energies(error) <= before * 255 / 256).all(), count
+
+
+@each_codec
+def test_a_steady_change_arrives_in_full(kernel, codec):
+    change = varied(4096, seed=2)
+    error, zeros, total = np.zeros((3, 4096), np.float32)
+    for _ in range(200):
+        add_unpacked(codec, pack(codec, error, change, zeros), total, total)
+    assert (block_energies(total / 200 - change) <= 0.03**2 * block_energies(change)).all()
+
+
+@pytest.mark.parametrize(
+    ("codec", "expected"),
+    [
+        ("int8", (3.06 / 127) ** 2 / 12),
+        ("int4", (3.06 / 7) ** 2 / 12),
+        ("int2", 0.1175),
+        ("int1", 1 - 2 / np.pi),
+    ],
+)
+def test_gaussian_values_have_the_squared_error_of_theory(kernel, codec, expected):
+    """A 12th of the squared step, with a peak near 3.06; for 2 bits and 1, that of Lloyd-Max."""
+    values = gaussian(65536)
+    assert np.mean((rounded(codec, values) - values) ** 2) == pytest.approx(expected, rel=0.03)
+
+
+@each_codec
+def test_untouched_rows_stay_zero(kernel, codec):
+    for width in (0, 1, 3, 16, 64, 240):
+        values = gaussian(8, 256)
+        values[:, width:] = 0
+        sent = rounded(codec, values.reshape(-1)).reshape(8, 256)
+        assert not sent[:, width:].any(), width
+        assert np.linalg.norm(sent - values) <= 0.8 * np.linalg.norm(values), width
+
+
+@each_codec
+def test_a_spike_among_noise_arrives_at_once(kernel, codec):
+    values = gaussian(512)
+    values[[5, 300]] = 200, -200
+    assert rounded(codec, values)[[5, 300]] == pytest.approx([200, -200], rel=0.01)
+
+
+@each_codec
+def test_padding_does_not_count_as_zeros(kernel, codec):
+    values = np.array([7, -1] * 10, np.float32)
+    assert rounded(codec, values) == pytest.approx(values, rel=0.01)
+
+
+@pytest.mark.parametrize("codec", ["int8", "int4", "int2", "int1"])
+def test_tiny_changes_wait_in_the_error(kernel, codec):
+    values = varied(5000, seed=3, powers=(-149, -95))
+    error = values.copy()
+    assert not pack(codec, error).any()
+    assert np.array_equal(error, values)
+
+
+def test_rebased_values_keep_their_distance(kernel):
+    for count in COUNTS:
+        values, base, offer = gaussian(3, count)
+        expected = (values - base) + offer
+        rebased(values, base, offer, values)
+        assert np.array_equal(values, expected), count
+
+
+# Bad input.
+
+
+@each_codec
+def test_only_blocks_that_are_not_finite_are_dropped(kernel, codec):
+    for bad in (np.nan, np.inf, -np.inf, 3.4e38):
+        error = np.ones(600, np.float32)
+        error[[3, 599]] = bad
+        sent = unpacked(codec, pack(codec, error), 600)
+        assert sent.tolist() == [0] * 256 + [1] * 256 + [0] * 88, bad
+        assert not error.any(), bad
+
+
+@each_codec
+def test_random_bytes_are_sound_only_if_they_are_finite(kernel, codec):
+    shape = (600, packed_bytes(codec, 300))
+    messages = np.random.default_rng(4).integers(256, size=shape, dtype=np.uint8)
+    sound = [packed for packed in messages if is_sound(codec, packed, 300)]
+    assert 100 < len(sound) < 600
+    assert all(np.isfinite(unpacked(codec, packed, 300)).all() for packed in sound)
+
+
+def test_wrong_lengths_unknown_codecs_and_subnormal_scales_are_not_sound(kernel):
+    packed = np.zeros(68, np.uint8)
+    assert is_sound("int2", packed, 256)
+    assert not is_sound("int2", packed, 257)
+    assert not is_sound("int2", packed[:-1], 256)
+    assert not is_sound("int2", packed[:0], -1)
+    assert not is_sound("int3", packed, 256)
+    packed.view(np.uint32)[0] = 1
+    assert not is_sound("int2", packed, 256)
+
+
+def test_unsuitable_arrays_are_refused(kernel):
+    good = gaussian(300)
+    packed = pack("int4", good)
+    for bad in (gaussian(299), gaussian(600)[::2], gaussian(2, 150), good.view(np.int32)):
+        with pytest.raises(ValueError, match=r"contiguous|length"):
+            pack("int4", good, good, bad)
+        with pytest.raises(ValueError, match=r"contiguous|length"):
+            add_unpacked("int4", packed, good, bad)
+        with pytest.raises(ValueError, match=r"contiguous|length"):
+            rebased(good, good, bad, good)
+    with pytest.raises(ValueError, match="wrong length"):
+        add_unpacked("int8", packed, good, good)
+    good.flags.writeable = False
+    with pytest.raises(ValueError, match="read-only"):
+        pack("int4", good)
+
+
+# The C kernel.
+
+
+def all_results(kernel, bits: int, count: int) -> np.ndarray:
+    """Return the bytes of three rounds, on values from subnormal to infinite."""
+    values = varied(count, seed=count, powers=(-150, 130))
+    error, base, out = np.zeros((3, count), np.float32)
+    packed = np.full(numpy_kernel.packed_bytes(bits, count), 255, np.uint8)
+    results = []
+    for share in (1.0, 0.3, 0.0):
+        kernel.pack(bits, packed, error, values, base, share)
+        assert kernel.is_sound(bits, packed, count)
+        kernel.add_unpacked(bits, packed, out, out)
+        results += [array.view(np.uint8).copy() for array in (packed, error, out)]
+    return np.concatenate(results)
+
+
+def assert_bits_of_numpy(kernel) -> None:
+    for bits in (32, 16, 8, 4, 2, 1):
+        for count in COUNTS:
+            expected = all_results(numpy_kernel, bits, count)
+            assert np.array_equal(all_results(kernel, bits, count), expected), (bits, count)
+
+
+def load_kernel(path: Path):
+    return importlib.util.module_from_spec(importlib.util.spec_from_file_location("c_kernel", path))
+
+
+def test_the_installed_kernel_is_used_and_gives_the_bits_of_numpy():
+    assert_bits_of_numpy(pytest.importorskip("healmpi.algorithms.codecs.c_kernel"))
+    assert changes.IS_COMPILED
+
+
+@pytest.fixture
+def source(tmp_path) -> Path:
+    """Return a folder with as much of healmpi's source as a build needs."""
+    folder = tmp_path / "source"
+    names = ["LICENSE", "README.md", "pyproject.toml", "setup.py", C_SOURCE]
+    names += ["healmpi/version.py", "healmpi/results/commit.py", "healmpi/data/commit.txt"]
+    for name in [*names, "analysis/healmpi_analysis/__init__.py"]:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, folder / name)
+    return folder
+
+
+def build(kind: str, source: Path, **environment: str) -> Path:
+    program = f"import setuptools.build_meta as build; build.build_{kind}('dist')"
+    command = [sys.executable, "-c", program]
+    subprocess.run(command, cwd=source, env=os.environ | environment, check=True, timeout=280)
+    (archive,) = (source / "dist").iterdir()
+    return archive
+
+
+@pytest.mark.slow
+@needs_compiler
+@pytest.mark.parametrize("features", [(), ("avx2", "fma")], ids=["any processor", "avx2"])
+def test_a_source_distribution_compiles_to_the_same_bits(source, tmp_path, features):
+    if not set(features) <= set(Path("/proc/cpuinfo").read_text().split()):
+        pytest.skip(f"the processor lacks one of {features}")
+    subprocess.run(["tar", "xf", build("sdist", source)], cwd=tmp_path, check=True)
+    (folder,) = tmp_path.glob("healmpi-*")
+    flags = ["-DFOR_EACH_PROCESSOR=", *(f"-m{feature}" for feature in features)]
+    wheel = build("wheel", folder, CFLAGS=" ".join(flags))
+    assert "-cp311-abi3-" in wheel.name
+    with zipfile.ZipFile(wheel) as archive:
+        library = archive.extract("healmpi/algorithms/codecs/c_kernel.abi3.so", tmp_path)
+    assert_bits_of_numpy(load_kernel(library))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["wheel", "editable"])
+def test_a_build_needs_no_compiler(source, kind):
+    assert build(kind, source, CC=str(source / "absent")).suffix == ".whl"
+    assert not list(source.rglob("*.so"))
+
+
+@pytest.mark.slow
+def test_numpy_takes_over_without_the_kernel():
+    program = """
+import sys, numpy
+sys.modules["healmpi.algorithms.codecs.c_kernel"] = None
+from healmpi.algorithms.codecs import changes
+print(changes.IS_COMPILED, len(changes.pack("int2", numpy.ones(256, "float32"))))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b"False 68\n"
