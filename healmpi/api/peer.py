@@ -57,6 +57,8 @@ class Peer:
       furthest model of all peers wins
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count
+    - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with an exact
+      round, such as the default
 
     After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.
     Raises UsageError, also if the team has another model, other options or an unrelated training.
@@ -79,6 +81,7 @@ class Peer:
         checkpoint: File | None = None,
         checkpoint_every: float | None = None,
         progress: int | None = None,
+        wait: bool = False,
     ):
         given = Arguments(
             listen=listen,
@@ -92,6 +95,7 @@ class Peer:
             checkpoint=checkpoint,
             checkpoint_every=checkpoint_every,
             progress=progress,
+            wait=wait,
         )
         try:
             self._part = _part_of(model, options, process_group, given, team=None)
@@ -144,11 +148,15 @@ class Peer:
         return self._part.needs_samples
 
     def step(self, samples: int | None = None) -> None:
-        """Call this after each step of your optimizer. It does not wait for the network.
+        """Call this after each step of your optimizer. By default it does not wait for the network.
 
         When a round begins, it sends what the steps have changed. When an average has arrived, it
         changes the parameters in place, and keeps what they have learnt in the meantime.
         With `privacy`, it raises UsageError for a step that the guarantee does not cover.
+
+        With `wait=True`, it returns once it has loaded the average of what it has sent. A dead
+        member holds it up until that is suspected. A signal such as SIGTERM ends the wait, and so do
+        600 s in which no part of the average comes, with a warning. Neither loses a step.
 
         - samples: how many the step has used; needed with `rule.weighting = "samples"`. With
           `process_group`, each rank gives its own number, and they are added

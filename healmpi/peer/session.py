@@ -79,6 +79,7 @@ class Arguments(NamedTuple):
     checkpoint: Any
     checkpoint_every: Any
     progress: Any
+    wait: Any
 
     @property
     def are_ranks(self) -> bool:
@@ -144,6 +145,7 @@ class Session:
         self, plan: Plan, given: Arguments, timeout: float, undo: contextlib.ExitStack
     ) -> None:
         config = plan.config
+        _check_wait(given.wait, plan)
         steps = steps_in(given.progress)
         interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
         own = model_info_of(self._model, plan)
@@ -171,6 +173,7 @@ class Session:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._event_log = None if log is None else EventLog(log, transport.address)
         environment = real_environment(transport, writer, self._event_log)
+        environment.shared.waits = given.wait
         self._member = Member(plan, own, start, environment)
         self._thread = MemberThread(self._member, transport)
         self._loop = Loop(
@@ -297,6 +300,13 @@ def _seconds(name: str, value: Any, usual: float) -> float:
     if type(value) not in (int, float) or not 0 <= value <= LONGEST_WAIT_S:
         raise UsageError(name, value, f"expected seconds, from 0 to {LONGEST_WAIT_S}")
     return value
+
+
+def _check_wait(wait: Any, plan: Plan) -> None:
+    if not isinstance(wait, bool):
+        raise UsageError("wait", wait, "expected True or False")
+    if wait:
+        require_exact(plan, "in a Peer with `wait=True`")
 
 
 def _paths(given: Arguments, address: str) -> list[Path | None]:

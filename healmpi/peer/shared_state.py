@@ -21,8 +21,7 @@ class Update(NamedTuple):
 
     - values, base: with and without its own steps since the fragment's last update
     - step, steps: all steps of the loop, and those since that update
-    - cost, work: the ticks of processor time that it has spent on the peer, and in all, since it
-      last submitted the first fragment
+    - cost: its ticks of processor time for the peer since it last submitted the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
     """
 
@@ -33,7 +32,6 @@ class Update(NamedTuple):
     step: int
     steps: int
     cost: int = 0
-    work: int = 0
     linger: int | None = None
     fragment: int = 0
 
@@ -56,14 +54,12 @@ class Offer(NamedTuple):
 class SyncRequest(NamedTuple):
     """The loop shall submit these fragments when its count of steps has reached `step`.
 
-    - kept: how much of that change its model keeps until the answer comes; see sync_schedule.py
     - waits: the loop shall then wait until each of them has an offer with the serial of its update
     """
 
     epoch: int
     serial: int
     step: int
-    kept: float = 1.0
     fragments: tuple[int, ...] = (0,)
     waits: bool = False
 

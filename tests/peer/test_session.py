@@ -23,6 +23,8 @@ def team(tmp_path, monkeypatch):
         ({"timeout": -0.5}, "timeout.*expected seconds"),
         ({"linger": 10**6 + 1}, "linger.*from 0 to 1000000$"),
         ({"linger": True}, "linger.*expected seconds"),
+        ({"wait": 1}, "wait.*expected True or False"),
+        ({"wait": True, "options": {"run.algorithm": "gossip"}}, "wait=True` one with an exact"),
         ({"spent": "file"}, "it needs privacy.unit"),
         ({"log": "same", "checkpoint": "same"}, "another file than `log`"),
         ({"listen": None}, "unless mpirun or srun"),

@@ -67,8 +67,8 @@ class LoneLoop:
     def offer(self, fragment, values, serial=0):
         self.shared.offers[fragment] = Offer(self.team, serial, np.float32(values))
 
-    def request(self, *fragments, serial=0, step=0, kept=1.0):
-        self.shared.sync_request = SyncRequest(self.team, serial, step, kept, fragments)
+    def request(self, *fragments, serial=0, step=0, waits=False):
+        self.shared.sync_request = SyncRequest(self.team, serial, step, fragments, waits)
 
     def train(self, change=1.0):
         """Add to all values. A private model's buffer must stay as it is."""

@@ -62,6 +62,7 @@ class Site:
         self._last_model: np.ndarray | None = None
         self.is_open = True
         self.shutdowns = 0
+        self._waits = given.wait is True
         self._steps = 0
         self._finished_steps = 0
         self._in_step = threading.Lock()
@@ -172,7 +173,7 @@ class Site:
             self._in_step,
             self._publisher.stepping() if self._publisher else contextlib.nullcontext(),
         ):
-            self._together("step()", lambda: self._first.step(total))
+            self._together("step()", lambda: self._first.step(total), may_wait=self._waits)
             self._finished_steps += 1
         if self._is_shut_down.is_set():
             self._await_signal()

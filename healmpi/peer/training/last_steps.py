@@ -77,6 +77,8 @@ class LastSteps:
         with self._in_loop:
             loads = self._loop.loads
             self._loop.step(samples, self._trained.note_step)
+            if self._loop.is_waiting:
+                self._await_averages()
             if (shutdown := self._shutdown) is not None:
                 self._shutdown = None
                 self.shutdowns += 1
@@ -87,12 +89,21 @@ class LastSteps:
                 self._deliver_and_save()
                 shutdown.set()
 
+    def _await_averages(self) -> None:
+        try:
+            self._loop.await_averages(lambda: self._shutdown is not None or not self._is_training)
+        except BaseException:
+            self._trained.accept()  # or `break_off` would take loaded averages for other weights
+            raise
+
     def finish(self, linger_s: float, patience_s: float) -> bool:
         """End the loop normally, as Loop.submit_last does.
 
         Returns whether the model has the trained weights. Other weights are not submitted.
         """
         with self._in_loop:
+            if self._loop.is_waiting:  # a signal's handler has interrupted the step
+                self._trained.accept()
             # With this unit the guard refuses any other change.
             is_trained = self._unit == SAMPLE or self._trained.are_present()
             if is_trained:

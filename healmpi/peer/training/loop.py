@@ -3,7 +3,8 @@
 The model is one vector, cut into fragments as in Streaming DiLoCo. When the background thread
 requests a fragment, the loop submits its values and trains on. When that thread offers the team's
 values, the loop continues from them, plus the steps that it has not submitted yet. The loop waits
-only to join and to end. peer/shared_state.py has what the two threads exchange.
+only to join, to end, and after a request that says so. peer/shared_state.py has what the two threads
+exchange.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import numpy as np
 
@@ -25,6 +26,12 @@ from healmpi.transport.clock import TICKS_IN_S
 LOG = logging.getLogger("healmpi.peer")
 
 SYNC_REQUEST_POLL_S = 0.001
+
+OFFER_TIMEOUT_S = 600.0
+"""Longest wait of a step for the next fragment of its average. Another peer may be validating."""
+
+CANCEL_POLL_S = 0.05
+"""How often a step that waits looks for a reason to stop. An offer wakes it at once."""
 
 WARMUP_AFTER_STEPS = 100
 """A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
@@ -62,10 +69,10 @@ class Loop:
         self._team = 0
         self._serial = 0
         self._cost_ns = 0
-        self._submitted_ns = self._cpu_ns()
         self._has_diverged = False
         self._last_taken = 0
         self._other_steps = 0
+        self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
         # By fragment:
         self._bases: dict[int, np.ndarray] = {}  # without the steps that are not submitted
         self._seen: list[Offer] = []  # the last offers that it has looked at
@@ -75,6 +82,11 @@ class Loop:
     @property
     def is_in_team(self) -> bool:
         return bool(self._team)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether averages must be loaded before the next step."""
+        return bool(self._awaited)
 
     @property
     def progress(self) -> int:
@@ -106,6 +118,8 @@ class Loop:
     def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
         """Count a step of the optimizer, load what is offered, and submit what is requested.
 
+        It does not block. If `is_waiting` afterwards, call `await_averages` or `load_awaited`.
+
         - note_step: called when the model has the result of the step, and no new average yet
         """
         shared = self._shared
@@ -118,23 +132,71 @@ class Loop:
         shared.steps += 1
         if shared.awaits_step:
             self._wake()
+        sync_request = shared.sync_request  # first, or it could be newer than the offers
         offers = self._offers()
-        sync_request = shared.sync_request
         if sync_request and (
             not self._is_current(sync_request) or shared.steps < sync_request.step
         ):
             sync_request = None
-        if not (offers or sync_request) or self._model.wants_pause():
+        if not (offers or sync_request):
             return
-        begun_ns = self._cpu_ns()
-        self.is_interrupted = True
+        waits = sync_request is not None and sync_request.waits
+        if not waits and self._model.wants_pause():  # a pause would put waiting peers out of step
+            return
         due = sync_request.fragments if sync_request else ()
         not_due = [index for index in offers if index not in due]
-        for index in not_due[: shared.portion]:
-            self._take(index, offers[index])
-            self._last_taken = index
-        for index in due:
-            self._submit(index, offers.get(index), sync_request.kept if sync_request else 1.0)
+        with self._syncing():
+            for index in not_due[: shared.portion]:
+                self._take(index, offers[index])
+                self._last_taken = index
+            for index in due:
+                self._submit(index, offers.get(index))
+        if waits:
+            self._awaited = set(due)
+
+    def load_awaited(self) -> None:
+        """Load the awaited averages that have come, or a new team's model. It does not block."""
+        self._raise_failure()
+        with self._syncing():
+            for index, offer in self._offers().items():
+                if index in self._awaited:
+                    self._take(index, offer)
+
+    def await_averages(self, is_cancelled: Callable[[], bool]) -> None:
+        """Block while `is_waiting`. If the wait is cut short, later steps load what is missing."""
+        try:
+            while self.is_waiting and self._await_fragment(is_cancelled):
+                pass
+        finally:
+            self._awaited.clear()
+
+    def _await_fragment(self, is_cancelled: Callable[[], bool]) -> bool:
+        """Block until at least one awaited fragment is loaded. Returns False if it gives up."""
+        has_offered = self._shared.has_offered
+        missing = len(self._awaited)
+        deadline = time.monotonic() + OFFER_TIMEOUT_S
+        while True:
+            has_offered.clear()  # before the offers are read, so that none is missed
+            self.load_awaited()
+            if len(self._awaited) < missing:
+                return True
+            if is_cancelled():
+                return False
+            if time.monotonic() >= deadline:
+                LOG.warning(
+                    "peer.step() has waited %.0f s for its average, and goes on without it; "
+                    "check the links, and whether all peers still make steps",
+                    OFFER_TIMEOUT_S,
+                )
+                return False
+            has_offered.wait(CANCEL_POLL_S)
+
+    @contextlib.contextmanager
+    def _syncing(self) -> Iterator[None]:
+        """Count the processor time inside. After an exception, `is_interrupted` stays set."""
+        begun_ns = self._cpu_ns()
+        self.is_interrupted = True
+        yield
         self.is_interrupted = False
         self._cost_ns += self._cpu_ns() - begun_ns
 
@@ -275,6 +337,7 @@ class Loop:
         self._team = offers[0].epoch
         self._serial = 0
         self._serials = [0] * len(offers)
+        self._awaited.clear()
         self._submitted_steps = [self._shared.steps] * len(offers)
         for index, offer in enumerate(offers):
             self._bases[index] = self._load(index, offer.model, exactly=True)
@@ -292,6 +355,7 @@ class Loop:
         if offer.serial != self._serials[index]:  # it has crossed an update; another one follows
             return None
         self._shared.taken[index] = offer
+        self._awaited.discard(index)
         trained = self._layout.trained_in(index)
         own = self._model.read(self._layout.fragments[index])
         wanted = own - self._bases[index]
@@ -305,10 +369,8 @@ class Loop:
 
     # To the team.
 
-    def _submit(
-        self, index: int, offer: Offer | None, kept: float = 1.0, linger: int | None = None
-    ) -> None:
-        """Submit a fragment, after loading `offer`. The model keeps `kept` of its change."""
+    def _submit(self, index: int, offer: Offer | None, linger: int | None = None) -> None:
+        """Submit a fragment, after loading `offer`."""
         values = None if offer is None else self._take(index, offer)
         if self._guard:
             values = self.release()
@@ -319,12 +381,6 @@ class Loop:
             values = self._reset(index)
         self._put(index, values, base, self._shared.steps, linger)
         self._bases[index] = values
-        if kept < 1:
-            damped = values - base
-            damped *= np.float32(kept)
-            damped[self._layout.trained_in(index) :] = 0  # so it has the team's buffers
-            damped += base
-            self._bases[index] = self._load(index, damped)
 
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
         """Submit these values as if the model had loaded the last offer."""
@@ -345,7 +401,6 @@ class Loop:
         self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
     ) -> None:
         """Queue an Update, and wake the background thread."""
-        now_ns = self._cpu_ns()
         self._serial += 1
         update = Update(
             epoch=self._team,
@@ -355,14 +410,13 @@ class Loop:
             step=step,
             steps=step - self._submitted_steps[index],
             cost=self._cost_ns // 1000,
-            work=(now_ns - self._submitted_ns) // 1000,
             linger=linger,
             fragment=index,
         )
         self._serials[index] = self._serial
         self._submitted_steps[index] = step
+        self._awaited.discard(index)  # a signal's handler may close the peer during a wait
         if index == 0:
-            self._submitted_ns = now_ns
             self._cost_ns = 0
         self._shared.updates.put(update)
         self._wake()

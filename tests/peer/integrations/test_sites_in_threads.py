@@ -384,6 +384,28 @@ def test_a_shutdown_saves_in_the_same_step_on_all_ranks(site, tmp_path, monkeypa
     on_ranks(work)
 
 
+def test_the_other_ranks_get_heartbeats_while_a_step_waits(site, monkeypatch):
+    broadcast = distributed.broadcast
+    broadcasts = []
+
+    def counted(*arguments):
+        broadcast(*arguments)
+        broadcasts.append(arguments)
+
+    def long_step(session, samples):
+        broadcasts.clear()
+        wait_until(lambda: len(broadcasts) >= 10, 60, "some heartbeats")
+
+    def work(rank):
+        with site(Net(), wait=rank == 0, linger=0) as peer:
+            peer.step()
+
+    monkeypatch.setattr(distributed, "broadcast", counted)
+    monkeypatch.setattr(commands, "HEARTBEAT_INTERVAL_S", 0.005)
+    monkeypatch.setattr("healmpi.peer.session.Session.step", long_step)
+    on_ranks(work)
+
+
 def test_the_samples_of_all_ranks_are_checked_and_added(site):
     def work(rank):
         with site(Net(), options={"rule.weighting": "samples"}, linger=0) as peer:

@@ -10,7 +10,7 @@ import torch
 from lone_loop import LoneLoop, Vector
 
 from healmpi import UsageError
-from healmpi.peer.shared_state import OtherSteps, SyncRequest
+from healmpi.peer.shared_state import OtherSteps, SharedState, SyncRequest
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of
 
@@ -116,7 +116,7 @@ def test_an_update_has_the_processor_time_since_the_first_fragment():
             peer.offer(0, [1, 2])
             peer.step()
         peer.loop.flush()
-        assert [(update.cost, update.work) for update in peer.updates()] == [(6, 212), (0, 0)]
+        assert [update.cost for update in peer.updates()] == [6, 0]
 
 
 def test_an_offer_keeps_the_unsent_steps_and_replaces_the_buffers(peer):
@@ -149,13 +149,16 @@ def test_each_step_loads_one_fragment_and_none_starves():
         assert peer.module.values() == [4, 5, 2, 3]
 
 
-def test_the_model_keeps_the_requested_share_of_a_submitted_change(peer):
-    peer.request(1, kept=0.75)
-    peer.step(4)
-    assert peer.submitted() == [34, 44]
-    assert peer.module.values() == [14, 24, 33, 40]
-    peer.loop.flush()
-    assert peer.updates()[1].base.tolist() == [33, 40]
+def test_a_request_is_not_answered_without_the_offer_that_came_before_it(peer):
+    class Overtaken(SharedState):
+        @property
+        def sync_request(self):
+            peer.offer(0, [100, 200])
+            return SyncRequest(epoch=1, serial=0, step=0)
+
+    peer.shared.__class__ = Overtaken
+    peer.step()
+    assert peer.submitted() == [101, 201]
 
 
 def test_rounding_to_16_bits_is_not_submitted_as_a_change():

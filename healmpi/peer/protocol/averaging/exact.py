@@ -288,8 +288,7 @@ class ExactRunner(Runner):
             self._post()
         self._around.shared.portion = self._portion
         if now >= self._opens_at() and (upcoming := self._upcoming()):
-            kept = self._schedule.kept if self._fragments else 1.0
-            self._request_sync(self._next_step, kept, upcoming)
+            self._request_sync(self._next_step, upcoming)
 
     def _elect(
         self, now: int, begins_cycle: bool, arrivals: Sequence[Arrival]

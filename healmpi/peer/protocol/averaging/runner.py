@@ -294,12 +294,8 @@ class Runner:
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
         self._around.shared.offers[index] = Offer(self._epoch, self._serials[index], values)
 
-    def _request_sync(
-        self, step: int, kept: float = 1.0, fragments: tuple[int, ...] = (0,)
-    ) -> None:
-        self._around.shared.sync_request = SyncRequest(
-            self._epoch, self._serial, step, kept, fragments
-        )
+    def _request_sync(self, step: int, fragments: tuple[int, ...] = (0,)) -> None:
+        self._around.shared.sync_request = SyncRequest(self._epoch, self._serial, step, fragments)
 
     def _count_average(self, now: int) -> None:
         self.averaged_at = now

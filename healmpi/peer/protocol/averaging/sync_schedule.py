@@ -87,7 +87,6 @@ class SyncSchedule:
             return False
         calls = not self._is_called and update.steps > UNCALLED_STEPS
         self._loop_cost = update.cost
-        self._load = min(1.0, 2 * max(0, update.work) / max(1, now - self._since))
         self._since = now
         self._step = update.step
         self._is_called = False
