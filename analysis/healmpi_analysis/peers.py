@@ -1,4 +1,4 @@
-"""Make a report from the logs of healmpi.Peer: the users' figures, and who lived and was a hub.
+"""Make a report from the logs of healmpi.Peer: figures, lives, hubs, and how fresh averages were.
 
 Peers have no common clock. Each life of a peer is placed by the age of the last team that it was in.
 """
@@ -33,6 +33,9 @@ STATES = {"no average": style.PALE, "averaging": "#9ecbe8", "hub": style.COLOURS
 
 ENDS = {"left": ("|", "#000000"), "killed, or still running": ("x", style.FAULT)}
 
+FRESHNESS = {"interval_steps": "Steps between averages", "age_steps": "Age of averages, in steps"}
+"""The columns of a log's table `freshness` that are drawn, and their titles."""
+
 
 class Life(NamedTuple):
     """The rows of a peer from one start to its end. Their `time_s` is the time of the report."""
@@ -42,11 +45,19 @@ class Life(NamedTuple):
     events: np.ndarray
     figures: np.ndarray
     names: list[str]
+    freshness: np.ndarray
 
     @property
     def end(self) -> float:
-        tables = self.rounds, self.events, self.figures
+        tables = self.rounds, self.events, self.figures, self.freshness
         return max(one["time_s"].max(initial=-np.inf) for one in tables)
+
+
+class Curve(NamedTuple):
+    """One line of a picture. Its columns include `time_s` and `value`."""
+
+    peer: str
+    columns: dict[str, np.ndarray]
 
 
 def write_report(
@@ -74,6 +85,7 @@ def write_report(
         *[f"Only the first {MOST_FIGURES} figures are drawn."] * (len(names) > MOST_FIGURES),
     ]
     table = _table(logs, names[:MOST_COLUMNS])
+    freshness = _freshness_table(logs)
     with folder:
         drawn = []
         with style.house_style():
@@ -95,6 +107,9 @@ def write_report(
             page.pictures(drawn),
             page.section("peers", "The peers", grid),
         ]
+        if len(freshness):
+            folder.save("tables/freshness.csv", escaping.csv(freshness))
+            parts.append(_freshness_section(freshness))
         folder.save(index, page.page(title, parts))
         folder.swap()
     return len(found), refused
@@ -122,6 +137,7 @@ def lives_of(logs: dict[str, PeerLog]) -> list[Life]:
             log.events[log.events["life"] == n],
             log.figures[log.figures["life"] == n],
             log.names,
+            log.freshness[log.freshness["life"] == n],
         )
         for name, log in logs.items()
         for n in np.unique(log.events["life"][log.events["team"] != 0])
@@ -130,7 +146,7 @@ def lives_of(logs: dict[str, PeerLog]) -> list[Life]:
     first = min((one["team"] for one in lasts), default=0)
     for life, last in zip(lives, lasts, strict=True):
         shift = (last["team"] - first) / 1e6 + last["age_s"] - last["time_s"]
-        for rows in (life.rounds, life.events, life.figures):
+        for rows in (life.rounds, life.events, life.figures, life.freshness):
             rows["time_s"] += shift
     return lives
 
@@ -157,6 +173,19 @@ def _table(logs: dict[str, PeerLog], names: Sequence[str]) -> pd.DataFrame:
     return pd.DataFrame(rows, dtype=object)
 
 
+def _freshness_table(logs: dict[str, PeerLog]) -> pd.DataFrame:
+    rows = [
+        {"peer": name, **log.usual_freshness()} for name, log in logs.items() if len(log.freshness)
+    ]
+    return pd.DataFrame(rows, dtype=object)
+
+
+def _freshness_section(table: pd.DataFrame) -> str:
+    numeric = [isinstance(value, float) for value in table.iloc[0]]
+    grid = page.grid([*table], table.itertuples(index=False), numeric)
+    return page.section("freshness", "How fresh their averages usually were", grid)
+
+
 def _cell(value: object) -> object:
     return "" if value is None else f"{value:.4g}" if isinstance(value, float) else value
 
@@ -173,7 +202,23 @@ def _pictures(peers: list[str], lives: Sequence[Life], names: Sequence[str]) -> 
     yield _lanes(peers, lives)
     palette = style.Palette(peers[:MOST_NAMED])
     for number, name in enumerate(names[:MOST_FIGURES], 1):
-        yield _figure(name, f"figure-{number}", peers, lives, palette)
+        curves = [_recorded(life, name) for life in lives if name in life.names]
+        yield _figure(name, f"figure-{number}", curves, peers, lives, palette)
+    for column, title in FRESHNESS.items():
+        if curves := [_measured(life, column) for life in lives if len(life.freshness)]:
+            yield _figure(title, column.replace("_", "-"), curves, peers, lives, palette)
+
+
+def _recorded(life: Life, name: str) -> Curve:
+    rows = life.figures[life.figures["name"] == life.names.index(name)]
+    columns = "time_s", "round", "step", "value"
+    return Curve(life.peer, {column: rows[column] for column in columns})
+
+
+def _measured(life: Life, column: str) -> Curve:
+    rows = life.freshness
+    columns = {"time_s": rows["time_s"], "round": rows["round"], "value": rows[column]}
+    return Curve(life.peer, columns)
 
 
 def _panel(height_in: float, lives: Sequence[Life]) -> tuple[Figure, Axes, int]:
@@ -219,22 +264,25 @@ def _lanes(peers: list[str], lives: Sequence[Life]) -> Picture:
 
 
 def _figure(
-    name: str, file: str, peers: list[str], lives: Sequence[Life], palette: style.Palette
+    name: str,
+    file: str,
+    curves: Sequence[Curve],
+    peers: list[str],
+    lives: Sequence[Life],
+    palette: style.Palette,
 ) -> Picture:
     named = peers if len(peers) <= MOST_NAMED else []
     labels = [style.wrapped(one) for one in named]
     columns = style.columns_of(labels)
     figure, axes, seconds = _panel(2.7 + 0.2 * -(-len(named) // columns), lives)
     frames, is_thinned = [], False
-    for life in (one for one in lives if name in one.names):
-        rows = life.figures[life.figures["name"] == life.names.index(name)]
-        numbers = {one: rows[one] for one in ("time_s", "round", "step", "value")}
-        frames.append(pd.DataFrame({"peer": life.peer, **numbers}))
+    for peer, rows in curves:
+        frames.append(pd.DataFrame({"peer": peer, **rows}))
         x, y = rows["time_s"] / seconds, np.where(abs(rows["value"]) < 1e300, rows["value"], np.nan)
         if len(x) > MOST_POINTS:
             x, y = (np.array([*map(np.mean, np.array_split(one, MOST_POINTS))]) for one in (x, y))
             is_thinned = True
-        look = palette[life.peer if named else ""]
+        look = palette[peer if named else ""]
         axes.plot(x, y, **look.line, linewidth=1.2, marker="." if len(x) < 30 else "")
     axes.set_ylabel(style.wrapped(name, 32))
     if named:

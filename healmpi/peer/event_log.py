@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.peer.shared_state import Freshness
 from healmpi.plugins.finding import path_of
 from healmpi.results import ResultsError
 from healmpi.results.peer_events import (
@@ -122,6 +123,7 @@ class EventLog:
         self._team = 0
         self._founded = math.nan
         self._round = 0
+        self._measured_round = -1  # that of the last row of freshness
         self._members = {address}
         self._sent: dict[int, np.ndarray] = {}  # by fragment, until it is answered
         self._squares: list[float] = []  # of the distances by which answers have moved them
@@ -184,6 +186,14 @@ class EventLog:
         self.bytes_sent = 0
         self.bytes_received = 0
         self._steps = 0
+
+    def measured(self, freshness: Freshness) -> None:
+        """Log how well averaging keeps up, if that is known, and at most once in a round."""
+        if freshness.interval and self._round != self._measured_round:
+            self._measured_round = self._round
+            codec = freshness.codec.encode()
+            limit = freshness.limit.encode()
+            self._add("freshness", freshness.interval, freshness.age, codec, limit)
 
     def record(self, figures: Mapping[bytes, float], step: int) -> None:
         """Add the user's figures. Raises UsageError."""

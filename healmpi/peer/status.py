@@ -14,6 +14,7 @@ from healmpi.peer.protocol.membership.progress_table import (
     HAS_NO_DATA,
     IS_HUB,
     LEADS,
+    STEP_PARTS,
     AgedRow,
 )
 from healmpi.peer.protocol.messages import NO_SCHEMA, Envelope, Header, StatusReply, StatusRequest
@@ -29,7 +30,8 @@ REPLY_POLL_S = 0.1
 RETRY_AFTER_S = 1.0
 """A question without an answer is repeated after this time."""
 
-TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in"
+FRESHNESS_TITLES = "interval", "age", "precision", "limit"
+TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in", *FRESHNESS_TITLES
 TEXT_COLUMNS = 2
 
 
@@ -46,6 +48,10 @@ class TeamStatus(dict[str, Any]):
     - steps, steps_per_s: the steps that it has handed over since it joined, and its speed
     - progress: the team's steps as it knows them
     - since_average_s: the time since its last average; None before the first
+    - interval_steps, age_steps: its steps between two averages of a value, and from sending a
+      change until it has the average; None until an exact round has measured them
+    - precision: in which its changes travel, as in `rule.codec`; None if unknown
+    - limit: what keeps averages from being more frequent: "link", "processor", "options" or None
     - has_checkpoint: whether it keeps a folder
     - saved_progress, since_save_s: the steps of its last good save, and the time since; None
       before the first one since its start
@@ -96,6 +102,10 @@ def _member_of(heard: AgedRow) -> dict[str, Any]:
         "steps_per_s": row.speed / progress_table.SPEED_PERIOD_S,
         "progress": row.progress,
         "since_average_s": since_average_ms / 1000 if row.averaged_ms else None,
+        "interval_steps": row.interval / STEP_PARTS if row.interval else None,
+        "age_steps": row.age / STEP_PARTS if row.interval else None,
+        "precision": row.codec or None,
+        "limit": row.limit or None,
         "has_checkpoint": bool(row.flags & HAS_FOLDER),
         "saved_progress": row.saved_progress or None,
         "since_save_s": (row.since_save_ms + heard.age_ms) / 1000 if row.saved_progress else None,
@@ -124,6 +134,10 @@ def _cells_of(member: dict[str, Any]) -> tuple[str, ...]:
         "never" if since is None else f"{since:.1f} s ago",
         f"{member['bytes_sent'] / 1e6:,.1f}",
         f"{member['bytes_received'] / 1e6:,.1f}",
+        "-" if member["interval_steps"] is None else f"{member['interval_steps']:.1f}",
+        "-" if member["age_steps"] is None else f"{member['age_steps']:.1f}",
+        member["precision"] or "-",
+        member["limit"] or "-",
     )
 
 

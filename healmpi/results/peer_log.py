@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import statistics
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +20,10 @@ from .peer_events import WENT as WENT
 from .reader import check_signature, open_unchecked, schema_of
 from .schema import PEER_SCHEMA
 
-VERSION = "1.0"
+VERSION = "1.1"
+
+TABLE_COUNTS = {"1.0": 4, VERSION: 5}
+"""How many of TABLES each known version has. A minor version only appends tables."""
 
 _WHEN = [("life", "<i4"), ("time_s", "<f8"), ("team", "<i8"), ("age_s", "<f8"), ("round", "<i8")]
 
@@ -31,6 +35,10 @@ TABLES = {
     "events": np.dtype([*_WHEN, ("kind", "S16"), ("detail", f"S{TEXT_BYTES}")]),
     "figures": np.dtype([*_WHEN, ("step", "<i8"), ("name", "<i4"), ("value", "<f8")]),
     "names": np.dtype([("name", f"S{TEXT_BYTES}")]),
+    "freshness": np.dtype([
+        *_WHEN, ("interval_steps", "<f8"), ("age_steps", "<f8"),
+        ("precision", "S16"), ("limit", "S16"),
+    ]),
 }  # fmt: skip
 
 COMMITTED = "committed"
@@ -47,6 +55,7 @@ class PeerLog(NamedTuple):
     events: np.ndarray
     figures: np.ndarray
     names: list[str]
+    freshness: np.ndarray
 
     def details(self, kind: bytes) -> list[str]:
         """The details of all events of a kind, safe to print."""
@@ -63,6 +72,18 @@ class PeerLog(NamedTuple):
             "steps": int(rounds["steps"].sum()),
             "bytes sent": int(rounds["bytes_sent"].sum()),
             "bytes received": int(rounds["bytes_received"].sum()),
+        }
+
+    def usual_freshness(self) -> dict[str, float | str]:
+        """The medians, and the most frequent texts, over all lives. Empty without any row."""
+        rows = self.freshness
+        if not len(rows):
+            return {}
+        return {
+            "steps between averages": round(float(np.median(rows["interval_steps"])), 1),
+            "their age in steps": round(float(np.median(rows["age_steps"])), 1),
+            "precision": printable(statistics.mode(rows["precision"].tolist())),
+            "limited by": printable(statistics.mode(rows["limit"].tolist())) or "nothing",
         }
 
     def last_figures(self) -> dict[str, float]:
@@ -97,14 +118,20 @@ def opened(path: Path) -> Iterator[tuple[h5py.File, np.ndarray]]:
                     f"{path} is a peer's log of version {printable(version)}, but this version "
                     f"of healmpi reads only {VERSION.partition('.')[0]}.x"
                 )
-            committed = file[COMMITTED][: len(TABLES)].astype("<i8").reshape(len(TABLES), 2)
+            count = TABLE_COUNTS.get(version, len(TABLES))
+            committed = np.zeros((len(TABLES), 2), "<i8")
+            committed[:count] = file[COMMITTED][:count].astype("<i8").reshape(count, 2)
         yield file, committed
 
 
 def blocks(path: Path, file: h5py.File, committed: np.ndarray, name: str) -> Iterator[np.ndarray]:
     """The valid rows of a table, a few at a time. Raises Damage, at the latest after the last."""
-    (rows, expected), crc = committed[[*TABLES].index(name)], 0
+    index = [*TABLES].index(name)
+    rows, expected = committed[index]
+    crc = 0
     with damage_of(path, f"/{name}"):
+        if index >= len(file[COMMITTED]):  # an earlier version lacks this table
+            return
         table = file[name]
         if table.dtype != TABLES[name] or table.ndim != 1 or not 0 <= rows <= len(table):
             raise ValueError("it has other columns or fewer rows than it should")
@@ -119,11 +146,12 @@ def blocks(path: Path, file: h5py.File, committed: np.ndarray, name: str) -> Ite
 def read(path: Path) -> PeerLog:
     """Read and check a log. Raises ResultsError."""
     with opened(path) as (file, committed):
-        rounds, events, figures, names = (
+        rounds, events, figures, names, freshness = (
             np.concatenate([np.empty(0, kind), *blocks(path, file, committed, name)])
             for name, kind in TABLES.items()
         )
-    return PeerLog(path, rounds, events, figures, [printable(one) for one in names["name"]])
+    texts = [printable(name) for name in names["name"]]
+    return PeerLog(path, rounds, events, figures, texts, freshness)
 
 
 def describe(path: Path) -> str:
@@ -136,6 +164,7 @@ def describe(path: Path) -> str:
         "team": "".join(team).replace("joined", "joined through", 1) or "has not found one",
         "state": "has left" if log.has_left else "still running, or killed",
         **log.facts(),
+        **log.usual_freshness(),
         **{f"last {name}": f"{value:.6g}" for name, value in log.last_figures().items()},
     }
     if gaps := len(log.details(DROPPED)):

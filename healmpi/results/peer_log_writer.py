@@ -20,6 +20,7 @@ import numpy as np
 from healmpi.files.atomic import write_whole
 from healmpi.files.locks import ProcessLock, Taken
 from healmpi.results import ResultsError, peer_log
+from healmpi.results.integrity import root_text
 from healmpi.results.peer_log import COMMITTED, TABLES
 from healmpi.results.schema import PEER_SCHEMA
 
@@ -51,7 +52,7 @@ class LogWriter:
 
     def _continue(self) -> None:
         with peer_log.opened(self._path) as (file, self._committed):
-            if file.attrs["schema_version"] != peer_log.VERSION.encode():
+            if root_text(file, "schema_version") not in peer_log.TABLE_COUNTS:
                 raise ResultsError(f"{self._path} is a log of another version of healmpi")
             for block in peer_log.blocks(self._path, file, self._committed, "events"):
                 self.lives = int(block["life"][-1])

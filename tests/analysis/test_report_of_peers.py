@@ -25,6 +25,7 @@ def write(path, clock_s, joined_s, hub_from=99):
         ],
         "rounds": [(*when(n), 20, n > 1, n >= hub_from, 2, 1000, 1000, 0.5) for n in (1, 2, 3, 4)],
         "figures": [(*when(n), 20 * n, 0, 1 / n) for n in (1, 2, 4)],
+        "freshness": [(*when(n), 2 * n, n, b"int2", b"<i>") for n in (2, 3) if joined_s],
         "names": [] if writer.names else [(NAME.encode(),)],
     }
     writer.append(rows)
@@ -49,9 +50,15 @@ def test_peers_are_placed_by_the_age_of_the_team_whatever_their_clocks_show(tmp_
     assert figure["time_s"].tolist() == [1, 2, 4, 3, 4, 6, 11, 12, 14]
     table = pd.read_csv(out / "tables/peers.csv", index_col="peer")
     assert table.loc["b", ["starts", "steps", f"last {NAME}"]].tolist() == [2, 160, 0.25]
+    ages = pd.read_csv(out / "figures/age-steps.csv")[["time_s", "value"]]
+    assert ages.to_numpy().tolist() == [[4, 2], [5, 3], [12, 2], [13, 3]]
+    assert pd.read_csv(out / "figures/interval-steps.csv")["value"].tolist() == [4, 6, 4, 6]
+    usual = pd.read_csv(out / "tables/freshness.csv")
+    assert usual.to_numpy().tolist() == [["b", 5, 2.5, "int2", "<i>"]]
     page = (out / "index.html").read_text()
     assert "&lt;b&gt;$loss$" in page and NAME not in page and "<i>" not in page
     assert "An average came in 75 % of their rounds" in page
+    assert ">int2<" in page
 
 
 def test_a_damaged_log_is_left_out_and_equal_names_are_told_apart(tmp_path, capsys):

@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from pathlib import Path
 
 import h5py
 import numpy as np
@@ -10,8 +11,13 @@ import torch
 
 from healmpi import UsageError
 from healmpi.peer.event_log import EventLog, figures_of, path_for
+from healmpi.peer.shared_state import Freshness
+from healmpi.results import info
 
-TABLES = ["rounds", "events", "figures", "names"]
+TABLES = ["rounds", "events", "figures", "names", "freshness"]
+
+FIRST_FORMAT = Path(__file__).parents[1] / "support" / "peer_logs" / "format-1.0.h5"
+"""Written by the writer of that version: one round of 20 steps, and a loss of 0.5."""
 
 
 @pytest.fixture
@@ -71,6 +77,50 @@ def test_an_answered_round_has_the_figures_since_the_row_before(path):
         (2, 7, True, False, 2, 100, 200, 300 * 5),
         (3, 1, False, True, 2, 0, 0, 0),
     ]
+
+
+def described(path):
+    return " ".join(info.describe(path).split())
+
+
+def test_a_round_has_one_row_of_freshness_and_info_shows_the_usual_one(path):
+    expected = [
+        (1, 2, 1, b"int2", b"link"),
+        (2, 3, 1.5, b"int2", b"link"),
+        (3, 40, 9, b"int8", b""),
+    ]
+    with opened(path) as log:
+        log.measured(Freshness())
+        for number, interval, age, codec, limit in expected:
+            log.ended(number, is_average=True, is_hub=False)
+            log.measured(Freshness(interval, age, codec.decode(), limit.decode()))
+            log.measured(Freshness(99, 99))
+    assert rows(path, "freshness", "round interval_steps age_steps precision limit") == expected
+    assert described(path).endswith(
+        "steps between averages 3.0 their age in steps 1.5 precision int2 limited by link"
+    )
+
+
+def test_a_log_of_the_first_format_opens_and_is_continued(path):
+    path.write_bytes(FIRST_FORMAT.read_bytes())
+    assert described(path).endswith("steps 20 bytes sent 0 bytes received 0 last loss 0.5")
+    with opened(path) as log:
+        log.record({b"loss": 0.25}, step=1)
+        log.measured(Freshness(2, 1))
+    assert rows(path, "rounds", "life steps") == [(1, 20)]
+    assert rows(path, "figures", "life name value") == [(1, 0, 0.5), (2, 0, 0.25)]
+    assert rows(path, "freshness", "life interval_steps") == [(2, 2)]
+    with h5py.File(path) as file:
+        assert file.attrs["schema_version"] == b"1.1"
+
+
+def test_a_log_of_a_later_minor_version_opens_but_is_not_continued(path):
+    EventLog(path, "a").close()
+    with h5py.File(path, "r+") as file:
+        file.attrs["schema_version"] = np.bytes_("1.2")
+    assert "starts 1" in described(path)
+    with pytest.raises(UsageError, match="another version"):
+        EventLog(path, "a")
 
 
 def test_a_restart_keeps_the_numbers_of_names(path):

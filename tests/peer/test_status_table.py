@@ -29,6 +29,10 @@ CLIENT = Row(
     bytes_received=1_234_500_000,
     saved_progress=1800,
     since_save_ms=10_600,
+    interval=250,
+    age=0,
+    codec="int2",
+    limit="link",
 )
 
 
@@ -48,6 +52,10 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
         "steps_per_s": 4.9,
         "progress": 2000,
         "since_average_s": 1.4,
+        "interval_steps": 2.5,
+        "age_steps": 0,
+        "precision": "int2",
+        "limit": "link",
         "has_checkpoint": True,
         "saved_progress": 1800,
         "since_save_s": 11,
@@ -65,10 +73,14 @@ def test_the_table_has_roles_figures_and_saves():
     rows = [AgedRow(row, age_ms=400) for row in (hub, finished, CLIENT)]
     assert str(status_of("a:7460", 2001, 7, rows)).splitlines() == [
         "a:7460 knows 3 members: 2,001 steps, 5.0 steps/s, round 7",
-        "member       role                  steps  steps/s   averaged  MB out    MB in",
-        "a:7460       leader, hub, no data      -        -      never     0.0      0.0",
-        "b:7460       hub, finished            51      0.1      never     0.0      0.0",
-        "n1~1a2520b3  client, dials out     1,950      4.9  1.4 s ago     8.0  1,234.5",
+        "member       role                  steps  steps/s   averaged  MB out    MB in"
+        "  interval  age  precision  limit",
+        "a:7460       leader, hub, no data      -        -      never     0.0      0.0"
+        "         -    -          -      -",
+        "b:7460       hub, finished            51      0.1      never     0.0      0.0"
+        "         -    -          -      -",
+        "n1~1a2520b3  client, dials out     1,950      4.9  1.4 s ago     8.0  1,234.5"
+        "       2.5  0.0       int2   link",
         "a:7460 has not saved yet, and cannot save: no room",
         "n1~1a2520b3 saved 1,800 steps 11 s ago",
     ]

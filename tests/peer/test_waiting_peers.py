@@ -11,6 +11,8 @@ import pytest
 import torch
 from peers import DEADLINE_S, Tally, Team
 
+from healmpi.results import peer_log
+
 pytestmark = pytest.mark.slow
 
 RATE = 0.01
@@ -135,3 +137,20 @@ def test_a_dead_member_holds_the_others_up_only_until_it_is_suspected(
     assert before.diff(dim=0)[:, :3].tolist() == [pytest.approx([1 / 3] * 3, abs=0.01)] * 9
     assert after.diff(dim=0)[:, :3].tolist() == [pytest.approx([0.5, 0.5, 0], abs=0.01)] * 9
     assert "goes on without it" not in caplog.text
+
+
+def test_status_and_log_show_an_average_at_each_step_without_age(team, tmp_path):
+    def learn(number):
+        team.models[number].counts.data[number] += 1
+
+    def is_shown():
+        rows = [*first.status()["members"], *peer_log.read(path).freshness[-1:]]
+        figures = [(row["interval_steps"], row["age_steps"]) for row in rows]
+        return figures == [pytest.approx((1, 0), abs=0.05)] * 3
+
+    path = tmp_path / "log.h5"
+    first = team.add(0, wait=True, log=path)
+    team.add(1, [0], wait=True)
+    with training(team, learn):
+        launch.wait_until(is_shown, DEADLINE_S, "both members and the log have the figures")
+        assert [member["precision"] for member in first.status()["members"]] == ["none"] * 2

@@ -27,6 +27,7 @@ from healmpi.peer.protocol.membership.endpoint import EMPTY_TABLE, Endpoint
 from healmpi.peer.protocol.membership.failure_detector import FailureDetector
 from healmpi.peer.protocol.membership.final_agreement import FinalAgreement
 from healmpi.peer.protocol.membership.flush import Flush
+from healmpi.peer.protocol.membership.freshness_alert import FreshnessAlert
 from healmpi.peer.protocol.membership.gossip import Gossip
 from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
@@ -83,6 +84,7 @@ class Member:
         self.peer_table = PeerTable(transport)
         self.replica = Replica(model, start, self._runner_context(model), environment)
         self.alerts = Alerts(transport, self.peer_table)
+        self._freshness_alert = FreshnessAlert(plan, self.shared)
         self._endpoint = Endpoint(environment, self.peer_table)
         self._detector = FailureDetector(transport, self.peer_table)
         self._discovery = Discovery(self.peer_table, environment.rng)
@@ -303,6 +305,9 @@ class Member:
             self._gossip.tell(neighbours, now, messages.ProgressRequest)
         self._checkpoints.review(now)
         self.alerts.review(now, self.progress.present)
+        self._freshness_alert.review(now, runner.round, self.progress.has_learnt)
+        if self.environment.event_log:
+            self.environment.event_log.measured(self.shared.freshness)
         if self._flush is None:
             self.alerts.note_delivery(runner, self.progress.counted_step)
 

@@ -26,14 +26,18 @@ MOST_ROWS = 1024
 MOST_REMEMBERED = 4096
 LONGEST_NAME = 300
 LONGEST_ERROR = 120
+LONGEST_WORD = 16
 LONGEST_TEXT = 2**20
 
 GOSSIP_INTERVAL_MS = 500
 GOSSIP_INTERVAL_PER_ROW_MS = 40
-"""A long table is gossiped less often, so that each member sends about 8 kB/s."""
+"""A long table is gossiped less often, so that each member sends about 10 kB/s."""
 
 SPEED_PERIOD_S = 1000
 """A speed counts the steps in this time, so that a whole number does for a slow member too."""
+
+STEP_PARTS = 100
+"""A row has the interval and the age of averages in hundredths of a step."""
 
 IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER = (1 << bit for bit in range(6))
 
@@ -49,6 +53,7 @@ class Row(NamedTuple):
     - progress: the team's steps, as it knows them
     - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
     - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
+    - interval, age, codec, limit: its Freshness (peer/shared_state.py), with steps in STEP_PARTS
     - error: why it cannot save at present, or ''
     """
 
@@ -64,6 +69,10 @@ class Row(NamedTuple):
     bytes_received: int = 0
     saved_progress: int = 0
     since_save_ms: int = 0
+    interval: int = 0
+    age: int = 0
+    codec: str = ""
+    limit: str = ""
     error: str = ""
 
 
@@ -171,9 +180,10 @@ def parse(text: str) -> tuple[int, list[AgedRow]]:
 def _is_row(fields: Any) -> bool:
     if type(fields) is not list or len(fields) != len(Row._fields) + 1:
         return False
-    name, *counts, error, age_ms = fields
+    name, *counts, codec, limit, error, age_ms = fields
     has_texts = _is_text(name, LONGEST_NAME) and _is_text(error, LONGEST_ERROR)
-    return has_texts and all(map(_is_count, (*counts, age_ms)))
+    has_words = _is_text(codec, LONGEST_WORD) and _is_text(limit, LONGEST_WORD)
+    return has_texts and has_words and all(map(_is_count, (*counts, age_ms)))
 
 
 def _is_text(text: Any, longest: int) -> bool:

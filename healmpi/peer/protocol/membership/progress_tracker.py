@@ -18,6 +18,7 @@ from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
     SPEED_PERIOD_S,
+    STEP_PARTS,
     AgedRow,
     ProgressTable,
 )
@@ -95,7 +96,17 @@ class ProgressTracker:
     def write(self, now: int, averaged_at: int | None, **figures: Any) -> None:
         """Renew the member's row. figures: further fields of Row."""
         averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
-        self._table.write(now // TICKS_IN_MS, averaged_ms, speed=self._own_speed(now), **figures)
+        freshness = self._shared.freshness
+        self._table.write(
+            now // TICKS_IN_MS,
+            averaged_ms,
+            speed=self._own_speed(now),
+            interval=round(STEP_PARTS * freshness.interval),
+            age=round(STEP_PARTS * freshness.age),
+            codec=freshness.codec,
+            limit=freshness.limit,
+            **figures,
+        )
 
     def _own_speed(self, now: int) -> int:
         first = self._readings[0]
