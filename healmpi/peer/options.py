@@ -7,12 +7,16 @@ import json
 import logging
 import tomllib
 from collections.abc import Mapping
+from dataclasses import replace
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.algorithms import outer_optimizers
+from healmpi.algorithms.codecs.changes import CODECS, INT1, INT2, INT4
+from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
+from healmpi.algorithms.numbered_round.views import Codec
 from healmpi.config.effects.table import notes_on_options
 from healmpi.config.protocol.catalogue import TOPOLOGIES
 from healmpi.config.protocol.configuration import ProtocolConfig
@@ -20,8 +24,8 @@ from healmpi.config.protocol.needs import PROTOCOL_NEEDS
 from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, sections_of
 from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE, SEED
-from healmpi.messages import Kind, kind
-from healmpi.overlay.roster.topology import Rosters, RosterSettings
+from healmpi.messages import Kind
+from healmpi.overlay.roster.topology import RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
 from healmpi.settings import UsageError, table_of
@@ -31,17 +35,14 @@ LOG = logging.getLogger("healmpi.peer")
 
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "5"
+PROTOCOL = "6"
 """The version of the wire protocol. Peers that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
-CALL = kind("call")
-"""The message that its sender has begun a round (protocol/averaging/sync_schedule.py)."""
-
-PING = kind("ping", carries_model=True)
-PONG = kind("pong", carries_model=True)
-"""The probes of protocol/averaging/repair.py. Their `number` is when the PING was sent."""
+PRECISION_NAME = "the precision of changes"
+AUTO = "auto"
+"""The value of `rule.codec` with which a team chooses that precision."""
 
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
 SINGLE_OPTIONS = (
@@ -81,12 +82,14 @@ class Cadence(NamedTuple):
 class Exact(NamedTuple):
     """The settings of an exact round: one in which each step of each peer counts once.
 
-    - rosters: the topology that tells all peers which hub averages which slice of the model
+    - codec: None if the team chooses it
+    - hubs: how the leader chooses them
     - elevator: the topology that elects the hubs; None if the leader chooses them
     """
 
     settings: FastSettings
-    rosters: Topology
+    codec: Codec | None
+    hubs: RosterSettings
     elevator: Topology | None
     all_are_hubs: bool = False
 
@@ -95,7 +98,7 @@ class Plan(NamedTuple):
     """A peer's options, checked and resolved.
 
     - exact: None if the peer runs its rule's own round instead of the exact one
-    - kinds: the messages that the round uses
+    - kinds: the messages of its overlay and its rule, apart from the exact round
     - table: the options as the user has given them
     """
 
@@ -126,11 +129,14 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     is_all_reduce = isinstance(run, Mapping) and run.get("algorithm") == algorithms.ALL_REDUCE
     if is_all_reduce:
         table = {**table, "run": {**table["run"], "algorithm": HealFast.name}}
+    table, codec = _split_codec(table)
     config = _config_of(table, folder)
     _warn_of_unused(config, table)
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
     fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
     if not algorithms.is_exact(config, table):
+        if codec in (INT4, INT2, INT1):
+            raise UsageError("rule.codec", codec, "it needs an exact round, such as the default")
         if inexact := algorithms.inexact_options(config, table):
             LOG.warning(
                 "with %s, peers run HEAL's round as published, in which the weight of a step "
@@ -139,9 +145,10 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
             )
         return Plan(config, fixed, None, config.chosen.kinds, given)
     is_private = config.privacy.unit != NONE
-    exact = _exact_of(config)._replace(all_are_hubs=is_all_reduce)
-    electing = exact.elevator.kinds if exact.elevator else ()
-    kinds = (*electing, *exact.rosters.kinds, *HealFast.kinds, CALL, PING, PONG)
+    exact = _exact_of(config, table, None if codec == AUTO else codec)._replace(
+        all_are_hubs=is_all_reduce
+    )
+    kinds = exact.elevator.kinds if exact.elevator else ()
     cadence = fixed if is_private else _free(fixed, config, table)
     return Plan(config, cadence, exact, kinds, given)
 
@@ -167,20 +174,33 @@ def _free(usual: Cadence, config: ProtocolConfig, table: Mapping[str, Any]) -> C
     )
 
 
-def _exact_of(config: ProtocolConfig) -> Exact:
+def _split_codec(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
+    """The options without a codec that only peers have, and the value of `rule.codec`."""
+    rule = table.get("rule")
+    if not isinstance(rule, Mapping) or "codec" not in rule:
+        return table, AUTO
+    codec = rule["codec"]
+    if codec in (AUTO, INT4, INT2, INT1):
+        return {**table, "rule": {name: rule[name] for name in rule if name != "codec"}}, codec
+    if codec not in (*CODECS, TOPK):
+        raise UsageError("rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))}")
+    return table, codec
+
+
+def _exact_of(config: ProtocolConfig, table: Mapping[str, Any], codec: Codec | None) -> Exact:
     chosen = config.chosen
     if chosen.rule is HealFast:
-        return Exact(chosen.rule_settings, chosen.topology, None)
+        hubs = chosen.topology.settings
+        if "hub_share" not in table.get("topology", {}):  # no peer need be kept in reserve
+            hubs = replace(hubs, hub_share=1.0)
+        return Exact(chosen.rule_settings, codec, hubs, None)
     settings = FastSettings(
-        codec=config.rule.codec,
         weighting=config.rule.weighting,
         outer=config.rule.outer,
         outer_rate=config.rule.outer_rate,
         outer_momentum=config.rule.outer_momentum,
-        probe_share=config.rule.probe_share,
     )
-    views = RosterSettings(view_size=chosen.topology.view_size)
-    return Exact(settings, Rosters(views, config.run.nodes, config.run.seed), chosen.topology)
+    return Exact(settings, codec, RosterSettings(), chosen.topology)
 
 
 def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
@@ -257,6 +277,8 @@ def described(plan: Plan) -> Description:
         description["run.algorithm"] = json.dumps(algorithms.ALL_REDUCE)
     description["learner.local_steps"] = str(plan.cadence.steps)
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
+    if plan.exact:
+        description[PRECISION_NAME] = plan.exact.codec or AUTO
     description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
     return description
 

@@ -23,6 +23,7 @@ class Update(NamedTuple):
     - step, steps: all steps of the loop, and those since that update
     - cost: its ticks of processor time for the peer since it last submitted the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
+    - is_last, is_awaited: no update of the fragment follows; the loop waits for its offer
     """
 
     epoch: int
@@ -34,6 +35,8 @@ class Update(NamedTuple):
     cost: int = 0
     linger: int | None = None
     fragment: int = 0
+    is_last: bool = False
+    is_awaited: bool = False
 
     def change(self, trained: int) -> np.ndarray:
         """What the steps have changed. After so many values come buffers, which stay values."""

@@ -13,11 +13,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.heal_fast.piecewise import Span
-
+Span = tuple[int, int]
 Places = Mapping[str, tuple[int, int, tuple[int, ...]]]
 
-FEWEST_FRAGMENT_VALUES = 2**19
+FEWEST_FRAGMENT_VALUES = 2**14
 MOST_FRAGMENT_VALUES = 2**22
 """Values in a fragment, unless the whole model has fewer."""
 
@@ -27,7 +26,7 @@ LARGEST_FRAGMENT = 2**31 - 1
 USUAL_COUNT = 32
 
 WINDOW_SHARE = 3 / 16
-"""The share of the fragments that may be under way."""
+"""The share of the fragments that may be under way as float32."""
 
 SMALLEST_WINDOW_VALUES = 2**22
 """The number of values that always may."""
@@ -39,7 +38,7 @@ class Layout(NamedTuple):
     - size, buffers: the number of values, and how many at the end are buffers
     - parameters: start, stop and shape of each tensor, by name
     - fragments: their places in the vector, in order
-    - window: how many of them may be under way
+    - window: how many of them may be under way as float32
     """
 
     size: int

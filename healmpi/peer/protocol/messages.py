@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.messages import Message
 
 NO_SCHEMA = ""
@@ -188,7 +189,7 @@ class VersionsRequest:
 
 @dataclass(frozen=True, slots=True)
 class VersionsReply:
-    """Tells the version of each slice of the sender's model, separated by spaces."""
+    """Tells the version of each fragment of the sender's model, separated by spaces."""
 
     progress_table: str
     versions: str
@@ -211,20 +212,26 @@ class StatusReply:
 
 
 @dataclass(frozen=True, slots=True)
+class Batch:
+    """Carries messages of the numbered round. addresses: of the members that they name."""
+
+    messages: Sequence[numbered.Message]
+    addresses: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class RoundMessage:
-    """Carries a message of the averaging round or of its overlay.
+    """Carries a message of another rule, or of an overlay such as Elevator.
 
     - message: its `kind` is the index in `Plan.kinds`
-    - position: which fragment of which round it is about (averaging/fragment.py)
-    - lag: the ticks that the sender's answers have lately been under way
     - addresses: of the members whose ids are in the message
     """
 
     message: Message
-    position: int
-    lag: int
     addresses: Sequence[str]
 
+
+Averaging = Batch | RoundMessage
 
 GossipMessage = ProgressReport | ProgressRequest | VersionsRequest | VersionsReply
 
@@ -233,7 +240,7 @@ Body = (
     | (PieceRequest | Piece | Refusal)
     | (SchemaRequest | SchemaReply | SchemaRejection | Invitation)
     | (GossipMessage | StatusRequest | StatusReply)
-    | RoundMessage
+    | Averaging
 )
 
 

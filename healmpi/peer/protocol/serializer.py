@@ -37,8 +37,10 @@ def deserialize(data: Any) -> Envelope:
 
 def _frame_of(header: Header, body: Body) -> Frame:
     match body:
-        case messages.RoundMessage(message, position, lag, addresses):
-            return Frame(Code.ROUND, header, lag, addresses, part=position, message=message)
+        case messages.Batch(batch, addresses):
+            return Frame(Code.BATCH, header, addresses=addresses, batch=batch)
+        case messages.RoundMessage(message, addresses):
+            return Frame(Code.ROUND, header, addresses=addresses, message=message)
         case messages.Hello(sent_at, addresses, final_digests):
             return Frame(Code.HELLO, header, sent_at, addresses, final_digests)
         case messages.HelloReply(sent_at):
@@ -102,8 +104,10 @@ def _frame_of_piece(header: Header, piece: messages.Piece) -> Frame:
 def _body_of(frame: Frame) -> Body:
     lacks_schema = frame.header.schema_hash == NO_SCHEMA
     match frame.code:
+        case Code.BATCH if frame.batch:
+            return messages.Batch(frame.batch, frame.addresses)
         case Code.ROUND if frame.message:
-            return messages.RoundMessage(frame.message, frame.part, frame.stamp, frame.addresses)
+            return messages.RoundMessage(frame.message, frame.addresses)
         case Code.HELLO if lacks_schema:
             return messages.SchemaRequest(frame.texts)
         case Code.HELLO:

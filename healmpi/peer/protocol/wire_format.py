@@ -1,8 +1,8 @@
 """The frame in which every message between members travels (docs/formats.md).
 
 A frame has four bytes for the length of its head, the head as JSON, and maybe a message in the
-format of healmpi/transport/wire.py. All releases can read the head, so that two which differ can
-tell their users why.
+format of healmpi/transport/wire.py, or a batch in that of algorithms/numbered_round/encoding.py.
+All releases can read the head, so that two which differ can tell their users why.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from healmpi.algorithms.numbered_round import encoding
+from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.files.nesting import parse_json
 from healmpi.messages import Message
 from healmpi.peer.protocol.messages import LARGEST, Header
@@ -63,6 +65,7 @@ class Code(enum.IntEnum):
     STATUS_REQUEST = 10
     SCHEMA = 11
     INVITATION = 12
+    BATCH = 13
 
 
 class Frame(NamedTuple):
@@ -75,6 +78,7 @@ class Frame(NamedTuple):
     texts: Mapping[str, str] = {}
     part: int = 0
     message: Message | None = None
+    batch: Sequence[numbered.Message] = ()
 
 
 def buffers_of(frame: Frame) -> tuple[Any, ...]:
@@ -88,6 +92,9 @@ def buffers_of(frame: Frame) -> tuple[Any, ...]:
     head = COMPACT_JSON.encode(fields).encode()
     head += b" " * (-len(head) % ALIGNMENT)
     length = len(head).to_bytes(LENGTH_BYTES, "little")
+    if frame.batch:
+        text, *arrays = encoding.encode(frame.batch)
+        return length + head + text, *arrays
     if frame.message is None:
         return (length + head,)
     message_head, *payload = wire.pieces(frame.message, frame.message.tick)
@@ -120,12 +127,14 @@ def decode(buffer: Any) -> Frame:
     stamp, addresses, texts, part, *trailing = fields[LEADING_FIELDS:]
     header = Header(*fields[:LEADING_FIELDS], *trailing)
     if (
-        code > Code.INVITATION
+        code > Code.BATCH
         or header.cycle > LAST_CYCLE
         or len(addresses) > MOST_ADDRESSES
         or any(type(text) is not str for text in (*addresses, *texts.values()))
     ):
         raise WireError("the head of a frame has a value that is not allowed")
+    if code == Code.BATCH:
+        return Frame(code, header, stamp, addresses, texts, part, batch=_batch_in(whole[end:]))
     has_message = end < len(whole)
     if has_message != (code in (Code.PIECE, Code.ROUND)):
         raise WireError("a frame lacks its message, or has one that it should not have")
@@ -133,6 +142,13 @@ def decode(buffer: Any) -> Frame:
     if has_message:
         _, message = wire.decode(whole[end:])
     return Frame(code, header, stamp, addresses, texts, part, message)
+
+
+def _batch_in(data: memoryview) -> list[numbered.Message]:
+    try:
+        return encoding.decode(data)
+    except ValueError:
+        raise WireError("a frame has no valid batch of the round") from None
 
 
 def _fields_in(data: memoryview) -> list[Any]:

@@ -32,6 +32,7 @@ SHORTEST_SLEEP_TICKS = 100
 
 FIRST_STEP_S = 0.01
 BOOTSTRAP_POLL_S = 0.05
+WAITING_POLL_S = 0.01
 
 IDLE_POLL_S = 0.1
 """How often a frozen member or a paused loop looks whether it may go on."""
@@ -89,6 +90,7 @@ class SimulatedTeam(SimulatedNetwork):
         listens: bool = True,
         progress: int = 0,
         saved: Snapshot | None = None,
+        waits: bool = False,
     ) -> None:
         """Start a peer.
 
@@ -96,8 +98,10 @@ class SimulatedTeam(SimulatedNetwork):
         - start, progress: the value that fills its model, and the steps that this has had
         - listens: false if it only dials out
         - saved: the checkpoint from which it continues
+        - waits: its steps wait for their averages
         """
         environment = self._environment(number, through, listens)
+        environment.shared.waits = waits
         values = torch.nn.Parameter(torch.full((self._size,), float(start)))
         model = BorrowedModel(torch.nn.ParameterDict({"counts": values}))
         model.close()  # there is no optimizer to watch
@@ -228,8 +232,12 @@ class SimulatedTeam(SimulatedNetwork):
         if not loop.is_in_team:
             if member.shared.has_joined.is_set():
                 loop.join(0)
+        elif loop.is_waiting:
+            loop.load_awaited()
         elif step_s is not None and number not in self.frozen:
             samples = None if number in self.watchers else self.learn(number)
             loop.step(samples or 0)
         duration_s = (step_s or IDLE_POLL_S) * self.rng.uniform(0.8, 1.2)
+        if loop.is_waiting:
+            duration_s = WAITING_POLL_S
         self.at(self.now + ticks(duration_s), self._step, number, member)

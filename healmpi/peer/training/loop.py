@@ -70,6 +70,7 @@ class Loop:
         self._serial = 0
         self._cost_ns = 0
         self._has_diverged = False
+        self._is_ending = False
         self._last_taken = 0
         self._other_steps = 0
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
@@ -150,7 +151,7 @@ class Loop:
                 self._take(index, offers[index])
                 self._last_taken = index
             for index in due:
-                self._submit(index, offers.get(index))
+                self._submit(index, offers.get(index), is_awaited=waits)
         if waits:
             self._awaited = set(due)
 
@@ -224,6 +225,7 @@ class Loop:
     def end_without_model(self, linger_s: float) -> None:
         """End the loop like `submit_last`, but only with the steps submitted so far."""
         self._raise_failure()
+        self._is_ending = True
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
             linger = round(linger_s * TICKS_IN_S) if index == last else None
@@ -237,6 +239,7 @@ class Loop:
         """
         self._raise_failure()
         self.is_interrupted = True
+        self._is_ending = True
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
             if index and not self._await_sync_request(patience_s):
@@ -369,7 +372,9 @@ class Loop:
 
     # To the team.
 
-    def _submit(self, index: int, offer: Offer | None, linger: int | None = None) -> None:
+    def _submit(
+        self, index: int, offer: Offer | None, linger: int | None = None, is_awaited: bool = False
+    ) -> None:
         """Submit a fragment, after loading `offer`."""
         values = None if offer is None else self._take(index, offer)
         if self._guard:
@@ -379,7 +384,7 @@ class Loop:
         base = self._bases[index]
         if self._diverges(values, base):
             values = self._reset(index)
-        self._put(index, values, base, self._shared.steps, linger)
+        self._put(index, values, base, self._shared.steps, linger, is_awaited)
         self._bases[index] = values
 
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
@@ -398,7 +403,13 @@ class Loop:
         self._bases[index] = own
 
     def _put(
-        self, index: int, values: np.ndarray, base: np.ndarray, step: int, linger: int | None
+        self,
+        index: int,
+        values: np.ndarray,
+        base: np.ndarray,
+        step: int,
+        linger: int | None,
+        is_awaited: bool = False,
     ) -> None:
         """Queue an Update, and wake the background thread."""
         self._serial += 1
@@ -412,6 +423,8 @@ class Loop:
             cost=self._cost_ns // 1000,
             linger=linger,
             fragment=index,
+            is_last=self._is_ending,
+            is_awaited=is_awaited,
         )
         self._serials[index] = self._serial
         self._submitted_steps[index] = step

@@ -58,7 +58,7 @@ class RuleRunner(Runner):
         self._concluded_at: int | None = None  # their count when all had finished
         self._own: list[Message] = []  # messages of the node to itself
         average = self._chosen.average.at(around.node, Counts()).among_hubs
-        self._groups = Groups(around.node, around.layout.size, average, self._send)
+        self._groups = Groups(around.node, around.layout.size, average, self._around.send)
         self._pace = self._pace_of((), ())
         self._begin_training(now)
 
@@ -145,7 +145,8 @@ class RuleRunner(Runner):
                 self._request_sync(self._last_step)
             elif node is not None and node.training:
                 self._end_training(self._held, 0, now)
-        messages: Sequence[Message] = self._groups.take([message for _, message in arrivals])
+        received = [arrival for arrival in arrivals if isinstance(arrival, Message)]
+        messages: Sequence[Message] = self._groups.take(received)
         for event in self._groups.outcomes(now):
             if node is not None:
                 self._carry_out(node.handle(event), now)
@@ -160,6 +161,10 @@ class RuleRunner(Runner):
 
     def trained(self, update: Update, now: int) -> None:
         super().trained(update, now)
+        if not self.has_company:
+            self.common[0] = update.values
+            self._compare(update.values)
+            self._record(is_average=False)
         if self.node is None:
             self._held = update.values
             self._begin_training(now)
@@ -185,7 +190,7 @@ class RuleRunner(Runner):
                 if action.target == self._around.node:
                     self._own.append(action)
                 else:
-                    self._send(action)
+                    self._around.send(action)
             elif type(action) is EnterGroup:
                 self._groups.enter(action, now)
             elif type(action) is Train:

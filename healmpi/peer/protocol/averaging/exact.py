@@ -1,125 +1,136 @@
-"""Averaging with hubs, in which each step of the loop counts once, with the peer's share.
+"""Connects a peer's loop to the numbered round, in which each step counts once, with its share.
 
-The round is that of `heal-fast` (algorithms/heal_fast/exchange.py). Here the loop trains all the
-time, sync_schedule.py says when it hands over, and share.py with which share. A peer without an
-open round asks its hubs for new versions, so it follows the team even if its loop does nothing.
-
-Each fragment has such a round of its own, and all follow one roster. A fragment is sent or fetched
-only while few others are under way (`Layout.window`), so a slow link fills no queue.
+algorithms/numbered_round has the round. sync_schedule.py says when the loop submits a fragment, and
+share.py with which share.
 """
 
 from __future__ import annotations
 
+import collections
+import statistics
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
+from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.heal.settings import BY_SAMPLES
-from healmpi.algorithms.heal_fast.exchange import Exchange
-from healmpi.algorithms.heal_fast.hub import Waits
-from healmpi.algorithms.heal_fast.probes import PeerProbes
-from healmpi.messages import to_each
+from healmpi.algorithms.numbered_round.fragment import NO_MOMENTUM, Fragment, Rules
+from healmpi.algorithms.numbered_round.node import Node
+from healmpi.algorithms.numbered_round.outbox import Steps
+from healmpi.algorithms.numbered_round.planning import Planner
+from healmpi.algorithms.numbered_round.views import Profile, Speed
+from healmpi.clocks.waits import TICKS_IN_MS, given_slack
+from healmpi.messages import Message
 from healmpi.node import NEVER
-from healmpi.overlay.roster.follower import Follower
-from healmpi.overlay.roster.leader import DEDICATED, ELECTED, OUTDATED, UNREACHABLE, Roster
-from healmpi.overlay.roster.node import Claim, RosterNode
-from healmpi.peer.options import CALL
-from healmpi.peer.protocol.averaging.durations import LONGEST_ROUND_TICKS, Durations
-from healmpi.peer.protocol.averaging.fragment import Fragment
-from healmpi.peer.protocol.averaging.hub_election import HubElection
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
+from healmpi.peer.options import Plan
+from healmpi.peer.protocol.averaging.batches import batches_of
+from healmpi.peer.protocol.averaging.hub_election import HubElection, pace_for
+from healmpi.peer.protocol.averaging.runner import (
+    Arrival,
+    Delivery,
+    Runner,
+    RunnerContext,
+    TeamPosition,
+)
 from healmpi.peer.protocol.averaging.share import Share
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
+from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.shared_state import Update
+from healmpi.peer.shared_state import Freshness, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 
-LONGEST_CYCLE_TICKS = TICKS_IN_S // 4
-"""Peers report to the leader at least this often, however long their rounds are."""
+CYCLE_TICKS = TICKS_IN_S // 4
 
-TICKS_FOR_VALUE = 16
-"""The time that a value is allowed until a link is measured: 2 Mbit/s."""
+LONGEST_ROUND_TICKS = 600 * TICKS_IN_S
+"""A change that is still under way lengthens the waits of its member, up to this time."""
 
-REFETCH_AFTER_TICKS = 2 * TICKS_IN_S
-"""If the last models still differ after this time and `patience`, a peer fetches all of its own."""
+AUTHOR_BITS = 44
 
-ISOLATED_AFTER_TICKS = 4 * LONGEST_CYCLE_TICKS
-"""A hub that has heard nobody for this time averages only with itself, which is no round."""
+HISTORY_BYTES = 2**24
+"""However small a model is, its recent moves may take so much memory, and so may its changes."""
+
+ROUND_TRIPS = 20
+"""The least of so many round trips counts as that of an idle link."""
 
 SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
 
 
 class ExactRunner(Runner):
-    """See Runner. It has no fragments while it is alone; the first one runs the overlay."""
+    """See Runner. node: the peer in the round; while it is alone, it is its own hub."""
 
     def __init__(self, around: RunnerContext, standing: TeamPosition, now: int):
-        cadence = around.plan.cadence
-        exact = around.plan.exact
-        assert exact is not None
-        super().__init__(around, standing, min(cadence.period or NEVER, LONGEST_CYCLE_TICKS), now)
-        self._exact = exact
-        self._window = around.layout.window
-        self._share = self._new_share(now)
-        self._schedule = SyncSchedule(cadence, around.layout, now, around.shared.steps)
-        self._has_trained_alone = False
-        self._fragments: list[Fragment] = []
-        self._overlay: RosterNode | None = None
-        self._election: HubElection | None = None
-        self._durations = Durations()
-        self._claim: Claim | None = None  # of its leader
-        self._contact_at = now  # when any other peer was last heard
-        self._forget_rounds()
-        self.adapt(now, ())
-
-    def _new_share(self, now: int) -> Share:
+        assert around.plan.exact is not None
+        super().__init__(around, standing, CYCLE_TICKS, now)
+        self._exact = around.plan.exact
+        self._shared = around.shared
+        self._indices = range(len(self.common))
+        profile = Profile(
+            id=around.node,
+            author=around.random_bits(AUTHOR_BITS),
+            joined=standing.cycle,
+            dials_out=around.dials_out,
+            is_dedicated=around.is_dedicated,
+            is_current=not self._joins,
+            waits=around.shared.waits,
+        )
+        self.node = Node(profile, self._fragments(), _planner(around.plan, around.layout), now)
         by_samples = self._exact.settings.weighting == BY_SAMPLES
-        return Share(self._around.shared, by_samples, len(self.common), now)
+        self._share = Share(around.shared, by_samples, len(self.common), now)
+        self._schedule = SyncSchedule(
+            around.plan.cadence, len(self.common), now, around.shared.steps
+        )
+        self._election: HubElection | None = None
+        self._neighbours: Sequence[int] = ()
+        self._round_trips = collections.deque[int](maxlen=ROUND_TRIPS)
+        self._hop_ticks = self._hop([])
+        self._is_closing = False
+        self._next_turn = NEVER
+        self._heard_at = now
+        self._effort = around.effort()
+        self._digests: dict[int, int] = {}  # by the id of a head
+        # Fragments:
+        self._open: dict[int, tuple[int, int]] = {}  # -> time and steps of the unanswered update
+        self._unoffered: set[int] = set()
+        self._unaveraged = {*self._indices}  # in the present round
 
-    def _forget_rounds(self) -> None:
-        self._open: set[Fragment] = set()  # those that wait for answers
-        self._effort: int | None = None  # see RunnerContext; its value when the open round began
-        self._has_average = False  # whether the open round has brought one
-        self._answer_time = 0  # of the last fragment
-        self._insists_at = NEVER
-        self._digest = ""
+    def _fragments(self) -> list[Fragment]:
+        around = self._around
+        rules = Rules(
+            average=around.plan.config.chosen.average.at(around.node, Counts()),
+            outer=self._exact.settings,
+            random_bits=around.random_bits,
+            spare_bytes=HISTORY_BYTES // len(self.common),
+        )
+        momentum = self.momentum or [NO_MOMENTUM] * len(self.common)
+        return [
+            Fragment(index, values, momentum[index], around.layout.trained_in(index), rules)
+            for index, values in enumerate(self.common)
+        ]
 
     @property
     def has_company(self) -> bool:
-        return bool(self._fragments)
+        return bool(self._neighbours)
 
     @property
     def is_ready(self) -> bool:
-        return not self._joins or (self.has_company and not self._is_outdated)
-
-    @property
-    def _is_outdated(self) -> bool:
-        return any(fragment.is_outdated for fragment in self._fragments)
+        return self.node.is_current
 
     @property
     def is_hub(self) -> bool:
-        overlay = self._overlay
-        if overlay is not None and self._exact.elevator is not None:
-            return self._around.node in Roster.of(overlay.roster).hubs
-        return overlay is not None and overlay.is_hub()
+        return not self.node.is_alone and self._around.node in self.node.view.hubs
 
     @property
     def leads(self) -> bool:
-        if not self.has_company or self._claim is None:
-            return False
-        _, leader = self._claim
-        return leader == self._around.node
+        return not self.node.is_alone and self.node.view.leader == self._around.node
 
     @property
     def view(self) -> Sequence[int]:
-        if self._election is not None:
-            return self._election.node.view
-        return self._overlay.view if self._overlay else ()
+        return self._election.node.view if self._election else self._neighbours
 
     def set_view(self, view: Sequence[int]) -> None:
-        assert self._overlay is not None
-        self._overlay.set_view([node for node in view if node != self._around.node] or view)
+        self._neighbours = view or self._neighbours
         if self._election is not None:
             self._election.node.overlay.set_view(view)
 
@@ -127,434 +138,291 @@ class ExactRunner(Runner):
 
     @property
     def patience(self) -> int:
-        usual = self._fragments[0].exchange.waits.patience if self._fragments else 0
-        moments = (fragment.opened_at or 0 for fragment in self._open)
-        open_for = self._next_cycle - min(moments, default=self._next_cycle)
-        return max(usual, 2 * self._answer_time, min(open_for, LONGEST_ROUND_TICKS))
+        oldest, _ = next(iter(self._open.values()), (self._next_cycle, 0))
+        longest = max(self._next_cycle - oldest, 2 * self.node.client.meter.lag)
+        return self._hop_ticks + min(longest, LONGEST_ROUND_TICKS)
 
     def work(self, now: int) -> int:
-        cadence = self._around.plan.cadence
-        if not self._share.weight:
-            return 0
-        if cadence.is_fixed:  # nobody is called, so a hub waits for half a training
-            return max(cadence.period, cadence.steps * self._share.step_time) // 2
-        return self._share.step_time
-
-    @property
-    def lag(self) -> int:
-        return max((fragment.exchange.lag for fragment in self._fragments), default=0)
-
-    def _waits(self, roster: tuple[int, ...]) -> Waits:
-        return self._durations.waits(roster, is_streamed=len(self.common) > 1)
+        return self._share.step_time if self._share.weight else 0
 
     def adapt(self, now: int, live: Sequence[Contact]) -> None:
-        round_trips = [contact.round_trip for contact in live]
-        lags = [self.lag, *(contact.lag for contact in live)]
-        works = self._works(now, live)
-        self._durations = Durations.measured(self._hop(round_trips), works, round_trips, lags)
+        round_trips = [contact.round_trip for contact in live if contact.round_trip]
+        self._hop_ticks = self._hop(round_trips)
+        if round_trips:
+            self._round_trips.append(statistics.median_low(round_trips))
+            self.node.client.meter.round_trip = min(self._round_trips)
         if self._election is not None:
-            self._election.node.set_pace(self._durations.pace)
-        if self._overlay is not None:
-            self._overlay.pace = self._durations.pace
-            waits = self._waits(self._overlay.roster)
-            for fragment in self._fragments:
-                fragment.exchange.waits = waits
+            self._election.node.set_pace(pace_for(self._hop_ticks))
 
     @property
     def wake(self) -> int:
-        moments = [self._next_cycle, *(fragment.wake for fragment in self._fragments)]
-        sync_request = self._around.shared.sync_request
-        is_given = (
-            sync_request is not None
-            and sync_request.serial == self._serial
-            and sync_request.step == self._next_step
-        )
-        if not is_given and self._upcoming():
-            moments.append(self._opens_at())
-        if self._election is not None:
-            moments.append(self._election.node.wake)
-        return min(moments)
+        election = self._election.node.wake if self._election else NEVER
+        return min(self._next_cycle, self._next_turn, self.node.wake, election)
 
     # Company.
 
+    def set_live(self, live: Sequence[Contact], now: int) -> None:
+        super().set_live(live, now)
+        self.node.leadership.set_live([contact.id for contact in live], now)
+        self._next_turn = now
+
     def meet(self, known: Sequence[int], now: int) -> None:
-        exact = self._exact
-        pace = self._durations.pace
-        duty = self._around.duty
-        kind = Follower if duty == UNREACHABLE else RosterNode
-        overlay = kind(self._start(known), exact.rosters.settings)
-        self._overlay = overlay
-        overlay.duty = duty
-        overlay.pace = pace
-        overlay.weight = 0
-        self._fragments = [self._fragment(index, overlay, now) for index in range(len(self.common))]
-        self._fragments[0].exchange.probes = self._probes()
-        if exact.elevator is not None and duty != UNREACHABLE:
-            electing = exact.elevator.open_overlay(self._start(known))
-            self._election = HubElection(self._around.node, electing, pace, self._send)
-        self._share = self._new_share(now)
-        self._next_cycle = now
-        self.run(now, ())
-
-    def _fragment(self, index: int, overlay: RosterNode, now: int) -> Fragment:
-        values = self.common[index]
-        setup = self._setup(self._exact.settings, overlay, values, overlay.pace, index)
-        exchange = Exchange(setup, is_strict=True)
-        exchange.waits = self._waits(exchange.roster)
-        if exchange.copy.coast is not None:
-            exchange.copy.inherit(self.momentum[index])
-            self.momentum[index] = exchange.copy.coast
-        exchange.keeps_own = self._has_trained_alone
-        if self._has_trained_alone:  # its model goes to the hubs with its next change
-            trained = self._around.layout.trained_in(index)
-            nothing = np.zeros(len(values), np.float32)
-            nothing[trained:] = values[trained:]
-            nothing.flags.writeable = False
-            exchange.add(nothing)
-        return Fragment(index, self._around.node, exchange, self._joins, now)
-
-    def _probes(self) -> PeerProbes:
-        """They find the time for a window, since a hub must allow for all that is under way."""
-        size = self._window * self._around.layout.longest
-        share = self._exact.settings.probe_share / self._window
-        probes = PeerProbes(self._around.node, size, share)
-        probes.patience += size * TICKS_FOR_VALUE // self._period
-        return probes
+        self._neighbours = known[: self._around.plan.config.chosen.topology.view_size]
+        if self._exact.elevator is not None and not self._around.dials_out:
+            overlay = self._exact.elevator.open_overlay(self._start(known))
+            pace = pace_for(self._hop_ticks)
+            self._election = HubElection(self._around.node, overlay, pace, self._around.send)
 
     def part(self, now: int) -> None:
-        for fragment in self._fragments:
-            fragment.exchange.assemble()
-            self.common[fragment.index] = fragment.exchange.expected()
-            self._offer(self.common[fragment.index], fragment.index)
-        self._has_trained_alone = any(fragment.has_undelivered for fragment in self._fragments)
-        self._fragments = []
-        self._overlay = None
+        self._neighbours = ()
         self._election = None
-        self._around.shared.awaits_step = False
-        self._joins = False
-        self._forget_rounds()
+        self.node.leadership.give_up_on_others(now)
+        self.run(now, ())
 
-    # Events.
+    # From the loop.
 
     def trained(self, update: Update, now: int) -> None:
         super().trained(update, now)
         index = update.fragment
-        trained = self._around.layout.trained_in(index)
-        change = update.change(trained)
-        is_empty = not (change[:trained:SAMPLE_STRIDE].any() or change[:trained].any())
+        is_empty = _is_empty(update, self._around.layout.trained_in(index))
+        self._is_closing |= update.is_last
         self._share.submitted(now, index, is_empty)
-        calls = self._schedule.submitted(now, update)
+        self._schedule.submitted(now, update)
+        self.node.called.discard(index)
         if self.has_finished:
             self._share.finish()
-        if not self._fragments:
-            self._has_trained_alone |= not is_empty
-            return
-        fragment = self._fragments[index]
-        fragment.wake = now
-        fragment.submitted_step = update.step
-        fragment.position = self._schedule.position
-        if not is_empty or (update.steps and self._share.weight):
-            fragment.exchange.add(change)
-            fragment.owes = True
-            if calls and not self.has_finished:
-                self._call(now, {*self.view, *self.hubs, *self._relayed}, fragment.position)
+        if index == 0:
+            self._note_cost()
+        # An offer may have crossed this update.
+        if self._shared.offers[index] is not self._shared.taken[index]:
+            self._unoffered.add(index)
+
+        effort = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
+        steps = Steps(update.values, update.base, effort, update.is_last)
+        is_expected = bool(self._share.weight and (update.steps or update.is_last))
+        has_error = self.node.fragments[index].has_error
+        is_on_head = self.node.outboxes[index].is_empty and index not in self._unoffered
+        if self.node.is_alone and is_on_head and not has_error:
+            self._train_alone(index, steps, is_empty, now)
+        elif not is_empty or is_expected or (update.is_last and has_error):
+            self.node.outboxes[index].add(steps)
+            self._open.setdefault(index, (now, update.steps))
         else:
             self._waiting_since = None
-        # An offer may have crossed this update.
-        shared = self._around.shared
-        fragment.is_offered &= shared.offers[index] is shared.taken[index]
+        if update.is_awaited:
+            self._unoffered.add(index)
 
-    def _call(self, now: int, peers: Iterable[int], position: int) -> None:
-        node = self._around.node
-        for message in to_each({*peers} - {node}, CALL, node, self.cycle, now):
-            self._around.send(message, position)
+    def _train_alone(self, index: int, steps: Steps, is_empty: bool, now: int) -> None:
+        trained = self._around.layout.trained_in(index)
+        has_same_buffers = np.array_equal(steps.values[trained:], steps.base[trained:])
+        if not is_empty or (self._share.weight and not has_same_buffers):
+            self.node.train_alone(index, steps, now)
+            self.common[index] = steps.values
+        self._share.sealed(index)
+        self._compare(steps.values, index)
+        if index == self._indices[-1]:
+            self._record(is_average=False)
 
-    @property
-    def _relayed(self) -> set[int]:
-        """Peers that only dial out get their calls through the first hub."""
-        first = next(iter(self._fragments[0].exchange.spans), None)
-        return {*self.callers} if first == self._around.node else set()
+    def _note_cost(self) -> None:
+        before = self._effort
+        self._effort = self._around.effort()
+        if not self.node.is_alone and self._schedule.interval:
+            self._schedule.note_cost(self._effort - before)
+
+    # Each tick.
 
     def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
-        begins_cycle = self._begins_cycle(now)
-        if self._fragments:
-            arrivals = self._elect(now, begins_cycle, arrivals)
-            if begins_cycle:
-                self._begin_cycle(now)
-            self._receive(now, arrivals)
-            self._exchange(now)
-            if begins_cycle:
-                self._follow_team(now)
-            self._post()
-        self._around.shared.portion = self._portion
-        if now >= self._opens_at() and (upcoming := self._upcoming()):
-            self._request_sync(self._next_step, upcoming)
+        node = self.node
+        self._elect(now, [arrival for arrival in arrivals if isinstance(arrival, Message)])
+        for arrival in arrivals:
+            if isinstance(arrival, Delivery):
+                for message in arrival.messages:
+                    node.receive(arrival.sender, message, now)
+        self._review_profile(now)
+        self._seal(now)
+        while True:  # as a hub, it may answer its own changes and so make room for more
+            for receiver, batch in batches_of(node.run(now)):
+                self._around.send_batch(receiver, batch)
+            if not self._seal(now):
+                break
+        self._follow_heads(now)
+        if self._shared.waits:  # the loop goes on as soon as it has the offers
+            self._request_turn(now)
+            self._make_offers()
+        else:
+            self._make_offers()
+            self._request_turn(now)
 
-    def _elect(
-        self, now: int, begins_cycle: bool, arrivals: Sequence[Arrival]
-    ) -> Sequence[Arrival]:
-        """Run Elevator, if it elects the hubs. Returns the messages that are not for it."""
-        if self._exact.elevator is None:
-            return arrivals
-        kinds = self._exact.elevator.kinds
+    def _elect(self, now: int, arrived: Sequence[Message]) -> None:
+        """Count the cycles, and run Elevator if it elects the hubs."""
+        begins_cycle = self._begins_cycle(now)
         if begins_cycle:
             self.cycle = max(self.cycle, self.heard_cycle)
+            self._shared.freshness = self._freshness()
         if self._election is not None:
-            own = [message for _, message in arrivals if message.kind in kinds]
-            self._election.run(now, self.cycle if begins_cycle else None, own)
-        return [(position, message) for position, message in arrivals if message.kind not in kinds]
+            self._election.run(now, self.cycle if begins_cycle else None, arrived)
 
-    def _begin_cycle(self, now: int) -> None:
-        for fragment in self._fragments:
-            fragment.exchange.note_cycle(now, self.cycle)
-        standing = min(fragment.exchange.copy.standing for fragment in self._fragments)
-        is_elected = self._election.is_elected if self._election else self._exact.all_are_hubs
-        is_elected |= self._election is not None and self._around.duty == DEDICATED
-        first = self._fragments[0]
-        first.exchange.report(now, ELECTED if is_elected and standing != OUTDATED else standing)
-        first.wake = now
-
-    def _receive(self, now: int, arrivals: Sequence[Arrival]) -> None:
-        count = len(self._fragments)
-        for position, message in arrivals:
-            self._contact_at = now
-            self._schedule.hear(position)
-            if message.kind != CALL:
-                self._fragments[position % count].receive(now, message, position)
-                continue
-            self._call(now, self._relayed - {message.source}, position)
-            if self._schedule.is_new(position, is_open=bool(self._open)):
-                self._schedule.call()
-
-    def _exchange(self, now: int) -> None:
-        """Do what is due in all fragments."""
-        self._take_roster(now)
-        for fragment in self._due(now):
-            self._settle(fragment, now)
-            fragment.review(now)  # finds what must be sent again
-        self._take_roster(now)  # in place of those that have just been fetched
-        self._review_share(now)
-        for fragment in self._fragments:
-            has_sent = self._send_fragment(fragment, now)
-            fragment.hurry(now, self._schedule.passed)
-            if has_sent or fragment.wake <= now or fragment.is_answered:
-                self._settle(fragment, now)
-                fragment.review(now)  # sets deadlines for what has just been sent
-        self._fragments[0].review(now)  # the overlay may have a new deadline
-        self._end_round(now)
-
-    def _due(self, now: int) -> list[Fragment]:
-        return [fragment for fragment in self._fragments if fragment.wake <= now]
-
-    def _take_roster(self, now: int) -> None:
-        """A fragment that is outdated fetches its values as soon as it knows the hubs."""
-        assert self._overlay is not None
-        self._fragments[0].exchange.has_new_roster(now)
-        roster = self._overlay.roster
-        behind = [fragment for fragment in self._fragments if fragment.exchange.roster != roster]
-        if not behind:
-            return
-        waits = self._waits(roster)
-        fetching = [fragment for fragment in self._fragments if fragment.is_outdated]
-        waiting = fetching[self._window :]
-        for fragment in behind:
-            if fragment not in waiting:
-                fragment.exchange.waits = waits
-                fragment.take_roster(now)
-
-    def _review_share(self, now: int) -> None:
-        overlay = self._overlay
-        assert overlay is not None
-        owes = any(fragment.owes for fragment in self._fragments)
-        if overlay.claim != self._claim:
-            self._claim = overlay.claim
-            self._share.leader_changed(now, self._durations.hop)
-        self._share.review(now, owes, Roster.of(overlay.roster).weight, self._durations.hop)
-        if overlay.weight != self._share.weight:
-            overlay.weight = self._share.weight
-            self._fragments[0].exchange.outgoing += overlay.pulse(now)
-
-    def _post(self) -> None:
-        for fragment in self._fragments:
-            outgoing = fragment.exchange.outgoing
-            fragment.exchange.outgoing = []
-            for message in outgoing:
-                self._around.send(message, fragment.position)
-
-    # The loop's turns.
-
-    @property
-    def _portion(self) -> int:
-        return self._schedule.portion(self._share.step_time, self._answer_time)
-
-    def _upcoming(self) -> tuple[int, ...]:
-        """The fragments that the loop may hand over next."""
-        if self.has_finished:
-            return ()
-        wanted = self._schedule.upcoming(self._portion)
-        if not self._fragments:
-            return tuple(wanted)
-        if not (self._schedule.is_under_way or all(map(self._may_send, self._open))):
-            return ()
-        held = self._open | {fragment for fragment in self._fragments if fragment.has_unsent}
-        upcoming = []
-        for fragment in self._fragments[wanted.start : wanted.stop]:
-            held.add(fragment)
-            if len(held) > self._window or fragment.has_unsent or not self._may_send(fragment):
-                break
-            upcoming.append(fragment.index)
-        return tuple(upcoming)
-
-    def _opens_at(self) -> int:
-        """A peer that has nobody to average with, or nothing to add, hands over less often."""
-        if self._schedule.is_under_way:
-            return 0
-        is_averaging = self._fragments and (self._share.weight or not self._serial)
-        return self._schedule.opens_at if is_averaging else self._schedule.opens_when_idle
-
-    @property
-    def _next_step(self) -> int:
-        return 0 if self._schedule.is_under_way else self._schedule.step
-
-    # A round.
-
-    def _may_send(self, fragment: Fragment) -> bool:
-        """On a fast link a second change may follow at the next step.
-
-        A hub waits up to a step for the last peer, so the first one would otherwise miss a round.
-        """
-        exchange = fragment.exchange
-        if not exchange.awaited:
-            return True
-        step_time = self._share.step_time
-        is_fast = self._durations.latency + self._durations.lag < step_time // 2
-        return (
-            is_fast and exchange.outbox.uncounted < 2 and self._schedule.takes_each_step(step_time)
+    def _review_profile(self, now: int) -> None:
+        node = self.node
+        share = self._share
+        is_flushing = self._shared.flushed is not None and not self._shared.flushed.is_set()
+        is_leaving = self._is_closing or self.has_finished or is_flushing
+        owes = not all(box.is_empty for box in node.outboxes)
+        share.review(now, owes, node.view.total_weight, self._hop_ticks)
+        self._shared.share = 1.0 if node.is_alone else share.current
+        meter = node.client.meter
+        speed = Speed(
+            share.step_time, meter.round_trip, meter.lag, meter.rate, self._schedule.period
         )
+        profile = node.leadership.profile._replace(
+            is_elected=self._election.is_elected if self._election else self._exact.all_are_hubs,
+            is_current=node.is_current,
+            weight=share.weight,
+            is_stepping=share.is_stepping(now) or (self._shared.waits and owes),
+            is_leaving=is_leaving,
+            speed=speed,
+        )
+        node.leadership.set_profile(profile)
+        node.follow_view(now)
 
-    def _send_fragment(self, fragment: Fragment, now: int) -> bool:
-        """Returns whether it has sent anything."""
-        exchange = fragment.exchange
-        if not (fragment.has_unsent or exchange.must_repeat):
-            return False
-        has_room = fragment in self._open or len(self._open) < self._window
-        if not (has_room and exchange.spans) or fragment.is_outdated:
-            return False
-        last = exchange.outbox.last
-        is_due = fragment.has_unsent and (self.has_finished or self._may_send(fragment))
-        share = self._share.of_unsealed(fragment.index) if is_due else 0.0
-        effort = self._around.effort()
-        if not (share or exchange.must_repeat) or not exchange.send(now, share):
-            return False
-        if exchange.outbox.last != last:
-            self._share.sealed(fragment.index)
-        if fragment not in self._open:
-            self._open.add(fragment)
-            fragment.opened_at = now
-        if self._effort is None:
-            self._effort = effort
-            self._has_average = False
-        return True
+    def _seal(self, now: int) -> bool:
+        """Returns whether any change has left."""
+        share_of = (lambda index: 1.0) if self.node.is_alone else self._share.of_unsealed
+        sealed = self.node.seal(share_of, now)
+        for index in sealed:
+            self._share.sealed(index)
+        return bool(sealed)
 
-    def _settle(self, fragment: Fragment, now: int) -> None:
-        fragment.settle(now)
-        index = fragment.index
-        self.common[index] = fragment.common
-        if not (fragment.is_offered or fragment.is_outdated or self.has_finished):
-            fragment.is_offered = True
-            self._offer(fragment.exchange.expected(), index)
-        if fragment.is_answered:
-            self._answer_time = now - (fragment.opened_at or 0)
-            self._schedule.note_lateness(self._around.shared.steps - fragment.submitted_step)
-            self._open.remove(fragment)
-            fragment.opened_at = None
-            if self._window < len(self._fragments):
-                fragment.exchange.outbox.pack_counted()
+    def _follow_heads(self, now: int) -> None:
+        node = self.node
+        for index in sorted(node.renewed):
+            fragment = node.fragments[index]
+            self.common[index] = fragment.values
+            if self.momentum:
+                self.momentum[index] = fragment.momentum
+            self._heard_at = now
+            self._unoffered.add(index)
+            if index not in self._open:
+                self._schedule.missed(index, now)
+            elif node.outboxes[index].is_empty:
+                _, steps = self._open.pop(index)
+                self._schedule.answered(index, now, self._shared.steps, steps)
+                if not self.has_finished:
+                    self._compare(fragment.values, index)
+        self._unaveraged -= node.averaged
+        node.renewed.clear()
+        node.averaged.clear()
+        if not self._unaveraged:
+            self._unaveraged = {*self._indices}
+            self._count_average(now)
             if not self.has_finished:
-                self._compare(self._around.shared.offers[index].model, index)
+                self._record(is_average=True)
 
-    def _end_round(self, now: int) -> None:
-        if all(fragment.has_average for fragment in self._fragments):
-            if now < self._contact_at + ISOLATED_AFTER_TICKS + 2 * self._durations.hop:
-                self._count_average(now)
-                self._has_average = True
-            for fragment in self._fragments:
-                fragment.has_average = False
-        if self._effort is None or self._open or self._schedule.is_under_way:
-            return
-        self._schedule.answered(
-            now, self._around.shared.steps, self._around.effort() - self._effort
+    def _freshness(self) -> Freshness:
+        if self.node.is_alone or not (self._share.weight and self._schedule.interval):
+            return Freshness()
+        pace = self.node.view.pace
+        age = 0.0 if self._shared.waits else self._schedule.age
+        is_held_up = not pace.limit and self.node.window < len(self.common)
+        return Freshness(
+            self._schedule.interval, age, pace.codec, "link" if is_held_up else pace.limit
         )
-        self._effort = None
-        if not self.has_finished:
-            self._record(self._has_average)
 
-    def _follow_team(self, now: int) -> None:
-        """Ask for new versions. While a loop trains, many fragments get theirs in their turns."""
-        if now >= self._insists_at:
-            self._insists_at = NEVER
-            for fragment in self._fragments:
-                fragment.insists = True
-        takes_turns = len(self._fragments) > 1 and self._share.weight and not self.has_finished
-        silent = [
-            fragment
-            for fragment in self._fragments
-            if fragment.exchange.spans
-            and not fragment.exchange.awaited
-            and now >= fragment.heard_at + self._period // 2
-            and (fragment.is_outdated or not takes_turns)
-        ]
-        room = self._window - sum(fragment.is_busy for fragment in self._fragments)
-        for fragment in sorted(silent, key=lambda fragment: fragment.asked_at):
-            if fragment.is_busy or room > 0:
-                if not fragment.is_busy:
-                    room -= 1
-                fragment.follow(now)
+    # To the loop.
+
+    def _make_offers(self) -> None:
+        """Offer the heads that contain all updates. The loop has those that they lack."""
+        ready = [index for index in self._unoffered if self.node.outboxes[index].is_empty]
+        for index in ready:
+            self._unoffered.remove(index)
+            self._offer(self.common[index], index)
+        if ready:
+            self._shared.has_offered.set()
+
+    def _request_turn(self, now: int) -> None:
+        node = self.node
+        shared = self._shared
+        self._next_turn = NEVER
+        window = node.window
+        shared.portion = window
+        if self.has_finished or (self._is_closing and any(box.unsent for box in node.outboxes)):
+            return
+        is_idle = node.is_alone or bool(self._serial and not self._share.weight)
+        pause = None if is_idle else node.view.pace.pause
+        order = self._schedule.in_order(node.by_turn(), is_idle)
+        waits = shared.waits and not is_idle
+        if waits:
+            turn = self._schedule.turn(order, node.called, 0, now, shared.steps)
+            turn = turn._replace(fragments=tuple(order))
+        else:
+            free = [index for index in order if node.outboxes[index].is_empty]
+            room = max(0, window - (len(order) - len(free)))
+            turn = self._schedule.turn(free[:room], node.called, pause, now, shared.steps)
+        self._next_turn = turn.wake
+        shared.sync_request = SyncRequest(
+            self._epoch, self._serial, turn.step, turn.fragments, waits
+        )
 
     # The end.
 
     @property
     def hubs(self) -> Sequence[int]:
-        spans = self._fragments[0].exchange.spans if self._fragments else {}
-        return [hub for hub in spans if hub != self._around.node]
+        return [hub for hub in self.node.view.hubs if hub != self._around.node]
 
     @property
     def has_delivered(self) -> bool:
-        is_pending = any(fragment.has_undelivered for fragment in self._fragments)
-        return not (is_pending or self._is_outdated)
+        return all(map(self.node.has_delivered, self._indices))
 
     @property
     def heard_at(self) -> int:
-        return max((fragment.heard_at for fragment in self._fragments), default=0)
+        return self._heard_at
 
     @property
     def versions(self) -> list[int]:
-        return [
-            fragment.exchange.copy.version(span)
-            for fragment in self._fragments
-            for span in fragment.exchange.spans.values()
-        ]
+        return [fragment.head.number for fragment in self.node.fragments]
 
     def conclude(self, now: int) -> str:
         if not self.has_delivered:
             return ""
-        digests = [fragment.digest for fragment in self._fragments]
-        digests = digests or [zlib.crc32(values.data) for values in self.common]
-        digest = f"{zlib.crc32(repr(digests).encode()):08x}"
-        if digest != self._digest or self._insists_at == NEVER:
-            passing = self.patience * len(self.common) // self._window
-            self._insists_at = now + REFETCH_AFTER_TICKS + passing
-        self._digest = digest
-        return digest
+        known = self._digests
+        self._digests = {
+            fragment.head.id: known.get(fragment.head.id) or zlib.crc32(fragment.values.data)
+            for fragment in self.node.fragments
+        }
+        return f"{zlib.crc32(repr(self._digests).encode()):08x}"
 
     def last_values(self) -> list[np.ndarray]:
-        return [fragment.exchange.expected() for fragment in self._fragments] or [*self.common]
+        return [box.expected() for box in self.node.outboxes]
 
     def offer_last(self) -> None:
-        current = [fragment for fragment in self._fragments if not fragment.is_outdated]
-        for fragment in current:
-            values = fragment.exchange.expected()
-            self._offer(values, fragment.index)
-            self._compare(values, fragment.index)
-        if current:
-            self._record(self.has_delivered)
+        for index, box in enumerate(self.node.outboxes):
+            if index in self._unoffered or not box.is_empty:
+                self._offer(box.expected(), index)
+            self._compare(self._shared.offers[index].model, index)
+        self._record(self.has_delivered and not self.node.is_alone)
+
+
+def _planner(plan: Plan, layout: Layout) -> Planner:
+    assert plan.exact is not None
+    hubs = plan.exact.hubs
+    return Planner(
+        fragments=len(layout.fragments),
+        fragment_values=layout.longest,
+        most_bytes=layout.window * layout.longest * np.float32().itemsize,
+        codec=plan.exact.codec,
+        steps=plan.cadence.steps,
+        period=plan.cadence.period,
+        is_fixed=plan.cadence.is_fixed,
+        slack=given_slack(plan.config.clock),
+        most_hubs=hubs.most_hubs,
+        hub_share=hubs.hub_share,
+        by_capacity=hubs.by_capacity,
+    )
+
+
+def _is_empty(update: Update, trained: int) -> bool:
+    """Whether the trained values are unchanged."""
+    return all(
+        np.array_equal(update.values[:trained:stride], update.base[:trained:stride])
+        for stride in (SAMPLE_STRIDE, 1)
+    )

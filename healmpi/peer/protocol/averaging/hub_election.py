@@ -1,8 +1,7 @@
 """Chooses which peers become hubs, for the algorithms that elect them with Elevator.
 
-In the default algorithm the team's leader chooses them by their links instead, beside all dedicated
-hubs: healmpi/overlay/roster/choice.py. Either way the leader then announces a shard map, the
-`Roster`, which says which hub averages which slice.
+Each peer tells the leader whether it is elected. In the default algorithm the leader chooses by the
+links instead: algorithms/numbered_round/planning.py.
 """
 
 from __future__ import annotations
@@ -14,7 +13,12 @@ from healmpi.node import CycleStarted, Node, Overlay, Step
 from healmpi.node.pace import Pace
 
 STEADY_CYCLES = 4
-"""A role counts once it has lasted so long. Each change of hubs costs the round that is open."""
+"""A role counts once it has lasted so long. A new hub must first hear all members."""
+
+
+def pace_for(hop: int) -> Pace:
+    """The waits of an overlay whose messages may take so many ticks."""
+    return Pace(hop, model_hop=hop, gather=hop, scatter=hop, work=0, lag=2 * hop, asynchronous=True)
 
 
 class HubElection:

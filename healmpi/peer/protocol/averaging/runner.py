@@ -1,7 +1,7 @@
 """What both ways of averaging have in common: cycles, rounds, and a peer that is alone.
 
 Cycles are counted by each peer for itself, from the count of the peer through which it has joined.
-A peer that is alone has no node: its own model is the common one, until it meets another peer.
+A peer that is alone makes no rounds: its own model is the common one, until it meets another peer.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
+from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.clocks import waits
 from healmpi.messages import Message
 from healmpi.node import Overlay, Setup
@@ -45,20 +46,23 @@ class RunnerContext(NamedTuple):
     """What a runner needs of its peer.
 
     - node: its id
-    - send: takes a message for another peer, and its position (messages.py:RoundMessage)
+    - send: takes the message of a rule or an overlay for another peer
+    - send_batch: takes the id of another peer, and messages of the numbered round
     - effort: returns the ticks of processor time that the thread and the transport have used so far
-    - duty: see overlay/roster/leader.py
+    - dials_out, is_dedicated: it accepts no connections; it is a `healmpi hub`
     """
 
     plan: Plan
     layout: Layout
     node: int
     shared: SharedState
-    send: Callable[[Message, int], None]
+    send: Callable[[Message], None]
+    send_batch: Callable[[int, Sequence[numbered.Message]], None]
     effort: Callable[[], int]
     random_bits: Callable[[int], int]
     event_log: EventLog | None
-    duty: int
+    dials_out: bool
+    is_dedicated: bool
 
 
 class TeamPosition(NamedTuple):
@@ -74,18 +78,24 @@ class TeamPosition(NamedTuple):
     round: int
 
 
-Arrival = tuple[int, Message]
-"""A message, after its position."""
+class Delivery(NamedTuple):
+    """Messages of the numbered round, with the id of their sender."""
+
+    sender: int
+    messages: Sequence[numbered.Message]
+
+
+Arrival = Message | Delivery
 
 
 class Runner:
     """One peer's averaging in one team. Times are ticks.
 
     - common: the fragments of the last common model
-    - momentum: those of the outer momentum of an exact round, if any. They change in place
+    - momentum: those of the outer momentum of an exact round, if any
     - round: the number of averages that the team has made
     - averaged_at: when it has last had one
-    - callers: the ids of the live peers that only dial out. The member sets them
+    - callers: the ids of the live peers that only dial out
     - heard_round, heard_cycle: the largest ones of other peers
     - has_finished: whether the loop has made its last update
     """
@@ -115,7 +125,7 @@ class Runner:
 
     @property
     def has_company(self) -> bool:
-        """Whether it has a node."""
+        """Whether it has met other peers, and not parted since."""
         raise NotImplementedError
 
     @property
@@ -153,21 +163,20 @@ class Runner:
         """How long others must wait for this peer's part in a round; 0: it has none."""
         raise NotImplementedError
 
-    @property
-    def lag(self) -> int:
-        """How long its answers have lately been under way; 0: unknown."""
-        return 0
+    def set_live(self, live: Sequence[Contact], now: int) -> None:
+        """Note which other members are connected."""
+        self.callers = [contact.id for contact in live if not contact.is_reachable]
 
     def adapt(self, now: int, live: Sequence[Contact]) -> None:
         """Wait as long as the live peers need."""
         raise NotImplementedError
 
     def meet(self, known: Sequence[int], now: int) -> None:
-        """Create the node, since there are other peers."""
+        """Begin to average, since there are other peers."""
         raise NotImplementedError
 
     def part(self, now: int) -> None:
-        """Drop the node, since no other peer is left."""
+        """Train alone, since no other peer is left."""
         raise NotImplementedError
 
     def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
@@ -185,11 +194,6 @@ class Runner:
         if event_log := self._around.event_log:
             steps = update.steps if index == 0 else 0  # they count once for all fragments
             event_log.trained(update.values, steps, index)
-        if not self.has_company:
-            self.common[index] = update.values
-            self._compare(update.values, index)
-            if index == len(self.common) - 1:
-                self._record(is_average=False)
 
     def warn_of_silence(self, now: int, others: int) -> None:
         """Warn if the loop's steps have not been averaged for long. others: the live ones."""
@@ -222,7 +226,7 @@ class Runner:
 
     @property
     def versions(self) -> list[int]:
-        """Those of the slices of `common`, if it has any."""
+        """Those of the fragments of `common`, if it has any."""
         return []
 
     def conclude(self, now: int) -> str:
@@ -265,10 +269,7 @@ class Runner:
         rng = streams.picker(self._around.random_bits(SEED_BITS), "overlay")
         return Start(self._around.node, sorted(known), self.cycle + 1, rng)
 
-    def _setup(
-        self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace, index: int = 0
-    ) -> Setup:
-        """model: the values of the fragment with this index."""
+    def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
         plan = self._around.plan
         layout = self._around.layout
         node = self._around.node
@@ -282,20 +283,16 @@ class Runner:
             plan.config.chosen.average.at(node, Counts()),
             pace=pace,
             joins=self._joins,
-            buffers=len(model) - layout.trained_in(index),
-            parameters=layout.parameters if len(model) == layout.size else {},
+            buffers=layout.buffers,
+            parameters=layout.parameters,
             lineage=Lineage(counts_steps=False),
         )
-
-    def _send(self, message: Message) -> None:
-        """Send a message that is about the whole model, or about none."""
-        self._around.send(message, 0)
 
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
         self._around.shared.offers[index] = Offer(self._epoch, self._serials[index], values)
 
-    def _request_sync(self, step: int, fragments: tuple[int, ...] = (0,)) -> None:
-        self._around.shared.sync_request = SyncRequest(self._epoch, self._serial, step, fragments)
+    def _request_sync(self, step: int) -> None:
+        self._around.shared.sync_request = SyncRequest(self._epoch, self._serial, step)
 
     def _count_average(self, now: int) -> None:
         self.averaged_at = now

@@ -1,9 +1,9 @@
 """Whether a peer trains, and so with which share its steps enter the team's model.
 
-A peer that trains reports a weight to the leader, and the roster has the sum of all weights. Its
+A peer that trains reports a weight to the leader, and the view has the sum of all weights. Its
 share is its part of that sum *while it makes its steps*, so a change that arrives late keeps it.
 
-A dead peer keeps its share for the few seconds until the roster drops it.
+A dead peer keeps its share for the few seconds until the view drops it.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ PAUSE_STEPS = 10
 """A peer whose model has not changed for this time, and that of so many steps, only watches."""
 
 CONFIRMING_HOPS = 3
-"""A new weight counts when the roster has it and the loop has made a further step, in which other
+"""A new weight counts when the view has it and the loop has made a further step, in which other
 peers may have begun too. At the latest it counts after so many hops.
 """
 
-ELECTING_HOPS = 12
-"""For so long a new leader may not know all peers yet. Meanwhile no share grows."""
+HALT_TICKS = TICKS_IN_S // 2
+HALT_STEPS = 2
+"""Nobody waits for a loop that has made no step for this time, and that of so many steps."""
 
 TOLERANCE = 0.02
 """A weight by samples is reported anew when it has changed by this share."""
@@ -34,7 +35,7 @@ MEASURED_STEPS = 5
 
 
 class Unconfirmed(NamedTuple):
-    """What a new weight waits for: the sum in the roster and a count of steps, or else a tick."""
+    """What a new weight waits for: the sum in the view and a count of steps, or else a tick."""
 
     total: int
     steps: int
@@ -53,6 +54,7 @@ class Share:
 
     - fragments: their number. Each is sealed at its own time
     - weight: what the peer reports; 0: it does not train
+    - current: its present share; 0: none, or not known yet
     """
 
     def __init__(self, shared: SharedState, by_samples: bool, fragments: int, now: int):
@@ -68,9 +70,7 @@ class Share:
         self._changing = {*range(fragments)}  # all but those whose last update has not
         self._has_finished = False
         self._reviewed_at = now
-        self._total = 0
-        self._electing_until = now
-        self._current = 0.0
+        self.current = 0.0
         self._time = 0  # in which the share was known
         self._sum = 0.0  # of the share over this time
         self._sealed = [_Seal(time=0, sum=0.0)] * fragments
@@ -107,20 +107,21 @@ class Share:
         if self._changing:
             self._active_at = now
 
-    def leader_changed(self, now: int, hop: int) -> None:
-        if self._total:
-            self._electing_until = now + ELECTING_HOPS * hop
+    def is_stepping(self, now: int) -> bool:
+        if self._stepped_at is None:
+            return False
+        return now < self._stepped_at + HALT_TICKS + HALT_STEPS * max(self._durations, default=0)
 
     def review(self, now: int, owes: bool, total: int, hop: int) -> None:
         """Set `weight`.
 
         - owes: whether the peer has steps that need a share
-        - total: the sum of the weights in the roster; 0 if there is none
+        - total: the sum of the weights in the view; 0 if there is none
         """
         self._count_steps(now)
-        if self._current and not self._has_finished:
+        if self.current and not self._has_finished:
             self._time += now - self._reviewed_at
-            self._sum += self._current * (now - self._reviewed_at)
+            self._sum += self.current * (now - self._reviewed_at)
         self._reviewed_at = now
         longest = max(PAUSE_TICKS, PAUSE_STEPS * max(self._durations, default=0))
         trains = owes or (self._active_at is not None and now < self._active_at + longest)
@@ -132,10 +133,9 @@ class Share:
         if wanted := self._unconfirmed:
             is_shown = total >= wanted.total and self._steps >= wanted.steps
             self._unconfirmed = None if is_shown or now >= wanted.deadline else wanted
-        self._total = max(total, self._total) if now < self._electing_until else total
         is_confirmed = self.weight and self._unconfirmed is None
-        is_known = is_confirmed and self._total >= self.weight * (1 - 2 * TOLERANCE)
-        self._current = self.weight / max(self.weight, self._total) if is_known else 0.0
+        is_known = is_confirmed and total >= self.weight * (1 - 2 * TOLERANCE)
+        self.current = self.weight / max(self.weight, total) if is_known else 0.0
         self._shared.awaits_step = bool(self._changing) and not is_confirmed
 
     def _weight_in_training(self) -> int:
@@ -152,8 +152,8 @@ class Share:
         """
         seal = self._sealed[fragment]
         elapsed = self._time - seal.time
-        mean = (self._sum - seal.sum) / elapsed if elapsed > 0 else self._current
-        return min(mean, self._current or mean)
+        mean = (self._sum - seal.sum) / elapsed if elapsed > 0 else self.current
+        return min(mean, self.current or mean)
 
     def sealed(self, fragment: int) -> None:
         self._sealed[fragment] = _Seal(self._time, self._sum)

@@ -1,171 +1,135 @@
-"""When the loop of a peer makes its next update.
+"""Which fragments the loop of a peer submits at its next step. Times are ticks.
 
-The next round begins when the last one has ended, so a slow link lengthens it. By default a peer
-also pauses, so that averaging takes a small share of its time. The first peer whose steps and pause
-are over *calls* the others, which then hand over at their next step. That keeps a team in step.
-
-A round begins with the first fragment, and the others follow in the next steps, a portion in each.
-Peers number these rounds alike, as *laps*, so that a hub can tell who lags behind (fragment.py).
-
-While an answer is under way, the loop trains on from its own change. If that takes many steps, it
-undoes the noise in that change, which the answer then takes away a second time. So a loop whose
-answers are late keeps only a part of the change until they come. The team gets all of it.
+A fragment is taken from the model only when it can leave at once, so no change waits in a queue.
+All peers take the fragments in the order of their turns, and so meet at the same hubs.
 """
 
 from __future__ import annotations
 
-import math
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
 
+from healmpi.node import NEVER
 from healmpi.peer.options import Cadence
-from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Update
 from healmpi.transport.clock import TICKS_IN_S
 
 LOOP_TIME_SHARE = 0.08
 """The share of the loop's time that averaging may take from it."""
 
-IDLE_CORE_SHARE = 0.4
-"""The share of a core that averaging may take beside a loop that mostly waits, as for a GPU."""
-
-LEAST_KEPT_SHARE = 0.65
-PROMPT_STEPS = 2
-HALVING_STEPS = 3
-"""A loop keeps all of its change if answers come within PROMPT_STEPS, and else a smaller share.
-
-With 14 steps in a round and as many until its answer, a small transformer ends at a loss of 2.34
-with this, and at 2.40 without. With answers after 2 steps, keeping a half is worse: 2.34 for 2.26.
-"""
-
-SMOOTHING = 0.3
-"""The weight of the last round in the estimate of what a round costs."""
+CORE_SHARE = 0.3
+"""The share of a core that averaging may take beside the loop."""
 
 IDLE_INTERVAL_TICKS = TICKS_IN_S // 4
 """Least time between updates that begin no round, unless the user has set one."""
 
-UNCALLED_STEPS = 2
-"""Peers with at most so many steps in a round stay in step without calls."""
+MOST_MISSED = 2
+"""A fragment that the team has averaged more often without this peer goes first."""
 
-LAST_POSITION = 2**50
+SMOOTHING = 0.3
+"""The weight of the last round in an estimate."""
 
-USUAL_PORTION = 1 / 8
-"""The share of the fragments that a step may handle."""
 
-NEGLIGIBLE_STEP_SHARE = 0.02
-"""It may handle more, if they take only this share of its time."""
+@dataclass(slots=True)
+class _Times:
+    """When a fragment was last submitted and averaged. missed: the averages between then and now."""
+
+    submitted_at: int
+    submitted_step: int
+    averaged_at: int
+    averaged_step: int
+    missed: int = 0
+
+
+class Turn(NamedTuple):
+    """The fragments for the step with this count, and when further ones fall due."""
+
+    fragments: tuple[int, ...]
+    step: int
+    wake: int
 
 
 class SyncSchedule:
-    """Times are ticks. step: the count of the loop's steps.
+    """count: of the fragments. step: the count of the loop's steps.
 
-    - position: that of the last fragment handed over. It stays 0 if the model is one fragment
+    - period: the time between rounds that the processor can afford; 0: any
+    - interval, age: as in shared_state.py:Freshness
     """
 
-    def __init__(self, cadence: Cadence, layout: Layout, now: int, step: int):
+    def __init__(self, cadence: Cadence, count: int, now: int, step: int):
         self._cadence = cadence
-        self._count = len(layout.fragments)
-        self._window = layout.window
-        self.position = 0
-        self._front = 0  # the latest position of any peer
-        self._next = 0  # the fragment that follows
-        self._since = now
-        self._step = step
-        self._pause = 0.0
+        self._times = [_Times(now, step, now, step) for _ in range(count)]
         self._loop_cost = 0
-        self._load = 1.0  # how far work beside the loop holds it up
-        self._late_steps = 0  # that it made until the last answer came
-        self._is_called = False
+        self.period = 0
+        self.interval = 0.0
+        self.age = 0.0
 
-    def submitted(self, now: int, update: Update) -> bool:
-        """Returns whether the peer should call the others."""
-        self._next = (update.fragment + 1) % self._count
-        lap = self.position // self._count
-        if self._count > 1 and not update.fragment:
-            lap = max(lap + 1, self._front // self._count)
-        self.position = lap * self._count + update.fragment
-        self.hear(self.position)
-        if update.fragment:
-            return False
-        calls = not self._is_called and update.steps > UNCALLED_STEPS
-        self._loop_cost = update.cost
-        self._since = now
-        self._step = update.step
-        self._is_called = False
-        return calls and not self._cadence.is_fixed
+    def submitted(self, now: int, update: Update) -> None:
+        times = self._times[update.fragment]
+        times.submitted_at = times.averaged_at = now
+        times.submitted_step = times.averaged_step = update.step
+        times.missed = 0
+        if update.fragment == 0:
+            self._loop_cost = update.cost
 
-    def answered(self, now: int, step: int, cost: int) -> None:
-        """The round has ended. cost: the processor time that it has taken beside the loop."""
+    def answered(self, index: int, now: int, step: int, steps: int) -> None:
+        """An average contains the last update of a fragment, which had so many steps."""
+        times = self._times[index]
+        times.averaged_at = now
+        times.averaged_step = step
+        weight = SMOOTHING / len(self._times)
+        self.interval = _smoothed(self.interval, steps, weight)
+        self.age = _smoothed(self.age, step + 1 - times.submitted_step, weight)
+
+    def missed(self, index: int, now: int) -> None:
+        """The team has averaged a fragment without this peer."""
+        times = self._times[index]
+        times.missed += 1
+        if times.missed <= MOST_MISSED and not self._cadence.is_fixed:
+            times.averaged_at = now
+
+    def note_cost(self, thread_cost: int) -> None:
+        """The last round has taken this processor time beside the loop."""
         if self._cadence.pauses:
-            pause = max(
-                (self._loop_cost + self._load * cost) / LOOP_TIME_SHARE, cost / IDLE_CORE_SHARE
-            )
-            self._pause += SMOOTHING * (pause - self._pause) if self._pause else pause
-        if self._cadence.is_fixed:
-            self._since = now
-            self._step = step
+            period = max(self._loop_cost / LOOP_TIME_SHARE, thread_cost / CORE_SHARE)
+            self.period = round(_smoothed(self.period, period, SMOOTHING))
 
-    def note_lateness(self, steps: int) -> None:
-        """The loop has made so many steps until a fragment was answered."""
-        self._late_steps = steps
+    def in_order(self, by_turn: Sequence[int], is_idle: bool) -> list[int]:
+        """Fragments in the order in which to submit them. is_idle: no round follows from that."""
+        times = self._times
+        overdue = [index for index in by_turn if is_idle or times[index].missed > MOST_MISSED]
+        overdue.sort(key=lambda index: times[index].submitted_at)
+        return [*dict.fromkeys([*overdue, *by_turn])]
 
-    def hear(self, position: int) -> None:
-        self._front = max(self._front, min(position, LAST_POSITION))
+    def turn(
+        self, free: Sequence[int], called: Collection[int], pause: int | None, now: int, step: int
+    ) -> Turn:
+        """Those of the free fragments that are due first. pause: the team's; None if it is idle."""
+        steps = {}
+        wake = NEVER
+        for index in free:
+            due_at, due_step = (now, step) if index in called else self._due(index, pause)
+            if due_at <= now:
+                steps[index] = max(due_step, step + 1)
+            else:
+                wake = min(wake, due_at)
+        first = min(steps.values(), default=NEVER)
+        return Turn(tuple(index for index in steps if steps[index] == first), first, wake)
 
-    @property
-    def passed(self) -> int:
-        """The last position at which some peer must have had its answer."""
-        return self._front - min(self._window, 1 + self._front % self._count)
+    def _due(self, index: int, pause: int | None) -> tuple[int, int]:
+        """The earliest time and step for a fragment."""
+        cadence = self._cadence
+        times = self._times[index]
+        if cadence.is_fixed:
+            return times.averaged_at + cadence.period, times.averaged_step + cadence.steps
+        step = times.submitted_step + cadence.steps
+        if pause is None:
+            affordable = round(self._loop_cost / LOOP_TIME_SHARE)
+            return times.submitted_at + max(cadence.period or IDLE_INTERVAL_TICKS, affordable), step
+        # All peers get an average at about the same time, so a pause from then keeps them in step.
+        return max(times.submitted_at + cadence.period, times.averaged_at + pause), step
 
-    def is_new(self, position: int, is_open: bool) -> bool:
-        """Whether a call is for a round in which this peer is not yet. is_open: it is in one."""
-        return position > self.position if self._count > 1 else not is_open
 
-    def call(self) -> None:
-        self._is_called = not self._cadence.is_fixed
-
-    @property
-    def is_under_way(self) -> bool:
-        """Whether the loop is still to hand over fragments of a round that has begun."""
-        return self._next > 0
-
-    def upcoming(self, portion: int) -> range:
-        """The fragments that the next step may hand over."""
-        return range(self._next, min(self._count, self._next + portion))
-
-    def portion(self, step_time: int, answer_time: int) -> int:
-        """How many fragments a step handles: as many as are answered in its time, up to a limit."""
-        answered = math.ceil(self._window * step_time / max(1, answer_time))
-        unnoticed = NEGLIGIBLE_STEP_SHARE * step_time * self._count / (self._loop_cost or math.inf)
-        most = max(USUAL_PORTION * self._count, unnoticed)
-        return max(1, min(self._window, answered, int(most)))
-
-    @property
-    def opens_at(self) -> int:
-        """The earliest time for the next round."""
-        if self._cadence.is_fixed:
-            return self._since + self._cadence.period
-        pause = round(self._pause)
-        return self._since + (pause // 2 if self._is_called else max(pause, self._cadence.period))
-
-    @property
-    def opens_when_idle(self) -> int:
-        """The same for a peer whose updates begin no round."""
-        pause = max(
-            self._cadence.period or IDLE_INTERVAL_TICKS, round(self._loop_cost / LOOP_TIME_SHARE)
-        )
-        return self.opens_at if self._cadence.is_fixed else self._since + pause
-
-    @property
-    def kept(self) -> float:
-        """How much of its next change the loop keeps until the answer."""
-        halvings = max(0, self._late_steps - PROMPT_STEPS) / HALVING_STEPS
-        return 1 - (1 - LEAST_KEPT_SHARE) * (1 - 0.5**halvings)
-
-    def takes_each_step(self, step_time: int) -> bool:
-        """Whether the peer may hand over at each step, and can afford it."""
-        is_free = self._count == self._cadence.steps == 1 and not self._cadence.is_fixed
-        return is_free and max(self._pause, self._cadence.period) < step_time
-
-    @property
-    def step(self) -> int:
-        """The earliest step for it."""
-        return self._step + (1 if self._is_called else self._cadence.steps)
+def _smoothed(estimate: float, latest: float, weight: float) -> float:
+    return estimate + weight * (latest - estimate) if estimate else latest

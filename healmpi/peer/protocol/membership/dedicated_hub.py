@@ -11,7 +11,6 @@ import logging
 from collections.abc import Mapping
 from typing import ClassVar
 
-from healmpi.overlay.roster.leader import DEDICATED
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.runner import Arrival, Runner
 from healmpi.peer.protocol.environment import Environment
@@ -45,7 +44,7 @@ CATCH_UP_TIMEOUT_TICKS = 3 * TICKS_IN_S
 class DedicatedHub(Member):
     """A member without a training loop. start: its checkpoint, if it has one."""
 
-    _duty: ClassVar[int] = DEDICATED
+    _is_dedicated: ClassVar[bool] = True
 
     def __init__(
         self, plan: Plan, model: ModelInfo, start: Snapshot | None, environment: Environment

@@ -6,7 +6,7 @@ like a second model. The carried state (snapshot.py) follows in further pieces, 
 
 If the sender dies, another member sends the rest. The newcomer then fetches the latest versions
 from the hubs; if that takes more than 5 s, its loop begins meanwhile. Both transfers are float32
-whatever the codec, and so is the first answer after the hubs have changed.
+whatever the codec.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ WORD_BYTES = 4
 
 
 def largest_envelope(values: int) -> int:
-    """The most bytes of a message with a piece, or with so many values."""
-    return WORD_BYTES * max(values, PIECE_VALUES) + LONGEST_HEAD
+    """The most bytes of a message with a piece, or with so many values and their momentum."""
+    return WORD_BYTES * max(2 * values, PIECE_VALUES) + LONGEST_HEAD
 
 
 def piece_of(fragments: Sequence[np.ndarray], carried: bytes, number: int) -> np.ndarray | None:

@@ -7,10 +7,12 @@ from typing import Protocol
 
 import numpy as np
 
+from healmpi.algorithms.numbered_round.messages import Control
 from healmpi.peer import options
 from healmpi.peer.protocol.environment import LARGE, SMALL, Environment, is_reachable
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
 from healmpi.peer.protocol.messages import (
+    Batch,
     Body,
     Envelope,
     Header,
@@ -71,7 +73,7 @@ class Endpoint:
         self.bytes_sent += length
         if self._event_log:
             self._event_log.bytes_sent += length
-        lane = LARGE if _has_vector(envelope.body) else SMALL
+        lane = LARGE if _is_data(envelope.body) else SMALL
         self._peer_table.send(to, data, lane, now, CONNECT_TIMEOUT_TICKS + answer_ticks)
 
     def send_status(self, asker: str, header: Header, progress_table: str = EMPTY_TABLE) -> None:
@@ -83,7 +85,9 @@ class Endpoint:
             self._transport.forget(asker)
 
 
-def _has_vector(body: Body) -> bool:
+def _is_data(body: Body) -> bool:
+    if isinstance(body, Batch):
+        return not isinstance(body.messages[0], Control)
     if isinstance(body, RoundMessage):
         return type(body.message.payload) is np.ndarray
     return isinstance(body, Piece)

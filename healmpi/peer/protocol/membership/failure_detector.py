@@ -14,7 +14,7 @@ import logging
 
 from healmpi.peer.protocol.environment import Transport
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
-from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, HelloReply, RoundMessage
+from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, HelloReply
 from healmpi.transport.connection_state import State
 
 LOG = logging.getLogger("healmpi.peer")
@@ -41,8 +41,6 @@ class FailureDetector:
         sender.seen_at = now
         sender.work = header.work
         match body:
-            case RoundMessage():
-                sender.lag = body.lag
             case Hello():
                 sender.final_digests = body.final_digests
             case HelloReply() if was_live:  # the first one has waited for the connection

@@ -9,14 +9,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
-from healmpi.algorithms.heal_fast.notes import NOTE
+import numpy as np
+
+from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.learning.privacy.options import NONE
-from healmpi.messages import Message
-from healmpi.overlay.roster.leader import DEDICATED, ORDINARY, UNREACHABLE
+from healmpi.messages import LOST, Message
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol import messages
-from healmpi.peer.protocol.averaging.payload_checks import is_sound
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext
+from healmpi.peer.protocol.averaging.batches import members_in
+from healmpi.peer.protocol.averaging.runner import Arrival, Delivery, Runner, RunnerContext
 from healmpi.peer.protocol.environment import Environment, is_reachable
 from healmpi.peer.protocol.membership import download, progress_table, proposals
 from healmpi.peer.protocol.membership.admission import Admission
@@ -69,7 +70,7 @@ class Member:
     - members: the addresses of this member and the live ones
     """
 
-    _duty: ClassVar[int] = ORDINARY
+    _is_dedicated: ClassVar[bool] = False
 
     def __init__(
         self, plan: Plan, model: ModelInfo, start: Snapshot | None, environment: Environment
@@ -326,7 +327,7 @@ class Member:
 
     def _list_members(self, runner: Runner) -> None:
         live = self.peer_table.live()
-        runner.callers = [contact.id for contact in live if not contact.is_reachable]
+        runner.set_live(live, self._now)
         addresses = [self.environment.transport.address, *(contact.address for contact in live)]
         self.members = tuple(sorted(addresses))
         self._detector.announce_arrivals()
@@ -388,13 +389,17 @@ class Member:
             case messages.PieceRequest(index):
                 self._admission.serve_piece(sender, index, self._gossip.table(self._now), self._now)
         if header.team != self.replica.team:
-            sender.is_live = False
+            if sender.is_live:
+                sender.is_live = False
+                self._list_members(runner)
             return None
-        # A goodbye can overtake slices, which must not revive their sender.
-        if not (sender.has_left and isinstance(body, messages.RoundMessage)):
+        # A goodbye can overtake fragments, which must not revive their sender.
+        if not (sender.has_left and isinstance(body, messages.Averaging)):
             self._hear_teammate(runner, envelope, sender)
         runner.heard_round = max(runner.heard_round, header.round)
         runner.heard_cycle = max(runner.heard_cycle, header.cycle)
+        if isinstance(body, messages.Batch):
+            return Delivery(sender.id, body.messages)
         return self._arrival(body, sender) if isinstance(body, messages.RoundMessage) else None
 
     def _hear_teammate(self, runner: Runner, envelope: Envelope, sender: Contact) -> None:
@@ -408,7 +413,7 @@ class Member:
                 header.training, header.source
             )
         match body:
-            case messages.RoundMessage() | messages.Hello() | messages.Piece():
+            case messages.Batch() | messages.RoundMessage() | messages.Hello() | messages.Piece():
                 for address in body.addresses:
                     self.peer_table.add(address, self._now)
             case messages.ProgressReport() | messages.ProgressRequest() | messages.VersionsReply():
@@ -445,7 +450,7 @@ class Member:
         flags = {
             progress_table.IS_HUB: self.runner.is_hub,
             progress_table.LEADS: self.runner.leads,
-            progress_table.HAS_NO_DATA: self._duty == DEDICATED,
+            progress_table.HAS_NO_DATA: self._is_dedicated,
             progress_table.HAS_FINISHED: self._has_finished,
             progress_table.HAS_LEFT: self.state is MemberState.LEAVING,
             progress_table.HAS_FOLDER: self.environment.writer is not None,
@@ -465,7 +470,7 @@ class Member:
 
     def _send(self, to: Contact, body: Body, header: Header | None = None) -> None:
         answer_ticks = 0
-        if isinstance(body, messages.RoundMessage) and self.runner is not None:
+        if isinstance(body, messages.Averaging) and self.runner is not None:
             answer_ticks = self.runner.patience
         elif isinstance(body, (messages.PieceRequest, messages.Piece)):
             values = min(self.replica.model.layout.size, download.WINDOW_VALUES)
@@ -482,29 +487,36 @@ class Member:
             node=self.peer_table.id,
             shared=self.shared,
             send=self._send_for_round,
+            send_batch=self._send_batch,
             effort=self._cpu_ticks,
             random_bits=environment.rng.getrandbits,
             event_log=environment.event_log,
-            duty=self._duty if is_reachable(environment.transport.address) else UNREACHABLE,
+            dials_out=not is_reachable(environment.transport.address),
+            is_dedicated=self._is_dedicated,
         )
 
     def _cpu_ticks(self) -> int:
         return self.environment.cpu_ticks(self._endpoint.bytes_sent + self._endpoint.bytes_received)
 
-    def _send_for_round(self, message: Message, position: int) -> None:
+    def _send_batch(self, receiver: int, batch: Sequence[numbered.Message]) -> None:
+        if (contact := self.peer_table.get(receiver)) is not None:
+            addresses = self.peer_table.addresses(members_in(batch))
+            self._send(contact, messages.Batch(batch, addresses))
+
+    def _send_for_round(self, message: Message) -> None:
         if (contact := self.peer_table.get(message.target)) is not None:
-            names_peers = type(message.payload) is tuple and message.kind != NOTE
+            names_peers = type(message.payload) is tuple
             addresses = self.peer_table.addresses(message.payload) if names_peers else []
-            numbered = message._replace(kind=self._plan.kinds.index(message.kind))
-            lag = self.runner.lag if self.runner else 0
-            self._send(contact, messages.RoundMessage(numbered, position, lag, addresses))
+            indexed = message._replace(kind=self._plan.kinds.index(message.kind))
+            self._send(contact, messages.RoundMessage(indexed, addresses))
 
     def _arrival(self, body: messages.RoundMessage, sender: Contact) -> Arrival | None:
         """The message as the round expects it; None if the round could not handle it."""
         message = body.message
-        if message.kind >= len(self._plan.kinds):
+        if message.kind >= len(self._plan.kinds) or message.payload is LOST:
             return None
         kind = self._plan.kinds[message.kind]
-        if not is_sound(kind, message.payload, message.number):
+        is_vector = type(message.payload) is np.ndarray
+        if message.payload is not None and is_vector != kind.carries_model:
             return None
-        return body.position, message._replace(kind=kind, source=sender.id, tick=self._now)
+        return message._replace(kind=kind, source=sender.id, tick=self._now)

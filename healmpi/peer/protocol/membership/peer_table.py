@@ -32,7 +32,7 @@ class Contact:
     - is_sought: it was lost or called, and has not entered the view since
     - is_served: it was sent the model over this connection, and so takes this member for live
     - carried: the carried state that it is downloading, which must be that of one moment
-    - work, lag, has_finished, final_digests: from its last messages (messages.py)
+    - work, has_finished, final_digests: from its last messages (messages.py)
     - has_left: it has said goodbye, and not greeted since
     """
 
@@ -48,7 +48,6 @@ class Contact:
     carried: bytes | None = None
     round_trip: int = 0
     work: int = 0
-    lag: int = 0
     has_finished: bool = False
     has_left: bool = False
     final_digests: Mapping[str, str] = field(default_factory=dict)
@@ -146,7 +145,7 @@ class PeerTable:
         """Send a row of buffers, and keep the connection for at least this many ticks."""
         if to.opened_at is None:
             to.opened_at = now
-            # Both lanes connect now. Nodes measure their links by the delay between the two.
+            # Both lanes connect now, since a member that dials out is answered on them.
             self._transport.send(to.address, b"", SMALL + LARGE - lane)
         to.needed_until = max(to.needed_until, now + needed_for)
         self._transport.send(to.address, data, lane)

@@ -176,7 +176,7 @@ class Replica:
             progress=self.progress.total,
             round=runner.round,
             fragments=runner.last_values() if is_last else [*runner.common],
-            momentum=[fragment.copy() for fragment in runner.momentum],
+            momentum=[*runner.momentum],
             carried=self.carried(),
             digests=self.model.frozen_digests(),
             origin=self.origin,

@@ -1,0 +1,16 @@
+"""The numbered round, in which a team averages a model fragment by fragment (docs/teams.md).
+
+It has no I/O and no clock: a `Node` takes messages and the time, and returns messages.
+
+node.py          one member, which joins the parts below
+messages.py      what members send each other; encoding.py turns that into bytes
+views.py         a view: the members, their shares, the hubs and the pace
+  leadership.py  who leads, and when there is a new view
+  planning.py    how the leader chooses hubs, precision and window
+heads.py         the name and history of a fragment's state, and the weights of a merge
+fragment.py      the values of a head, and all arithmetic on them
+client.py        sends a member's changes to the hubs, and follows their heads
+  outbox.py      those changes, until the member's own head contains them
+  link_meter.py  how fast they return
+hub.py           gathers the changes of one fragment, and makes its next head
+"""

@@ -1,0 +1,164 @@
+"""A *head* names one state of a fragment, and says whose changes that state contains.
+
+Its marks are a version vector (Parker et al. 1983). So of two heads, either one contains the other,
+or they are a *fork*, which a hub merges. An *author* is one life of a member: a random number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+MOST_MARKS = 4096
+"""Beyond so many authors, a head forgets the half that has been silent for longest."""
+
+REMEMBERED_MERGES = 4
+
+WHOLE = 2**30
+"""Stands for 1 in a fraction that travels as a whole number."""
+
+FULL_EFFORT = 0.6
+"""An author counts fully in a merge with this part of the longest time that any has trained apart.
+
+So all fragments get the same weights, although they have forked at different moments.
+"""
+
+
+class Entry(NamedTuple):
+    """One change in a head. weight: its author's. effort: the milliseconds of training in it."""
+
+    author: int
+    weight: int
+    effort: int
+
+
+class Mark(NamedTuple):
+    """What a head has of one author.
+
+    - serial, effort: the number of its changes, and their milliseconds of training
+    - weight, number: its weight at the last one, and the number of the head that took that
+    """
+
+    serial: int = 0
+    effort: int = 0
+    weight: int = 0
+    number: int = 0
+
+
+NO_MARK = Mark()
+
+
+class Dilution(NamedTuple):
+    """The serials from `first` to `last` were in one parent, whose weight was `kept` of WHOLE."""
+
+    first: int
+    last: int
+    kept: int
+
+
+class Merge(NamedTuple):
+    """What a merge has done to each author. total_weight: of those on both sides."""
+
+    id: int
+    total_weight: int
+    dilutions: Mapping[int, Dilution]
+
+
+class Head(NamedTuple):
+    """Heads with equal ids have equal bits.
+
+    - number: higher than those of its parents
+    - turn: a Lamport time. The fragment with the lowest one is averaged next
+    - marks: by author
+    - forgotten: marks up to this number may have been dropped
+    """
+
+    id: int
+    number: int = 0
+    turn: int = 0
+    marks: Mapping[int, Mark] = {}
+    forgotten: int = 0
+    merges: tuple[Merge, ...] = ()
+
+    def serial_of(self, author: int) -> int:
+        return self.marks.get(author, NO_MARK).serial
+
+    def authors_beyond(self, other: Head) -> list[int]:
+        """The authors of whom this head has changes that the other lacks."""
+        return [
+            author
+            for author, mark in self.marks.items()
+            if mark.serial > other.serial_of(author)
+            if author in other.marks or mark.number > other.forgotten
+        ]
+
+    def contains(self, other: Head) -> bool:
+        return not other.authors_beyond(self)
+
+    def child(self, id: int, turn: int, entries: Iterable[Entry]) -> Head:
+        """The head that has the next change of these authors."""
+        number = self.number + 1
+        marks = dict(self.marks)
+        for author, weight, effort in entries:
+            last = marks.get(author, NO_MARK)
+            marks[author] = Mark(last.serial + 1, last.effort + effort, weight, number)
+        return _pruned(Head(id, number, turn, marks, self.forgotten, self.merges))
+
+
+def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
+    """The head that ends a fork, and the weight of `theirs` in its values.
+
+    A side weighs as much as its trainers. One that has hardly trained weighs next to nothing.
+    """
+    our_efforts = _efforts_beyond(ours, theirs)
+    their_efforts = _efforts_beyond(theirs, ours)
+    longest = max(*our_efforts.values(), *their_efforts.values())
+    our_weight = _weight_of_side(ours, our_efforts, longest)
+    their_weight = _weight_of_side(theirs, their_efforts, longest)
+    their_part = their_weight / (our_weight + their_weight)
+
+    marks = {**ours.marks, **{author: theirs.marks[author] for author in their_efforts}}
+    dilutions = _dilutions(ours, theirs, 1 - their_part) | _dilutions(theirs, ours, their_part)
+    merge = Merge(id, sum(marks[author].weight for author in dilutions), dilutions)
+    # Both may have merged the same fork, which must not count twice.
+    earlier = theirs.merges if their_weight > our_weight else ours.merges
+    head = Head(
+        id=id,
+        number=max(ours.number, theirs.number) + 1,
+        turn=max(ours.turn, theirs.turn),
+        marks=marks,
+        forgotten=max(ours.forgotten, theirs.forgotten),
+        merges=(*earlier, merge)[-REMEMBERED_MERGES:],
+    )
+    return _pruned(head), their_part
+
+
+def _efforts_beyond(head: Head, other: Head) -> dict[int, int]:
+    return {
+        author: max(1, head.marks[author].effort - other.marks.get(author, NO_MARK).effort)
+        for author in head.authors_beyond(other)
+    }
+
+
+def _weight_of_side(head: Head, efforts: Mapping[int, int], longest: int) -> float:
+    total = 0.0
+    for author, effort in efforts.items():
+        part = 1.0 if effort >= FULL_EFFORT * longest else effort / longest
+        total += part * max(1, head.marks[author].weight)
+    return total
+
+
+def _dilutions(head: Head, other: Head, part: float) -> dict[int, Dilution]:
+    return {
+        author: Dilution(other.serial_of(author) + 1, head.serial_of(author), round(part * WHOLE))
+        for author in head.authors_beyond(other)
+    }
+
+
+def _pruned(head: Head) -> Head:
+    if len(head.marks) <= MOST_MARKS:
+        return head
+    numbers = sorted(mark.number for mark in head.marks.values())
+    forgotten = numbers[len(numbers) // 2] - 1
+    marks = {author: mark for author, mark in head.marks.items() if mark.number > forgotten}
+    return head._replace(marks=marks, forgotten=forgotten)

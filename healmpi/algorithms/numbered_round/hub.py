@@ -1,0 +1,256 @@
+"""The hub of one fragment: it gathers changes, makes the next head, and sends all members the move.
+
+A new hub first hears every member's head, and fetches one that is ahead of its own. That only
+avoids forks. Whenever a member turns out to have changes that the hub lacks, it fetches and merges.
+
+Every member has a Hub for each fragment, since a client may learn of a view before its hub does.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from healmpi.algorithms.numbered_round.fragment import Fragment
+from healmpi.algorithms.numbered_round.heads import Head
+from healmpi.algorithms.numbered_round.messages import (
+    Call,
+    Change,
+    Fetch,
+    Move,
+    Poll,
+    Position,
+    Receipt,
+    Send,
+)
+from healmpi.algorithms.numbered_round.views import HEARTBEAT_TICKS, SUSPICION_TICKS, View
+from healmpi.node import NEVER
+
+UNCONFIRMED_MOVES = 3
+"""At most so many moves are under way to a member, so no queue grows before a slow link."""
+
+
+class _Held(NamedTuple):
+    change: Change
+    arrived_at: int
+
+
+class _Report(NamedTuple):
+    """The numbers of a member's view and head at its last poll."""
+
+    view: int
+    number: int
+
+
+@dataclass(slots=True)
+class _Follower:
+    """The id and number of the last head that a member was sent, and the number that it has."""
+
+    id: int
+    number: int
+    confirmed: int
+
+
+class Hub:
+    """Times are ticks. calls: the first change of a round calls the other trainers.
+
+    - is_serving, is_settled: the view names this hub; and it has heard the members since
+    - copied: the highest number of its heads that another member is known to have
+    - wake: when `next_move` must be called
+    """
+
+    def __init__(self, own_id: int, fragment: Fragment, send: Send, calls: bool):
+        self._id = own_id
+        self._fragment = fragment
+        self._send = send
+        self._calls = calls
+        self._view = View()
+        self.is_serving = False
+        self.is_settled = False
+        self.copied = 0
+        self.wake = NEVER
+        self._first_view = 0
+        self._settles_at = NEVER
+        self._source: int | None = None  # the member whose head is being fetched
+        self._leaving: set[int] = set()
+        self._finished: set[int] = set()
+        # By member:
+        self._held: dict[int, _Held] = {}
+        self._waits: dict[int, int] = {}  # of the changes in the last move
+        self._reports: dict[int, _Report] = {}
+        self._followers: dict[int, _Follower] = {}
+
+    def take_view(self, view: View, gone: set[int], now: int) -> None:
+        """gone: the members of the last view that have left or restarted."""
+        is_serving = view.hub_of(self._fragment.index) == self._id
+        if is_serving != self.is_serving:
+            self.is_serving = is_serving
+            self.is_settled = False
+            self._first_view = view.number
+            self._settles_at = now + SUSPICION_TICKS
+            self._source = None
+            if not is_serving:
+                self._followers = {}
+                self._held = {}
+        self._view = view
+        self._leaving = {other.id for other in view.members if other.is_leaving and other.weight}
+        self._finished -= gone
+        if self._source in gone:
+            self._source = None
+        for member in gone:
+            self._reports.pop(member, None)
+            self._followers.pop(member, None)
+            self._held.pop(member, None)
+        self.wake = now
+
+    # A round.
+
+    def on_change(self, sender: int, change: Change, now: int) -> None:
+        self.on_position(sender, change.position)
+        if change.serial <= self._fragment.head.serial_of(change.entry.author):
+            return
+        awaited = self._view.awaited
+        if self._calls and sender in awaited and self._held.keys().isdisjoint(awaited):
+            call = Call(self._fragment.index, self._fragment.head.number)
+            for member in self._view.members:
+                if member.weight and member.id != sender and member.id not in self._held:
+                    self._send(member.id, call)
+        self._held[sender] = _Held(change, now)
+        self.wake = now
+
+    def next_move(self, now: int) -> Move | None:
+        """The move that is due, if any. The owner applies it, and calls `follow_head`."""
+        self.wake = NEVER
+        if not (self.is_serving and self._settle(now)):
+            return None
+        head = self._fragment.head
+        ready = {
+            member: held
+            for member, held in sorted(self._held.items())
+            if held.change.serial == head.serial_of(held.change.entry.author) + 1
+        }
+        if not ready:
+            return None
+        if now < (due_at := self._due_at(ready)):
+            self.wake = due_at
+            return None
+        self._waits = {member: now - held.arrived_at for member, held in ready.items()}
+        self._finished.update(member for member, held in ready.items() if held.change.is_last)
+        changes = [held.change for held in ready.values()]
+        return self._fragment.move_for(changes, self._view.total_weight)
+
+    def _due_at(self, ready: dict[int, _Held]) -> int:
+        awaited = {*self._view.awaited} - self._finished
+        leaving = self._leaving - self._finished
+        groups = [group for group in (awaited, leaving) if group]
+        if not groups or any(ready.keys() >= group for group in groups):
+            return 0
+        gathering = self._view.pace.gathering
+        deadlines = []
+        for member, held in ready.items():
+            if member in awaited:
+                wait = gathering
+            elif member in self._leaving:
+                wait = min(gathering, HEARTBEAT_TICKS)
+            else:  # it goes with the next round of the others
+                wait = gathering + SUSPICION_TICKS
+            deadlines.append(held.arrived_at + wait)
+        return min(deadlines)
+
+    def follow_head(self, now: int) -> None:
+        """Send on the fragment's new head."""
+        head = self._fragment.head
+        self._held = {
+            member: held
+            for member, held in self._held.items()
+            if held.change.serial > head.serial_of(held.change.entry.author)
+        }
+        if self.is_serving:
+            self.wake = now
+            for member in [*self._followers]:
+                self._feed(member)
+        self._waits = {}
+
+    def on_position(self, sender: int, position: Position) -> None:
+        if sender == self._id:
+            return
+        is_known = self._fragment.moves_after(position.id) is not None
+        if is_known and sender not in self._followers:
+            self._followers[sender] = _Follower(position.id, position.number, position.number)
+        if follower := self._followers.get(sender):
+            follower.confirmed = max(follower.confirmed, min(position.number, follower.number))
+            if is_known or position.number < follower.number:
+                self.copied = max(self.copied, position.number)
+            if self.is_serving:
+                self._feed(sender)
+
+    def _feed(self, member: int) -> None:
+        follower = self._followers[member]
+        moves = self._fragment.moves_after(follower.id)
+        if moves is None:  # it will pull
+            del self._followers[member]
+            return
+        room = max(0, follower.confirmed + UNCONFIRMED_MOVES - follower.number)
+        for move in moves[:room]:
+            self._send(member, move._replace(held=self._waits.get(member, 0)))
+            follower.id = move.id
+            follower.number += 1
+
+    # Recovery.
+
+    def _settle(self, now: int) -> bool:
+        if self.is_settled or self._source is not None:
+            return self.is_settled
+        others = (member.id for member in self._view.members if member.id != self._id)
+        self.is_settled = now >= self._settles_at or all(map(self._is_level, others))
+        if not self.is_settled:
+            self.wake = self._settles_at
+        return self.is_settled
+
+    def _is_level(self, member: int) -> bool:
+        """Whether a member follows this hub, and is not ahead of it."""
+        report = self._reports.get(member)
+        if report is None or report.view < self._first_view:
+            return False
+        return report.number <= self._fragment.head.number
+
+    def on_poll(self, sender: int, poll: Poll, position: Position, now: int) -> Receipt:
+        self._reports[sender] = _Report(poll.view, position.number)
+        self.on_position(sender, position)
+        if self._fragment.moves_after(position.id) is not None:
+            self.end_fetch(sender, now)
+        if not self.is_settled:
+            self.wake = now
+        head = self._fragment.head
+        serial = head.serial_of(poll.author)
+        if (held := self._held.get(sender)) and held.change.entry.author == poll.author:
+            serial = held.change.serial
+        return Receipt(position.fragment, head.id, serial)
+
+    def on_pull(self, sender: int, theirs: Head, now: int) -> None:
+        """A pull that gets no answer is repeated after the next poll."""
+        fragment = self._fragment
+        head = fragment.head
+        if not self.is_serving:
+            return
+        if not head.contains(theirs):
+            if self._source in (None, sender) and sender in self._view.authors:
+                self._source = sender
+                self._send(sender, Fetch(fragment.index, head.id))
+            return
+        self.end_fetch(sender, now)
+        if report := self._reports.get(sender):
+            self._reports[sender] = report._replace(number=0)
+        if fragment.moves_after(theirs.id) is not None:
+            self._followers[sender] = _Follower(theirs.id, theirs.number, theirs.number)
+            self._feed(sender)
+        else:
+            # No move follows before the state has arrived.
+            confirmed = head.number - UNCONFIRMED_MOVES
+            self._followers[sender] = _Follower(head.id, head.number, confirmed)
+            self._send(sender, fragment.state)
+
+    def end_fetch(self, sender: int, now: int) -> None:
+        if self._source == sender:
+            self._source = None
+            self.wake = now

@@ -1,0 +1,118 @@
+"""A *view* says who is in a team, who averages which fragment, and at which pace. Times are ticks."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+from healmpi.transport.clock import TICKS_IN_S
+
+HEARTBEAT_TICKS = TICKS_IN_S // 2
+"""Time between a member's heartbeats to its leader, and between its polls of a hub."""
+
+SUSPICION_TICKS = 3 * TICKS_IN_S
+"""How long a member is waited for without a sign that it takes part."""
+
+Codec = Literal["none", "bf16", "int8", "int4", "int2", "int1"]
+Limit = Literal["", "link", "processor", "options"]
+
+
+class Speed(NamedTuple):
+    """What a member has measured; 0: unknown.
+
+    - step_time: of its training loop
+    - round_trip: of a small message on an idle link
+    - lag: the round trip behind its queued fragments, to the nearest hub
+    - rate: the bytes of changes that go to the hubs and return in a second
+    - period: the time between two rounds that its processor can afford
+    """
+
+    step_time: int = 0
+    round_trip: int = 0
+    lag: int = 0
+    rate: int = 0
+    period: int = 0
+
+
+class Profile(NamedTuple):
+    """What a member says of itself.
+
+    - author: tells this life of the member from others with its id (heads.py)
+    - joined: grows with the time at which it has joined
+    - dials_out: it accepts no connections, so it is neither hub nor leader of others
+    - is_dedicated, is_elected: the user, or Elevator, wants it to be a hub
+    - is_current: it has had the team's head of each fragment
+    - weight: its share is its part of all weights; 0: it does not train
+    - is_stepping: its loop has not paused
+    - waits: that loop waits for each average
+    - is_leaving: its changes are urgent
+    """
+
+    id: int
+    author: int
+    joined: int = 0
+    dials_out: bool = False
+    is_dedicated: bool = False
+    is_elected: bool = False
+    is_current: bool = False
+    weight: int = 0
+    is_stepping: bool = False
+    waits: bool = False
+    is_leaving: bool = False
+    speed: Speed = Speed()
+
+    @property
+    def rank(self) -> tuple[bool, int, int]:
+        """The member with the lowest rank leads."""
+        return self.dials_out, self.joined, self.id
+
+    @property
+    def role(self) -> tuple[object, ...]:
+        """All but the speed. A change in it needs a new view."""
+        return self[:-1]
+
+
+class Pace(NamedTuple):
+    """How much a team averages.
+
+    - window: how many fragments a member may have under way
+    - pause: from a fragment's average until it is due again
+    - gathering: how long a hub waits for the other changes after the first one
+    - limit: what keeps the team from averaging all fragments at each step
+    """
+
+    codec: Codec = "none"
+    window: int = 1
+    pause: int = 0
+    gathering: int = 0
+    limit: Limit = ""
+
+
+class View(NamedTuple):
+    """A newcomer's view has the number 0, and is empty.
+
+    - members: by rank, so the first one has made the view
+    - hubs: they take the fragments in turn
+    - awaited: the trainers for which hubs wait. Slower ones join a later round
+    """
+
+    number: int = 0
+    members: tuple[Profile, ...] = ()
+    hubs: tuple[int, ...] = ()
+    awaited: tuple[int, ...] = ()
+    pace: Pace = Pace()
+
+    @property
+    def leader(self) -> int | None:
+        return self.members[0].id if self.members else None
+
+    @property
+    def total_weight(self) -> int:
+        return sum(member.weight for member in self.members)
+
+    @property
+    def authors(self) -> dict[int, int]:
+        """Those of the members, by id."""
+        return {member.id: member.author for member in self.members}
+
+    def hub_of(self, fragment: int) -> int | None:
+        return self.hubs[fragment % len(self.hubs)] if self.hubs else None

@@ -1,0 +1,63 @@
+"""Gathers the round's messages for one member into batches, which share an envelope."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from healmpi.algorithms.numbered_round.messages import (
+    Change,
+    Control,
+    Heartbeat,
+    Message,
+    Move,
+    Pull,
+    State,
+)
+from healmpi.algorithms.numbered_round.views import View
+
+BATCH_BYTES = 2**18
+"""A batch ends once it has about so many bytes, so that its receiver can begin to work."""
+
+ENTRY_BYTES = 64
+"""About the most that an entry or a mark takes."""
+
+
+def batches_of(outgoing: Iterable[tuple[int, Message]]) -> Iterator[tuple[int, list[Message]]]:
+    """Yield receivers with their batches. Each has the messages of one lane, in their order."""
+    lanes: dict[tuple[int, bool], list[Message]] = {}
+    for receiver, message in outgoing:
+        lanes.setdefault((receiver, isinstance(message, Control)), []).append(message)
+    for (receiver, _), messages in lanes.items():
+        batch: list[Message] = []
+        size = 0
+        for message in messages:
+            if size >= BATCH_BYTES:
+                yield receiver, batch
+                batch = []
+                size = 0
+            batch.append(message)
+            size += _size_of(message)
+        yield receiver, batch
+
+
+def members_in(batch: Iterable[Message]) -> Iterator[int]:
+    """The ids whose addresses the receiver of a batch may need."""
+    for message in batch:
+        if isinstance(message, Heartbeat):
+            yield message.leader
+        elif isinstance(message, View):
+            yield from message.hubs
+            yield from message.authors
+
+
+def _size_of(message: Message) -> int:
+    match message:
+        case Change():
+            return len(message.payload)
+        case Move():
+            return len(message.payload) + ENTRY_BYTES * len(message.entries)
+        case Pull():
+            return ENTRY_BYTES * len(message.head.marks)
+        case State():  # its values are used in place, and would keep the whole batch in memory
+            return BATCH_BYTES
+    return ENTRY_BYTES
