@@ -7,7 +7,7 @@ from dataclasses import fields
 from typing import Any, NamedTuple
 
 from healmpi.algorithms.allreduce.rule import AllReduce
-from healmpi.algorithms.codecs.codec import BF16, INT8, TOPK
+from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast.rule import HealFast
@@ -57,6 +57,20 @@ PUBLISHED_ROUND_OPTIONS = (
 )
 """Options of HEAL's rule that the exact round cannot follow."""
 
+EXACT_ROUND_OPTIONS = (
+    "codec",
+    "weighting",
+    "outer",
+    "outer_rate",
+    "outer_momentum",
+    "average",
+    "average_options",
+)
+"""The options of a rule that the exact round reads. It reads all of its topology."""
+
+WAITING_OPTIONS = "rule.longest_wait", "rule.trains_on"
+"""Options by which the nodes of a run wait for their averages. A Peer has `wait` for that."""
+
 
 def is_exact(config: ProtocolConfig, table: Mapping[str, Any]) -> bool:
     """Whether peers run the exact round, in which each step counts once.
@@ -78,6 +92,21 @@ def inexact_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[st
     return [f"rule.{name}" for name in names]
 
 
+def unread_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[str]:
+    """The user's options that the rule accepts, but that a peer's exact round does not read."""
+    if not is_exact(config, table):
+        return []
+    followed = {*EXACT_ROUND_OPTIONS, *PLUGIN_OPTIONS, *FIXED_OPTIONS}
+    return [f"rule.{name}" for name in table.get("rule", {}) if name not in followed]
+
+
+def note_on_unread(option: str) -> str:
+    note = f"{option} has no effect: the exact round of a Peer does not read it"
+    if option in WAITING_OPTIONS:
+        return f"{note}. For steps that wait for their average, pass wait=True"
+    return note
+
+
 def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Raise UsageError if a peer cannot follow a configuration. table: what the user has set."""
     chosen = config.chosen
@@ -88,8 +117,9 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     averages_exactly = is_exact(config, table)
     if averages_exactly:
         own.add("rule.codec")
-        if config.rule.codec == TOPK:
-            raise config.rule.refusal("codec", f"expected {BF16!r} or {INT8!r} in a Peer")
+        if table.get("rule", {}).get("codec") == TOPK:
+            why = "expected 'auto', 'none', 'bf16', 'int8', 'int4', 'int2' or 'int1' in a Peer"
+            raise UsageError("rule.codec", TOPK, why)
     for title in table.keys() & {*COMMON_OPTIONS, *TOPOLOGIES}:
         for name, value in table[title].items():
             _check_option(title, name, value, own, averages_exactly)
@@ -120,9 +150,17 @@ def _check_option(title: str, name: str, value: Any, own: set[str], averages_exa
         why = "expected it in a Peer only with an algorithm that averages exactly, with hubs"
         raise UsageError(option, value, why)
     if option not in own and name not in COMMON_OPTIONS.get(title, ()):
-        free = sorted(taken for taken in own if taken.split(".")[1] not in FIXED_OPTIONS)
+        free = sorted(taken for taken in own if _is_free(taken, averages_exactly))
         why = f"it has no effect in a Peer with this algorithm, which takes {', '.join(free)}"
         raise UsageError(option, value, f"{why} and rule.average")
+
+
+def _is_free(option: str, averages_exactly: bool) -> bool:
+    """Whether a user can change anything with this option of the chosen topology or rule."""
+    title, name = option.split(".")
+    if averages_exactly and title == "rule":
+        return name in EXACT_ROUND_OPTIONS or name in PUBLISHED_ROUND_OPTIONS
+    return name not in FIXED_OPTIONS
 
 
 def _names(section: str, settings: Any) -> set[str]:

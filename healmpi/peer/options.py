@@ -254,6 +254,9 @@ def _warn_of_unused(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Warn of the user's options that have no effect with this algorithm, as a run does."""
     given = {f"{title}.{name}" for title in table if title in SECTIONS for name in table[title]}
     given.discard("rule.newcomers_ask")  # Peers join without a plan of churn.
+    for option in algorithms.unread_options(config, table):
+        LOG.warning("%s", algorithms.note_on_unread(option))
+        given.discard(option)
     unmet = {
         option: need for option, need in PROTOCOL_NEEDS.unmet(config).items() if option in given
     }

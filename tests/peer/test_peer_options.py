@@ -57,6 +57,37 @@ def test_an_option_of_the_published_round_selects_it_with_a_warning(name, value,
         options.require_exact(published, "here")
 
 
+@pytest.mark.parametrize(
+    ("algorithm", "name", "value"),
+    [
+        ("heal-fast", "longest_wait", 1000.0),
+        ("allreduce", "longest_wait", 1000.0),
+        ("heal-fast", "probe_share", 0.1),
+        ("heal-fast", "exact_copies", True),
+        ("heal-fast", "keeps_slices", True),
+        ("heal+", "trains_on", False),
+        ("heal+", "keeps_answers", True),
+        ("heal+", "newcomers_ask", False),
+    ],
+)
+def test_an_option_that_the_exact_round_does_not_read_gets_one_warning(
+    algorithm, name, value, caplog
+):
+    plan(run={"algorithm": algorithm}, rule={name: value})
+    (warning,) = caplog.messages
+    assert warning.startswith(f"rule.{name} has no effect: the exact round")
+    assert ("wait=True" in warning) == (name in ("longest_wait", "trains_on"))
+
+
+def test_options_that_a_round_follows_are_not_called_useless(caplog):
+    plan(rule={"codec": "int8", "weighting": "samples", "average": "median"})
+    plan(rule={"outer": "nesterov", "outer_rate": 0.3, "outer_momentum": 0.6})
+    plan(topology={"view_size": 8, "most_hubs": 2, "hub_share": 0.5, "by_capacity": False})
+    plan(**HEAL, rule={"hubs_train": True}, elevator={"hub_count": 2})
+    plan(**HEAL, rule={"fanout": 2, "trains_on": True})
+    assert "no effect" not in caplog.text
+
+
 def test_an_option_that_needs_another_gets_a_warning(caplog):
     plan(rule={"outer_momentum": 0.5})
     assert "outer_momentum" in caplog.text
@@ -69,6 +100,8 @@ def test_an_option_that_needs_another_gets_a_warning(caplog):
         ({"clock": {"period_s": 0}}, "period_s"),
         ({"learner": {"batch_size": 8}}, "your own loop has the data"),
         ({"rule": {"codec": "topk"}}, "codec"),
+        (HEAL | {"rule": {"codec": "topk"}}, "codec.*'auto', .*'int2' or 'int1' in a Peer"),
+        ({"rule": {"merge": "age"}}, "which takes rule.codec, rule.outer, "),
         (HEAL | {"rule": {"hubs_train": False}}, "expected true in a Peer"),
         (HEAL | {"rule": {"fanout": 2, "weighting": "samples"}}, "averages exactly"),
         ({"privacy": {"unit": "node", "epsilon": 1.0}}, "needs privacy.trainings"),
