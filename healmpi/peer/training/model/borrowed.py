@@ -115,6 +115,7 @@ class BorrowedModel:
         self._copies = WeightCopies(trained)
         self._warmup: Warmup | None = None
         self._frozen = [*frozen]
+        self._has_checked_frozen = False  # since the last step
         self._carried = CarriedTensors(self.roles.counters, frozen)
         self.most_carried = self._carried.most_bytes
         self._known = {*distinct(names.tensors, but=set()), *self.places}
@@ -136,9 +137,14 @@ class BorrowedModel:
     def _refusal(self, why: str) -> UsageError:
         return UsageError("model", type(self.module).__name__, why)
 
-    def names(self) -> PlainNames:
-        """The present layers and tensors. Moving a module to a device replaces its buffers."""
-        if not self._names.is_current():
+    def names(self, needed: Sequence[str] | None = None) -> PlainNames:
+        """The present layers and tensors. Moving a module to a device replaces its buffers.
+
+        - needed: only the tensors with these names must be up to date
+        """
+        names = self._names
+        is_current = names.is_current() if needed is None else names.is_current_for(needed)
+        if not is_current:
             self._names = PlainNames(self.module)
         return self._names
 
@@ -152,13 +158,15 @@ class BorrowedModel:
             raise self._refusal(f"{name} has been removed or resized since the Peer was made")
         return tensor
 
-    def _parts(self, names: PlainNames, start: int, stop: int) -> list[_Part]:
-        """The part of each tensor that lies in this span."""
+    def _parts(self, start: int, stop: int, names: PlainNames | None = None) -> list[_Part]:
+        """The part of each tensor that lies in this span. names: those of a copy of the module."""
         assert 0 <= start <= stop <= self.size, (start, stop, self.size)
         first = bisect.bisect_right(self._stops, start)
         last = bisect.bisect_left(self._stops, stop)
+        needed = self._order[first : last + 1]
+        names = names or self.names(needed)
         parts = []
-        for name in self._order[first : last + 1]:
+        for name in needed:
             begin, end, _ = self.places[name]
             own_start = max(start, begin) - begin
             own_stop = min(stop, end) - begin
@@ -199,14 +207,19 @@ class BorrowedModel:
         Reading the end of the vector also captures the dynamic state, for `carried`.
         """
         start, stop = span or (0, self.size)
-        names = self.names()
+        if span is None or not self._has_checked_frozen:
+            self._check_frozen()
+        if stop == self.size:
+            self.dynamic_state.capture(self.names(self.dynamic_state.shared))
+        return self._values(self._parts(start, stop), stop - start)
+
+    def _check_frozen(self) -> None:
+        parameters = self.names(self._frozen).parameters
         for name in self._frozen:
-            if name in names.parameters and names.parameters[name].requires_grad:
+            if name in parameters and parameters[name].requires_grad:
                 why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
                 raise self._refusal(f"{name} {why}")
-        if stop == self.size:
-            self.dynamic_state.capture(names)
-        return self._values(self._parts(names, start, stop), stop - start)
+        self._has_checked_frozen = True
 
     def _values(self, parts: list[_Part], size: int) -> np.ndarray:
         span = np.empty(size, np.float32)
@@ -223,7 +236,7 @@ class BorrowedModel:
 
         - exactly: buffers take changes within BUFFER_RTOL too, as they do in the first call
         """
-        parts = self._parts(self.names(), start, start + len(vector))
+        parts = self._parts(start, start + len(vector))
         is_as_given = all(part.tensor.dtype == torch.float32 for part in parts)
         ignores_rounding = self._has_loaded and not exactly
         self._has_loaded = True
@@ -242,7 +255,7 @@ class BorrowedModel:
         return vector if is_as_given else self._values(parts, len(vector))
 
     def _all_placed(self) -> dict[str, torch.Tensor]:
-        names = self.names()
+        names = self.names(self._order)
         return {name: self._placed(names, name) for name in self.places}
 
     def ease_in(self) -> None:
@@ -259,6 +272,7 @@ class BorrowedModel:
 
         Call this after each step, before `read` and `load`.
         """
+        self._has_checked_frozen = False
         self._copies.after_step(self._all_placed)
         if self._warmup is not None:
             self._warmup.after_step()
@@ -312,7 +326,7 @@ class BorrowedModel:
             handle.remove()
         for layer in twin.modules():
             vars(layer).pop("ft_compute_sample_grad", None)
-        for part in self._parts(PlainNames(twin), 0, self.size):
+        for part in self._parts(0, self.size, PlainNames(twin)):
             for block, values in part.blocks_in(vector):
                 self._staging.store(values, block.of(part.tensor))
         return twin

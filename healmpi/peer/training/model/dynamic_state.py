@@ -39,7 +39,7 @@ class DynamicState:
     """
 
     def __init__(self, names: PlainNames, shared: Collection[str], roles: BufferRoles):
-        self._shared = [*shared]
+        self.shared = [*shared]
         self._adopted = roles.adopted
         self._shapes = {
             name: buffer.shape
@@ -72,7 +72,7 @@ class DynamicState:
             size_bytes = records.HEAD.size + len(name.encode()) + len(record.data)
             if size_bytes > room:
                 self._warn([name], f"such state may have only {records.MOST_BYTES:,} bytes in all")
-                self._shared.remove(name)
+                self.shared.remove(name)
                 continue
             room -= size_bytes
             captured[name] = record
@@ -80,7 +80,7 @@ class DynamicState:
 
     def _present(self, names: PlainNames) -> dict[str, Any]:
         present = {}
-        for name in self._shared:
+        for name in self.shared:
             if (layer := names.extra_states.get(name)) is not None:
                 if _takes_extra_state(layer):
                     present[name] = layer.get_extra_state()
@@ -106,7 +106,7 @@ class DynamicState:
     def decode(self, given: Mapping[str, Record], names: PlainNames) -> dict[str, Any]:
         """The values in the records that this model has a place for. Raises ValueError."""
         decoded = {}
-        for name in self._shared:
+        for name in self.shared:
             if name in given and given[name].kind != DIGEST:
                 value = serialization.decode(given[name].data, name)
                 if name in names.buffers and not isinstance(value, torch.Tensor):

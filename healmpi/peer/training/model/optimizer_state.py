@@ -74,7 +74,7 @@ def states_of(optimizer: Optimizer) -> dict[torch.Tensor, dict[Any, Any]]:
     if not isinstance(states, dict):
         return {}
     return {
-        part_of(parameter): state
+        parameter: state
         for parameter, state in [*states.items()]
         if isinstance(parameter, torch.Tensor) and isinstance(state, dict)
     }
@@ -99,7 +99,8 @@ def _is_near(
     count = 0
     squared_distance = 0.0
     squared_norm = 0.0
-    for parameter, state in states.items():
+    for whole, state in states.items():
+        parameter = part_of(whole)
         kept = part_of(state.get(key))
         if _is_like(kept, parameter):
             present = parameter.detach().float()

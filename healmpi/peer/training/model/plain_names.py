@@ -7,7 +7,7 @@ into the names of what they wrap. A plain name has none of these words.
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -29,6 +29,10 @@ MOST_NAMED = 8
 """Largest number of names in a warning."""
 
 
+Path = tuple[str, ...]
+"""The keys that lead from a module to one of its layers."""
+
+
 class PlainNames:
     """The layers and tensors that a module has now. A tied tensor is there under each name.
 
@@ -45,25 +49,28 @@ class PlainNames:
         self.tensors: dict[str, torch.Tensor] = {}
         self.extra_states: dict[str, nn.Module] = {}
         self._full_names: dict[str, str] = {}
-        walked = [*_walk(module, plain="", full="", parents=())]
+        self._paths: dict[str, tuple[Path, str]] = {}  # of each tensor's layer, and its key there
+        walked = [*_walk(module, plain="", path=(), parents=())]
         self._all_layers = [layer for layer, _, _ in walked]
         self._members = self._present_members()
-        for layer, plain, full in walked:
+        for layer, plain, path in walked:
             self.layers[plain.removesuffix(".")] = layer
-            self._add(self.parameters, layer._parameters, plain, full)
-            self._add(self.buffers, layer._buffers, plain, full)
+            self._add(self.parameters, layer._parameters, plain, path)
+            self._add(self.buffers, layer._buffers, plain, path)
             if type(layer).get_extra_state is not nn.Module.get_extra_state:
                 self.extra_states[plain + EXTRA_STATE] = layer
-                self._full_names[plain + EXTRA_STATE] = full + EXTRA_STATE
+                self._full_names[plain + EXTRA_STATE] = ".".join((*path, EXTRA_STATE))
         self.tensors = self.buffers | self.parameters
 
-    def _add(self, tensors: dict[str, torch.Tensor], own: Any, plain: str, full: str) -> None:
+    def _add(self, tensors: dict[str, torch.Tensor], own: Any, plain: str, path: Path) -> None:
         for key, tensor in [*own.items()]:
             if tensor is not None:
                 is_taken = plain + key in self._full_names  # by the wrapper's own tensor
-                name = full + key if is_taken else plain + key
+                full_name = ".".join((*path, key))
+                name = full_name if is_taken else plain + key
                 tensors[name] = tensor
-                self._full_names[name] = full + key
+                self._full_names[name] = full_name
+                self._paths[name] = path, key
 
     def _present_members(self) -> list[object]:
         return [
@@ -77,6 +84,23 @@ class PlainNames:
         """Whether no layer or tensor has been added, removed or replaced since."""
         members = self._present_members()
         return len(members) == len(self._members) and all(map(operator.is_, members, self._members))
+
+    def is_current_for(self, names: Iterable[str]) -> bool:
+        """Whether the module still has these tensors. It looks at no others, which is cheaper."""
+        try:
+            for name in names:
+                if name not in self._paths:  # an extra state, or a tensor that was missing
+                    return self.is_current()
+                path, key = self._paths[name]
+                layer: Any = self._module
+                for child in path:
+                    layer = layer._modules[child]
+                table = layer._parameters if name in self.parameters else layer._buffers
+                if table[key] is not self.tensors[name]:
+                    return False
+        except (KeyError, AttributeError):  # a tensor or layer has been removed, or set to None
+            return False
+        return True
 
     def saved_buffers(self) -> dict[str, torch.Tensor]:
         """The buffers that `state_dict` has."""
@@ -128,10 +152,10 @@ def distinct(tensors: dict[str, torch.Tensor], but: set[int]) -> dict[str, torch
 
 
 def _walk(
-    layer: nn.Module, plain: str, full: str, parents: tuple[nn.Module, ...]
-) -> Iterator[tuple[nn.Module, str, str]]:
-    """Each layer with the plain and the full prefix of the names in it."""
-    yield layer, plain, full
+    layer: nn.Module, plain: str, path: Path, parents: tuple[nn.Module, ...]
+) -> Iterator[tuple[nn.Module, str, Path]]:
+    """Each layer with the prefix of the plain names in it, and its path."""
+    yield layer, plain, path
     parents = (*parents, layer)
     for key, child in [*layer._modules.items()]:
         if child is None or any(child is parent for parent in parents):
@@ -139,7 +163,7 @@ def _walk(
         is_wrapped = key in WRAPPER_ATTRIBUTES or (
             key == "module" and isinstance(layer, PARALLEL_WRAPPERS)
         )
-        yield from _walk(child, plain if is_wrapped else f"{plain}{key}.", f"{full}{key}.", parents)
+        yield from _walk(child, plain if is_wrapped else f"{plain}{key}.", (*path, key), parents)
 
 
 def _without_wrappers(pattern: str) -> str:

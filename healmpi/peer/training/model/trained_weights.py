@@ -68,7 +68,7 @@ class TrainedWeights:
         return distance <= STEP_LENGTH_FACTOR * longest or not math.isfinite(distance)
 
     def _sample(self) -> Sample:
-        parameters = self._model.names().parameters
+        parameters = self._model.names(self._names).parameters
         with torch.no_grad():
             columns = [self._column(parameters[name]) for name in self._names if name in parameters]
             by_device = itertools.groupby(columns, key=lambda column: column.device)

@@ -182,6 +182,8 @@ class WeightCopies:
         # The optimizers that have made their first step, in any thread, with the thread's id.
         self._arrivals = deque[tuple[weakref.ref[Optimizer], StateWeights, int]]()
         self._optimizers = weakref.WeakKeyDictionary[Optimizer, StateWeights]()
+        self._are_states_judged = False  # since the last step
+        self._has_state_weights = False
         self._has_started = False
         self._steps = 0
         self._is_in_first_load = False  # it may have many spans, and ends with the next step
@@ -206,7 +208,8 @@ class WeightCopies:
             self._has_started = True
             self._is_in_first_load = is_exact or self._steps == 0
             STEP_HOOK.add(self)
-        self._judge_states()
+        if not self._are_states_judged:
+            self._judge_states()
 
     @contextlib.contextmanager
     def loading(self, name: str, tensor: torch.Tensor, block: Block) -> Iterator[None]:
@@ -214,7 +217,7 @@ class WeightCopies:
         weight = self._by_name.get(name)
         if weight is not None:
             weight.follow(tensor)
-        if weight is None or (weight.is_plain and not self._has_state_weights()):
+        if weight is None or (weight.is_plain and not self._has_state_weights):
             yield
             return
         loaded = block.of(tensor)
@@ -223,9 +226,6 @@ class WeightCopies:
         change = earlier.neg_().add_(loaded)
         if change.any():
             self._pass_on(weight, block, change)
-
-    def _has_state_weights(self) -> bool:
-        return any(state.keys for state in self._optimizers.values())
 
     def _pass_on(self, weight: _Weight, block: Block, change: torch.Tensor) -> None:
         if weight.is_plain or weight.master is not None:
@@ -251,6 +251,7 @@ class WeightCopies:
 
     def before_step(self, optimizer: Optimizer) -> None:
         """Note an optimizer's first step. Any thread may call this, for any model's optimizer."""
+        self._are_states_judged = False
         self.detector.before_step(optimizer)
         if optimizer in self._seen:
             return
@@ -295,6 +296,8 @@ class WeightCopies:
     def _judge_states(self) -> None:
         for optimizer, state in self._optimizers.items():
             state.judge(optimizer, {})
+        self._has_state_weights = any(state.keys for state in self._optimizers.values())
+        self._are_states_judged = True
 
     def _optimized(self) -> list[torch.Tensor]:
         return [tensor for optimizer in self._optimizers for tensor in _parameters_of(optimizer)]
@@ -303,6 +306,7 @@ class WeightCopies:
 
     def after_step(self, tensors: Callable[[], Tensors]) -> None:
         """Repair what the step has undone. tensors: returns the model's present ones."""
+        self._are_states_judged = False
         self._repair_step(tensors)
         self.detector.after_step()
         if self.detector.is_proven:
