@@ -225,6 +225,10 @@ class SiteModel:
             stored = self._parallel.load(vector, (start, stop), exactly)
         return self.read((start, stop)) if stored is None else stored
 
+    def rebase(self, base: np.ndarray, offer: np.ndarray, start: int) -> bool:
+        """Always declines: the other ranks would need two vectors, and `load` sends only one."""
+        return False
+
     def load_carried(self, data: bytes) -> None:
         with self._commands.command(Command(Kind.LOAD_CARRIED)):
             _load_carried(self._parallel, self._commands.ranks.broadcast_bytes(data))

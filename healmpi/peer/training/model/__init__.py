@@ -6,6 +6,7 @@ the rest of the `state_dict` that newcomers and checkpoints get, but that is nev
 the vector         borrowed.py             reads and loads it in place
                    plain_names.py          tensor names without the prefixes of wrappers
                    buffer_roles.py         which buffers are averaged
+                   array_views.py          the fast path for float32 on the CPU
                    blocks.py, staging.py   copies of bounded size, through pinned memory
                    local_shards.py         the local shard of a DTensor
                    trained_weights.py      notices swapped-in weights, such as a moving average

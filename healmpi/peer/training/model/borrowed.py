@@ -14,20 +14,25 @@ from __future__ import annotations
 import bisect
 import copy
 import logging
+import math
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 from torch import distributed, nn
+from torch.autograd.graph import increment_version
 from torch.overrides import TorchFunctionMode
 
+from healmpi.algorithms.codecs.changes import rebased
 from healmpi.peer.protocol import records
+from healmpi.peer.training.model.array_views import ArrayViews
 from healmpi.peer.training.model.blocks import Block, blocks
 from healmpi.peer.training.model.buffer_roles import roles_of
 from healmpi.peer.training.model.carried_state import CarriedTensors
 from healmpi.peer.training.model.dynamic_state import DynamicState
+from healmpi.peer.training.model.master_weights import is_ordinary
 from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
 from healmpi.peer.training.model.staging import Staging
 from healmpi.peer.training.model.warmup import Warmup
@@ -46,22 +51,34 @@ NEW_TENSORS_POLL_S = 0.5
 """Time between two checks for tensors that the loop has added to the model."""
 
 
-class _Part(NamedTuple):
-    """The values from `start` to `stop` of a tensor.
+class _Cut(NamedTuple):
+    """The values that a tensor and a span have in common."""
 
-    Its value 0 would be at `offset` in the span.
-    """
+    in_tensor: slice
+    in_span: slice
+
+
+class _Part(NamedTuple):
+    """A cut of a present tensor. array: a view of those values, if array_views.py has one."""
 
     name: str
     tensor: torch.Tensor
-    start: int
-    stop: int
-    offset: int
+    in_tensor: slice
+    in_span: slice
+    array: np.ndarray | None
 
-    def blocks_in(self, span: np.ndarray) -> Iterator[tuple[Block, np.ndarray]]:
-        """Each block with its values in the span."""
-        for block in blocks(self.tensor.shape, self.start, self.stop):
-            yield block, span[self.offset + block.start : self.offset + block.stop]
+    def blocks_with(self, values: np.ndarray) -> Iterator[tuple[Block, np.ndarray]]:
+        """Each block with its range of an array that has this part's length."""
+        start = self.in_tensor.start
+        for block in blocks(self.tensor.shape, start, self.in_tensor.stop):
+            yield block, values[block.start - start : block.stop - start]
+
+    def flattened(self) -> _Part:
+        """The same values in fewer blocks, if the tensor has a flat view."""
+        tensor = self.tensor
+        if tensor.dim() > 1 and is_ordinary(tensor) and tensor.is_contiguous():
+            return self._replace(tensor=tensor.detach().view(-1))
+        return self
 
 
 class BorrowedModel:
@@ -111,6 +128,8 @@ class BorrowedModel:
         self._order = [*self.places]
         self._stops = [stop for _, stop, _ in self.places.values()]
         self._averaged_buffers = {*averaged}
+        self._cuts: dict[tuple[int, int], dict[str, _Cut]] = {}  # by span
+        self._views = ArrayViews()
         self._staging = Staging()
         self._copies = WeightCopies(trained)
         self._warmup: Warmup | None = None
@@ -137,7 +156,7 @@ class BorrowedModel:
     def _refusal(self, why: str) -> UsageError:
         return UsageError("model", type(self.module).__name__, why)
 
-    def names(self, needed: Sequence[str] | None = None) -> PlainNames:
+    def names(self, needed: Iterable[str] | None = None) -> PlainNames:
         """The present layers and tensors. Moving a module to a device replaces its buffers.
 
         - needed: only the tensors with these names must be up to date
@@ -158,20 +177,30 @@ class BorrowedModel:
             raise self._refusal(f"{name} has been removed or resized since the Peer was made")
         return tensor
 
-    def _parts(self, start: int, stop: int, names: PlainNames | None = None) -> list[_Part]:
-        """The part of each tensor that lies in this span. names: those of a copy of the module."""
+    def _cut(self, start: int, stop: int) -> dict[str, _Cut]:
         assert 0 <= start <= stop <= self.size, (start, stop, self.size)
         first = bisect.bisect_right(self._stops, start)
         last = bisect.bisect_left(self._stops, stop)
-        needed = self._order[first : last + 1]
-        names = names or self.names(needed)
-        parts = []
-        for name in needed:
+        cuts = {}
+        for name in self._order[first : last + 1]:
             begin, end, _ = self.places[name]
-            own_start = max(start, begin) - begin
-            own_stop = min(stop, end) - begin
+            low = max(start, begin)
+            high = min(stop, end)
+            cuts[name] = _Cut(slice(low - begin, high - begin), slice(low - start, high - start))
+        return cuts
+
+    def _parts(self, start: int, stop: int) -> list[_Part]:
+        """The part of each tensor that lies in this span."""
+        if (start, stop) not in self._cuts:
+            self._cuts[start, stop] = self._cut(start, stop)
+        cuts = self._cuts[start, stop]
+        names = self.names(cuts)
+        parts = []
+        for name, (in_tensor, in_span) in cuts.items():
             tensor = self._placed(names, name)
-            parts.append(_Part(name, tensor, own_start, own_stop, offset=begin - start))
+            whole = self._views.of(name, tensor)
+            array = None if whole is None else whole[in_tensor]
+            parts.append(_Part(name, tensor, in_tensor, in_span, array))
         return parts
 
     def description(self) -> dict[str, str]:
@@ -224,10 +253,32 @@ class BorrowedModel:
     def _values(self, parts: list[_Part], size: int) -> np.ndarray:
         span = np.empty(size, np.float32)
         for part in parts:
-            for block, values in part.blocks_in(span):
-                self._staging.fetch(block.of(part.tensor), values)
+            self._fetch(part, span[part.in_span])
         span.flags.writeable = False
         return span
+
+    def _fetch(self, part: _Part, values: np.ndarray) -> None:
+        if part.array is not None:
+            values[:] = part.array
+            return
+        flat = part.flattened()
+        for block, block_values in flat.blocks_with(values):
+            self._staging.fetch(block.of(flat.tensor), block_values)
+
+    def _store(self, values: np.ndarray, part: _Part) -> None:
+        if part.array is not None:
+            part.array[:] = values
+            increment_version(part.tensor)
+            return
+        flat = part.flattened()
+        for block, block_values in flat.blocks_with(values):
+            self._staging.store(block_values, block.of(flat.tensor))
+
+    def _store_with_copies(self, values: np.ndarray, part: _Part) -> None:
+        with self._copies.detector.loading(part.name, part.tensor):
+            for block, block_values in part.blocks_with(values):
+                with self._copies.loading(part.name, part.tensor, block):
+                    self._staging.store(block_values, block.of(part.tensor))
 
     def load(self, vector: np.ndarray, exactly: bool = False, start: int = 0) -> np.ndarray:
         """Set the values from `start` on, as many as `vector` has.
@@ -242,17 +293,38 @@ class BorrowedModel:
         self._has_loaded = True
         self._copies.before_load(exactly)
         for part in parts:
+            given = vector[part.in_span]
             if ignores_rounding and part.name in self._averaged_buffers:
-                present = self._values([part._replace(offset=-part.start)], part.stop - part.start)
-                given = vector[part.offset + part.start : part.offset + part.stop]
+                present = np.empty(len(given), np.float32)
+                self._fetch(part, present)
                 if _is_rounding(present, given):
                     is_as_given = is_as_given and np.array_equal(present, given)
                     continue
-            with self._copies.detector.loading(part.name, part.tensor):
-                for block, values in part.blocks_in(vector):
-                    with self._copies.loading(part.name, part.tensor, block):
-                        self._staging.store(values, block.of(part.tensor))
+            if self._copies.ignores(part.name, part.tensor):
+                self._store(given, part)
+            else:
+                self._store_with_copies(given, part)
         return vector if is_as_given else self._values(parts, len(vector))
+
+    def rebase(self, base: np.ndarray, offer: np.ndarray, start: int) -> bool:
+        """Set the values from `start` on to `(values - base) + offer`, in place and in one pass.
+
+        That needs contiguous float32 parameters on the CPU that are known to have no copies. For
+        any other span it changes nothing and returns False; use `read` and `load` then.
+        """
+        stop = start + len(offer)
+        if stop > self.size - self.buffers:
+            return False
+        parts = self._parts(start, stop)
+        self._copies.before_load(is_exact=False)
+        for part in parts:
+            if part.array is None or not self._copies.ignores(part.name, part.tensor):
+                return False
+        for part in parts:
+            assert part.array is not None
+            rebased(part.array, base[part.in_span], offer[part.in_span], out=part.array)
+        increment_version([part.tensor for part in parts])
+        return True
 
     def _all_placed(self) -> dict[str, torch.Tensor]:
         names = self.names(self._order)
@@ -326,9 +398,10 @@ class BorrowedModel:
             handle.remove()
         for layer in twin.modules():
             vars(layer).pop("ft_compute_sample_grad", None)
-        for part in self._parts(0, self.size, PlainNames(twin)):
-            for block, values in part.blocks_in(vector):
-                self._staging.store(values, block.of(part.tensor))
+        names = PlainNames(twin)
+        for name, cut in self._cut(0, self.size).items():
+            part = _Part(name, self._placed(names, name), *cut, array=None)
+            self._store(vector[cut.in_span], part)
         return twin
 
 
@@ -340,6 +413,8 @@ def _is_bound_to_its_group(layer: nn.Module) -> bool:
 
 
 def _is_rounding(present: np.ndarray, new: np.ndarray) -> bool:
+    if len(new) and not math.isclose(new[0], present[0], rel_tol=2 * BUFFER_RTOL):
+        return False  # as for most statistics, at a tenth of the cost
     return bool(
         np.isfinite(present).all() and (abs(new - present) <= BUFFER_RTOL * abs(present)).all()
     )

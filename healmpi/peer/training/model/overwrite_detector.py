@@ -82,12 +82,16 @@ class OverwriteDetector:
         trial = self._trial
         return trial is not None and trial.is_undone and trial.idle_steps < BACKOFF_STEPS
 
+    def observes(self, name: str) -> bool:
+        """Whether a load into this tensor must pass through `loading`."""
+        return name == self.name and not self._backoff_steps
+
     @contextlib.contextmanager
     def loading(self, name: str, tensor: torch.Tensor) -> Iterator[None]:
         """Surrounds each load into a tensor."""
         if name == self.name and self._trial is not None and self._trial.is_undone:
             self._drop(self._backoff_after(self._trial))
-        if name != self.name or self._backoff_steps or self.is_proven:
+        if not self.observes(name) or self.is_proven:
             yield
             return
         earlier = _sample_of(tensor)

@@ -211,13 +211,20 @@ class WeightCopies:
         if not self._are_states_judged:
             self._judge_states()
 
+    def ignores(self, name: str, tensor: torch.Tensor) -> bool:
+        """Whether a load into this tensor may skip `loading`, and that of the detector."""
+        weight = self._by_name.get(name)
+        if weight is None:
+            return True
+        has_no_copies = weight.is_plain and not self._has_state_weights
+        return has_no_copies and weight.tensor is tensor and not self.detector.observes(name)
+
     @contextlib.contextmanager
     def loading(self, name: str, tensor: torch.Tensor, block: Block) -> Iterator[None]:
         """Surrounds the load of a block, and gives the copies of that block the same change."""
-        weight = self._by_name.get(name)
-        if weight is not None:
-            weight.follow(tensor)
-        if weight is None or (weight.is_plain and not self._has_state_weights):
+        weight = self._by_name[name]
+        weight.follow(tensor)
+        if weight.is_plain and not self._has_state_weights:
             yield
             return
         loaded = block.of(tensor)

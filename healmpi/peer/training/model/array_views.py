@@ -1,0 +1,53 @@
+"""Flat numpy views of contiguous float32 tensors on the CPU.
+
+A step may read and load hundreds of small tensors, and slicing an array costs a fraction of slicing
+a tensor. `Tensor.numpy` is of no use here: after it, torch refuses to resize the tensor's storage,
+which FSDP and quantization observers do.
+"""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import NamedTuple
+
+import numpy as np
+import torch
+
+from healmpi.peer.training.model.master_weights import is_ordinary
+
+
+class _View(NamedTuple):
+    tensor: torch.Tensor
+    address: int
+    array: np.ndarray
+
+
+class ArrayViews:
+    """Keeps a view for each name. The tensors of one name must have one size."""
+
+    def __init__(self) -> None:
+        self._views: dict[str, _View] = {}
+
+    def of(self, name: str, tensor: torch.Tensor) -> np.ndarray | None:
+        """A writable view, if the tensor allows one. It is valid until the user's code runs."""
+        view = self._views.pop(name, None)
+        if tensor.dtype != torch.float32 or not tensor.is_cpu:
+            return None
+        if view is None or view.tensor is not tensor or view.address != tensor.data_ptr():
+            view = _view_of(tensor)
+        if view is None or not tensor.is_contiguous():
+            return None
+        self._views[name] = view
+        return view.array
+
+
+def _view_of(tensor: torch.Tensor) -> _View | None:
+    if not (is_ordinary(tensor) and tensor.is_contiguous()):
+        return None
+    storage = tensor.untyped_storage()
+    if not 0 < tensor.nbytes <= storage.nbytes():  # it is empty, or its memory has been freed
+        return None
+    address = tensor.data_ptr()
+    interface = {"data": (address, False), "shape": (tensor.numel(),), "typestr": "=f4"}
+    owner = SimpleNamespace(__array_interface__=interface | {"version": 3}, storage=storage)
+    return _View(tensor, address, np.asarray(owner))
