@@ -1,0 +1,117 @@
+"""The fast path for float32 on the CPU does what torch would, whatever the loop does to a model."""
+
+import contextlib
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+from torch.nn.utils import parameters_to_vector
+
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.settings import UsageError
+
+
+def network():
+    torch.manual_seed(0)
+    return nn.Sequential(nn.Sequential(nn.Linear(3, 3)), nn.BatchNorm1d(3))
+
+
+def values_of(net):
+    return torch.cat([tensor.detach().flatten() for tensor in net.parameters()]).float().numpy()
+
+
+@contextlib.contextmanager
+def after_a_step(net, optimizer=None):
+    optimizer = optimizer or torch.optim.AdamW(net.parameters())
+    with contextlib.closing(BorrowedModel(net)) as model:
+        model.load(model.read(), exactly=True)
+        optimizer.step()
+        model.after_step()
+        yield model
+
+
+def transpose(net):
+    net[0][0].weight.data = net[0][0].weight.data.t()
+
+
+def test_rebase_adds_the_difference_to_its_span_only():
+    net = network()
+    base, offer = torch.randn(2, 10).numpy()
+    expected = values_of(net)
+    expected[4:14] = (expected[4:14] - base) + offer
+    with after_a_step(net) as model:
+        assert model.rebase(base, offer, start=4)
+    assert values_of(net).tolist() == expected.tolist()
+
+
+@pytest.mark.parametrize("obstacle", ["bfloat16", "layout", "buffer", "masters", "slow weights"])
+def test_rebase_declines_and_changes_nothing(obstacle):
+    net = network()
+    optimizer = torch.optim.SGD(net.parameters())
+    if obstacle == "bfloat16":
+        net[1].bfloat16()
+    elif obstacle == "layout":
+        transpose(net)
+    elif obstacle == "masters":
+        optimizer = torch.optim.SGD([parameters_to_vector(net.parameters()).detach()])
+    before = values_of(net)
+    base = np.zeros(19 if obstacle == "buffer" else 18, np.float32)
+    with after_a_step(net, optimizer) as model:
+        if obstacle == "slow weights":
+            optimizer.state[net[1].bias]["slow"] = torch.zeros(3)
+            model.after_step()
+        assert not model.rebase(base, base + 1, start=0)
+    assert values_of(net).tolist() == before.tolist()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        transpose,
+        nn.Module.double,
+        nn.Module.share_memory,
+        lambda net: setattr(net[0][0].weight, "data", torch.ones(5, 3)[2:]),
+        lambda net: setattr(net[0][0], "weight", nn.Parameter(torch.ones(3, 3))),
+        lambda net: setattr(net, "0", nn.Sequential(nn.Linear(3, 3))),
+    ],
+)
+def test_a_span_follows_a_tensor_that_is_replaced_or_moved(change):
+    net = network()
+    with after_a_step(net) as model:
+        model.read((0, 9))
+        change(net)
+        assert model.read((0, 9)).tolist() == values_of(net)[:9].tolist()
+        model.load(np.arange(9, dtype=np.float32))
+    assert values_of(net)[:9].tolist() == [*range(9)]
+
+
+def test_a_tensor_can_still_grow():
+    net = network()
+    with after_a_step(net):
+        assert len(net[1].running_mean.resize_(1000)) == 1000
+
+
+@pytest.mark.parametrize("rebases", [True, False])
+def test_autograd_notices_the_change(rebases):
+    net = network()
+    ones = np.ones(9, np.float32)
+    with after_a_step(net) as model:
+        loss = net[0][0].weight.square().sum()
+        if rebases:
+            model.rebase(ones, 2 * ones, start=0)
+        else:
+            model.load(ones)
+    with pytest.raises(RuntimeError, match="modified by an inplace operation"):
+        loss.backward()
+
+
+def test_the_first_span_after_a_step_names_a_thawed_parameter():
+    net = network()
+    net[1].requires_grad_(False)
+    with after_a_step(net) as model:
+        model.read((0, 2))
+        net.requires_grad_(True)
+        model.after_step()
+        with pytest.raises(UsageError, match=r"1\.weight was frozen"):
+            model.read((0, 2))
