@@ -13,7 +13,7 @@ import contextlib
 import enum
 import json
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
@@ -202,9 +202,11 @@ class SiteModel:
         self.wants_pause = parallel.wants_pause
         self.close = parallel.close
 
-    def names(self) -> PlainNames:
+    def names(self, needed: Iterable[str] | None = None) -> PlainNames:
         parallel = self._parallel
-        return parallel.own.names() if isinstance(parallel, Replicas) else PlainNames(self.module)
+        if isinstance(parallel, Replicas):
+            return parallel.own.names(needed)
+        return PlainNames(self.module)
 
     def after_step(self) -> None:
         self._parallel.after_step()

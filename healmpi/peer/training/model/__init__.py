@@ -10,6 +10,7 @@ the vector         borrowed.py             reads and loads it in place
                    blocks.py, staging.py   copies of bounded size, through pinned memory
                    local_shards.py         the local shard of a DTensor
                    trained_weights.py      notices swapped-in weights, such as a moving average
+                   own_statistics.py       what BatchNorm would have without the loads
 carried state      carried_state.py        integer buffers, and frozen parameters that change
                    dynamic_state.py        extra states, and buffers that are resized or not finite
                    serialization.py        such values as bytes, without pickle
