@@ -22,6 +22,7 @@ from healmpi.peer.integrations.sites.parallelism import parallel_model_of
 from healmpi.peer.integrations.sites.process_group import Ranks, check_alone, default_group
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.own_statistics import OwnStatistics
 from healmpi.transport.tcp.key import write_key
 
 FIRST_VALUES = [*range(10)]
@@ -312,6 +313,24 @@ def test_the_store_gives_only_trained_shards_of_the_same_step(monkeypatch, fault
     monkeypatch.setattr(store_gather, "REQUEST_POLL_S", 0.005)
     monkeypatch.setattr(store_gather, "PIECE_TIMEOUT_S", 0.05 if fault else 60)
     assert on_ranks(work)[0] == (None if fault else [0, 1, 102, 3, 4, 105, 6, 7, 108, 9])
+
+
+@each_placement
+def test_all_ranks_get_an_estimate_from_the_own_statistics_of_the_first(placement):
+    def estimate_twice(model):
+        statistics = OwnStatistics(model)
+        for _ in range(2):
+            model.module.norm(torch.full((2, 1), 8.0))
+            statistics.load_estimate(lambda own: own + 10)
+
+    def work(rank):
+        net = Net(placement)
+        net.norm = nn.BatchNorm1d(1, momentum=0.5)
+        with commanded(net) as on_first:
+            on_first(estimate_twice)
+        return net.norm.running_mean.item(), net.norm.running_var.item()
+
+    assert on_ranks(work) == [(6 + 10, 0.25 + 10)] * 2
 
 
 # The peer.
