@@ -21,6 +21,7 @@ from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -63,6 +64,7 @@ class Loop:
         self._wake = wake
         self._guard = guard
         self._cpu_ns = cpu_ns
+        self._statistics = TeamStatistics(model, shared)
         self.loads = 0
         self.is_interrupted = False
         self.is_hurried = False
@@ -127,6 +129,7 @@ class Loop:
         self._raise_failure()
         self._model.after_step()
         note_step()
+        self._statistics.after_step()
         if self._guard:
             self._guard.step(self._bases[0])
         shared.samples += samples
@@ -340,6 +343,7 @@ class Loop:
         self._team = offers[0].epoch
         self._serial = 0
         self._serials = [0] * len(offers)
+        self._statistics = TeamStatistics(self._model, self._shared)
         self._awaited.clear()
         self._submitted_steps = [self._shared.steps] * len(offers)
         for index, offer in enumerate(offers):
@@ -352,19 +356,25 @@ class Loop:
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
         """Load an offer plus the unsent steps.
 
-        Returns the fragment's new parameters with its former buffers; None if the offer is stale.
+        Returns the fragment's new parameters with its former buffers; None if `read` gives those.
         """
         self._seen[index] = offer
         if offer.serial != self._serials[index]:  # it has crossed an update; another one follows
             return None
         self._shared.taken[index] = offer
         self._awaited.discard(index)
+        start, stop = self._layout.fragments[index]
+        if not self._guard and self._model.rebase(self._bases[index], offer.model, start):
+            self.loads += 1
+            self._bases[index] = offer.model
+            return None
         trained = self._layout.trained_in(index)
-        own = self._model.read(self._layout.fragments[index])
+        own = self._model.read((start, stop))
         wanted = own - self._bases[index]
         wanted[:trained] += offer.model[:trained]
         wanted[trained:] = offer.model[trained:]
         stored = self._load(index, wanted)
+        self._statistics.note_average(start, own, stored)
         self._bases[index] = offer.model
         if stored is not wanted and not self._guard:  # rounding is no progress
             self._bases[index] = offer.model + (stored - wanted)
@@ -384,6 +394,8 @@ class Loop:
         base = self._bases[index]
         if self._diverges(values, base):
             values = self._reset(index)
+        start, _ = self._layout.fragments[index]
+        self._statistics.note_submission(start, values)
         self._put(index, values, base, self._shared.steps, linger, is_awaited)
         self._bases[index] = values
 
