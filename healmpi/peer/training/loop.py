@@ -34,6 +34,9 @@ OFFER_TIMEOUT_S = 600.0
 CANCEL_POLL_S = 0.05
 """How often a step that waits looks for a reason to stop. An offer wakes it at once."""
 
+BATCH_VALUES = 2**22
+"""A step hands over up to so many values at once, so that their fragments share messages."""
+
 WARMUP_AFTER_STEPS = 100
 """A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
 
@@ -73,6 +76,8 @@ class Loop:
         self._cost_ns = 0
         self._has_diverged = False
         self._is_ending = False
+        self._is_batching = False
+        self._batch: list[Update] = []
         self._last_taken = 0
         self._other_steps = 0
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
@@ -200,7 +205,12 @@ class Loop:
         """Count the processor time inside. After an exception, `is_interrupted` stays set."""
         begun_ns = self._cpu_ns()
         self.is_interrupted = True
-        yield
+        self._is_batching = True
+        try:
+            yield
+        finally:
+            self._is_batching = False
+            self._hand_over()
         self.is_interrupted = False
         self._cost_ns += self._cpu_ns() - begun_ns
 
@@ -423,7 +433,7 @@ class Loop:
         linger: int | None,
         is_awaited: bool = False,
     ) -> None:
-        """Queue an Update, and wake the background thread."""
+        """Make an Update for the background thread."""
         self._serial += 1
         update = Update(
             epoch=self._team,
@@ -443,8 +453,16 @@ class Loop:
         self._awaited.discard(index)  # a signal's handler may close the peer during a wait
         if index == 0:
             self._cost_ns = 0
-        self._shared.updates.put(update)
-        self._wake()
+        self._batch.append(update)
+        if not self._is_batching or len(self._batch) * len(values) >= BATCH_VALUES:
+            self._hand_over()
+
+    def _hand_over(self) -> None:
+        """Queue the new updates, and wake the background thread."""
+        if self._batch:
+            while self._batch:
+                self._shared.updates.put(self._batch.pop(0))
+            self._wake()
 
     def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:
         with np.errstate(over="ignore", invalid="ignore"):
