@@ -6,6 +6,7 @@ A peer that only dials out has a name in place of an address: that of its host, 
 from __future__ import annotations
 
 import errno
+import functools
 import logging
 import os
 import re
@@ -35,6 +36,10 @@ PORT_TIMEOUT_S = 8.0
 PORT_POLL_S = 0.2
 
 CLOSE_TIMEOUT_S = 1.0
+
+REMEMBERED_ADDRESSES = 1024
+LONGEST_ADDRESS = 300
+"""Each message names its sender, and parsing that would take a tenth of the time for it."""
 
 NAME = re.compile(r"[\w.-]{1,64}~[0-9a-f]{8}", re.ASCII)
 
@@ -130,7 +135,7 @@ class TcpTransport:
 
     def id_of(self, address: str) -> int | None:
         """A hash of the address, so a peer that restarts there has its id again."""
-        is_proper = NAME.fullmatch(address) or _is_address(address)
+        is_proper = NAME.fullmatch(address) or (len(address) <= LONGEST_ADDRESS and _is_address(address))
         return zlib.crc32(address.encode()) >> 1 if is_proper else None
 
     def send(self, address: str, data: Any, lane: int) -> None:
@@ -207,6 +212,7 @@ def _new_name() -> str:
     return f"{host}~{secrets.token_hex(4)}"
 
 
+@functools.lru_cache(maxsize=REMEMBERED_ADDRESSES)
 def _is_address(text: str) -> bool:
     address = Address.parse(text)
     if address is None or address.port not in PORTS or str(address) != text:
