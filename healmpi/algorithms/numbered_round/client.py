@@ -25,6 +25,7 @@ class _Route:
     """A fragment's way to its hub.
 
     - sent_after, pulled_after: the serial of the last poll before its change, and its open pull
+    - heard_after: that of the last poll before the hub's last head came
     - sent_at, window_bytes: when that change left, and the bytes under way then; 0: it is repeated
     - is_level: the head is the hub's, as far as the client knows
     """
@@ -32,6 +33,7 @@ class _Route:
     hub: int | None = None
     sent_after: int = 0
     pulled_after: int | None = None
+    heard_after: int = 0
     sent_at: int = 0
     window_bytes: int = 0
     is_level: bool = False
@@ -91,6 +93,7 @@ class Client:
         if sender != route.hub:
             return
         route.is_level = True
+        route.heard_after = self._polls
         route.pulled_after = None
         self._to_pull.pop(index, None)
         sealed = self._outboxes[index].sealed
@@ -112,10 +115,13 @@ class Client:
             if route.pulled_after is None or route.pulled_after < reply.serial:
                 route.pulled_after = None
                 route.is_level = head_id == self._fragments[index].head.id
-                if not route.is_level:
+                # While heads arrive, the hub sends the next ones unasked.
+                if not route.is_level and route.heard_after < reply.serial:
                     self._to_pull[index] = None
 
     def on_fetch(self, sender: int, index: int, head_id: int, now: int) -> None:
+        if sender != self._routes[index].hub:
+            return
         fragment = self._fragments[index]
         moves = fragment.moves_after(head_id)
         if moves is None:
