@@ -44,9 +44,9 @@ class _Report(NamedTuple):
 
 @dataclass(slots=True)
 class _Follower:
-    """The id and number of the last head that a member was sent, and the number that it has."""
+    """The ids of a member's last heads, the number of the last one sent, and of the one it has."""
 
-    id: int
+    ids: list[int]
     number: int
     confirmed: int
 
@@ -97,7 +97,8 @@ class Hub:
         self._finished -= gone
         if self._source in gone:
             self._source = None
-        for member in gone:
+        strangers = {*self._reports, *self._followers, *self._held} - view.authors.keys()
+        for member in gone | strangers:
             self._reports.pop(member, None)
             self._followers.pop(member, None)
             self._held.pop(member, None)
@@ -176,24 +177,24 @@ class Hub:
             return
         is_known = self._fragment.moves_after(position.id) is not None
         if is_known and sender not in self._followers:
-            self._followers[sender] = _Follower(position.id, position.number, position.number)
-        if follower := self._followers.get(sender):
+            self._followers[sender] = _Follower([position.id], position.number, position.number)
+        follower = self._followers.get(sender)
+        if follower and (is_known or position.id in follower.ids):
             follower.confirmed = max(follower.confirmed, min(position.number, follower.number))
-            if is_known or position.number < follower.number:
-                self.copied = max(self.copied, position.number)
+            self.copied = max(self.copied, position.number)
             if self.is_serving:
                 self._feed(sender)
 
     def _feed(self, member: int) -> None:
         follower = self._followers[member]
-        moves = self._fragment.moves_after(follower.id)
+        moves = self._fragment.moves_after(follower.ids[-1])
         if moves is None:  # it will pull
             del self._followers[member]
             return
         room = max(0, follower.confirmed + UNCONFIRMED_MOVES - follower.number)
         for move in moves[:room]:
             self._send(member, move._replace(held=self._waits.get(member, 0)))
-            follower.id = move.id
+            follower.ids = [*follower.ids[-UNCONFIRMED_MOVES:], move.id]
             follower.number += 1
 
     # Recovery.
@@ -242,13 +243,18 @@ class Hub:
         if report := self._reports.get(sender):
             self._reports[sender] = report._replace(number=0)
         if fragment.moves_after(theirs.id) is not None:
-            self._followers[sender] = _Follower(theirs.id, theirs.number, theirs.number)
+            self._followers[sender] = _Follower([theirs.id], theirs.number, theirs.number)
             self._feed(sender)
         else:
             # No move follows before the state has arrived.
             confirmed = head.number - UNCONFIRMED_MOVES
-            self._followers[sender] = _Follower(head.id, head.number, confirmed)
+            self._followers[sender] = _Follower([head.id], head.number, confirmed)
             self._send(sender, fragment.state)
+
+    def forget_copies(self) -> None:
+        """A state has replaced the head, and its numbers are those of another history."""
+        self.copied = 0
+        self._followers = {}
 
     def end_fetch(self, sender: int, now: int) -> None:
         if self._source == sender:

@@ -236,6 +236,7 @@ class Node:
             is_wanted = sender == self.view.hub_of(index) and state.head.contains(fragment.head)
         if is_wanted and fragment.accepts_state(state):
             fragment.install(state)
+            self._hubs[index].forget_copies()
             self.client.note_head(sender, index, None, now)
             self._follow_head(index, now)
 
