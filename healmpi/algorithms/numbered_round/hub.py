@@ -3,6 +3,9 @@
 A new hub first hears every member's head, and fetches one that is ahead of its own. That only
 avoids forks. Whenever a member turns out to have changes that the hub lacks, it fetches and merges.
 
+If all loops wait, a change that has missed its turn gets a move at once. Otherwise two members could
+wait for each other at two hubs, or take their steps alternately from then on.
+
 Every member has a Hub for each fragment, since a client may learn of a view before its hub does.
 """
 
@@ -72,6 +75,7 @@ class Hub:
         self._first_view = 0
         self._settles_at = NEVER
         self._source: int | None = None  # the member whose head is being fetched
+        self._all_wait = False
         self._leaving: set[int] = set()
         self._finished: set[int] = set()
         # By member:
@@ -94,6 +98,7 @@ class Hub:
                 self._held = {}
         self._view = view
         self._leaving = {other.id for other in view.members if other.is_leaving and other.weight}
+        self._all_wait = all(other.waits for other in view.members if other.weight)
         self._finished -= gone
         if self._source in gone:
             self._source = None
@@ -132,7 +137,10 @@ class Hub:
         }
         if not ready:
             return None
-        if now < (due_at := self._due_at(ready)):
+        late = {member: held for member, held in ready.items() if held.change.turn <= head.turn}
+        if late and self._all_wait:
+            ready = late
+        elif now < (due_at := self._due_at(ready)):
             self.wake = due_at
             return None
         self._waits = {member: now - held.arrived_at for member, held in ready.items()}

@@ -31,6 +31,7 @@ class Node:
         self._planner = planner
         self._outgoing: list[tuple[int, Message]] = []
         self._to_itself = collections.deque[Message]()
+        self._waits = profile.waits
         self._turn = 0
         self._never_level = set() if profile.is_current else {*range(len(fragments))}
         self.view = View()
@@ -89,6 +90,8 @@ class Node:
 
     def by_turn(self) -> list[int]:
         """The fragments in the order in which the team averages them next."""
+        if self._waits:
+            return [*range(len(self.fragments))]
         turns = [fragment.head.turn for fragment in self.fragments]
         return sorted(range(len(turns)), key=turns.__getitem__)
 
@@ -107,7 +110,7 @@ class Node:
             box = self.outboxes[index]
             if len(sealed) < room and box.unsent and not box.sealed and (share := share_of(index)):
                 codec = self._last_codec if box.unsent.is_last else self.view.pace.codec
-                box.seal(codec, share, self._weight, self._next_turn())
+                box.seal(codec, share, self._weight, self._next_turn(box.unsent))
                 sealed.append(index)
         self.client.send_changes(sealed, now)
         return sealed
@@ -115,7 +118,7 @@ class Node:
     def train_alone(self, index: int, steps: Steps, now: int) -> None:
         """Make the only member's values the head. Its steps must have begun at the present one."""
         fragment = self.fragments[index]
-        turn = self._next_turn()
+        turn = self._next_turn(steps)
         if self.view.number > 1 and fragment.values.nbytes <= fragment.history_bytes:
             self.outboxes[index].add(steps)  # it remembers them for a merge
             self.outboxes[index].seal("none", 1.0, self._weight, turn)
@@ -135,9 +138,18 @@ class Node:
             return "none"
         return pace.codec if pace.codec in ("none", "bf16") else "int8"
 
-    def _next_turn(self) -> int:
+    def _next_turn(self, steps: Steps) -> int:
+        """If the loop waits, all changes of a step have one turn, and those of no step are late."""
+        if self._waits:
+            return self._turn + 1 if steps.effort or steps.is_last else 0
         self._turn += 1
         return self._turn
+
+    def _follow_turn(self, turn: int) -> None:
+        if not self._waits:
+            self._turn = max(self._turn, turn)
+        elif all(box.is_empty for box in self.outboxes):
+            self._turn = min(fragment.head.turn for fragment in self.fragments)
 
     # Events.
 
@@ -242,8 +254,8 @@ class Node:
 
     def _follow_head(self, index: int, now: int) -> None:
         fragment = self.fragments[index]
-        self._turn = max(self._turn, fragment.head.turn)
         self.outboxes[index].follow_head()
+        self._follow_turn(fragment.head.turn)
         self._hubs[index].follow_head(now)
         fragment.trim_log()
         self.renewed.add(index)
