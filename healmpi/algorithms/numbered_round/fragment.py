@@ -90,8 +90,12 @@ class Fragment:
         return has_buffers and codecs.is_sound(codec, packed, self.trained)
 
     def accepts_state(self, state: State) -> bool:
+        """Whether it has the right length, and does not spoil finite values."""
         sizes = len(state.values), len(state.momentum)
-        return sizes == (self.values.nbytes, self.momentum.nbytes)
+        if sizes != (self.values.nbytes, self.momentum.nbytes):
+            return False
+        arrays = state.values.view(np.float32), state.momentum.view(np.float32)
+        return all(map(is_finite, arrays)) or not is_finite(self.values)
 
     def unpacked(self, codec: Codec, payload: np.ndarray) -> np.ndarray:
         """The differences in a payload, without the buffers."""
