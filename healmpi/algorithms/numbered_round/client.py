@@ -110,7 +110,7 @@ class Client:
             if index >= len(self._routes) or (route := self._routes[index]).hub != sender:
                 continue
             sealed = self._outboxes[index].sealed
-            if sealed and serial < sealed.serial and route.sent_after < reply.serial:
+            if sealed and serial != sealed.serial and route.sent_after < reply.serial:
                 self._send_change(index)
             if route.pulled_after is None or route.pulled_after < reply.serial:
                 route.pulled_after = None

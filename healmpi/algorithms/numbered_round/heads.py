@@ -159,6 +159,6 @@ def _pruned(head: Head) -> Head:
     if len(head.marks) <= MOST_MARKS:
         return head
     numbers = sorted(mark.number for mark in head.marks.values())
-    forgotten = numbers[len(numbers) // 2] - 1
+    forgotten = max(head.forgotten, numbers[len(numbers) // 2] - 1)
     marks = {author: mark for author, mark in head.marks.items() if mark.number > forgotten}
     return head._replace(marks=marks, forgotten=forgotten)

@@ -254,7 +254,11 @@ class Node:
 
     def _follow_head(self, index: int, now: int) -> None:
         fragment = self.fragments[index]
-        self.outboxes[index].follow_head()
+        box = self.outboxes[index]
+        sealed = box.sealed
+        box.follow_head()
+        if sealed and box.sealed and box.sealed.serial != sealed.serial:
+            self.client.send_changes([index], now)
         self._follow_turn(fragment.head.turn)
         self._hubs[index].follow_head(now)
         fragment.trim_log()
