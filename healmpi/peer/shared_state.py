@@ -21,7 +21,7 @@ class Update(NamedTuple):
 
     - values, base: with and without its own steps since the fragment's last update
     - step, steps: all steps of the loop, and those since that update
-    - cost: its ticks of processor time for the peer since it last submitted the first fragment
+    - cost: the ticks that it has spent on the peer since it last submitted the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
     - is_last, is_awaited: no update of the fragment follows; the loop waits for its offer
     """

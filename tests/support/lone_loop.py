@@ -29,7 +29,7 @@ class LoneLoop:
     - saves, hurried_saves: how often the loop's thread has asked for each
     """
 
-    def __init__(self, fragments=2, dtype=torch.float32, guard_of=lambda model: None, cpu_ns=int):
+    def __init__(self, fragments=2, dtype=torch.float32, guard_of=lambda model: None, clock_ns=int):
         self.module = Vector(dtype)
         self.model = BorrowedModel(self.module)
         self.layout = Layout.of(4, 1, self.model.places, fragments)
@@ -39,7 +39,7 @@ class LoneLoop:
         self.hurried_saves = 0
         self.has_slow_disk = False
         self.guard = guard_of(self.model)
-        self.loop = Loop(self.model, self.layout, self.shared, self.wake, self.guard, cpu_ns)
+        self.loop = Loop(self.model, self.layout, self.shared, self.wake, self.guard, clock_ns)
         self.enter(1, [10, 20, 30, 40])
 
     def __enter__(self):

@@ -20,12 +20,13 @@ AUTOMATIC_CODECS: tuple[Codec, ...] = ("none", "int8", "int4", "int2")
 RETURN_STEPS = 0.6
 """The steps in which a window shall return. It also waits at the hubs for the last trainer."""
 
-USUAL_AGE_STEPS = 1.5
+USUAL_AGE_STEPS = 1.25
+"""The steps from one window to the next."""
 
 SHORTEST_STEP_TICKS = TICKS_IN_S // 50
 """Shorter steps count as this long, since threads alone delay a message by some milliseconds."""
 
-FIRST_WINDOW_BYTES = 2**18
+FIRST_WINDOW_BYTES = 2**15
 LEAST_WINDOW_BYTES = 2**14
 """Until the links are measured, and however slow they are: fewer bytes would be mostly headers."""
 
@@ -134,8 +135,8 @@ class Planner:
             limit = "options"
         elif usual.period > round_time > 0 and not all_wait:
             limit = "processor"
-            window = math.ceil(window * round_time / usual.period)
-            pause = round(usual.period - USUAL_AGE_STEPS * usual.step_time)
+            window = min(window, math.ceil(2 * window * round_time / usual.period))
+            pause = usual.period - usual.step_time
 
         gathering = 2 * (usual.step_time + usual.lag) + self.slack
         if usual.rate:

@@ -34,9 +34,6 @@ OFFER_TIMEOUT_S = 600.0
 CANCEL_POLL_S = 0.05
 """How often a step that waits looks for a reason to stop. An offer wakes it at once."""
 
-BATCH_VALUES = 2**22
-"""A step hands over up to so many values at once, so that their fragments share messages."""
-
 WARMUP_AFTER_STEPS = 100
 """A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
 
@@ -46,7 +43,7 @@ class Loop:
 
     - wake: makes the background thread look at the shared state
     - guard: adds the noise of a private peer, which has only one fragment
-    - cpu_ns: returns the processor time of the user's thread
+    - clock_ns: measures how long averaging holds up the loop
     - loads: how often values have been loaded into the model
     - is_interrupted: an exception has come while the model was being loaded or submitted
     - is_hurried: the last fragments wait for no sync request. Any thread may set it
@@ -59,14 +56,14 @@ class Loop:
         shared: SharedState,
         wake: Callable[[], None],
         guard: Guard | None,
-        cpu_ns: Callable[[], int] = time.thread_time_ns,
+        clock_ns: Callable[[], int] = time.monotonic_ns,
     ):
         self._model = model
         self._layout = layout
         self._shared = shared
         self._wake = wake
         self._guard = guard
-        self._cpu_ns = cpu_ns
+        self._clock_ns = clock_ns
         self._statistics = TeamStatistics(model, shared)
         self.loads = 0
         self.is_interrupted = False
@@ -202,8 +199,11 @@ class Loop:
 
     @contextlib.contextmanager
     def _syncing(self) -> Iterator[None]:
-        """Count the processor time inside. After an exception, `is_interrupted` stays set."""
-        begun_ns = self._cpu_ns()
+        """Count the time inside. After an exception, `is_interrupted` stays set.
+
+        Updates are handed over at the end, so that their fragments share messages.
+        """
+        begun_ns = self._clock_ns()
         self.is_interrupted = True
         self._is_batching = True
         try:
@@ -212,7 +212,7 @@ class Loop:
             self._is_batching = False
             self._hand_over()
         self.is_interrupted = False
-        self._cost_ns += self._cpu_ns() - begun_ns
+        self._cost_ns += self._clock_ns() - begun_ns
 
     def flush(self) -> None:
         """Submit all fragments without waiting for a sync request."""
@@ -454,7 +454,7 @@ class Loop:
         if index == 0:
             self._cost_ns = 0
         self._batch.append(update)
-        if not self._is_batching or len(self._batch) * len(values) >= BATCH_VALUES:
+        if not self._is_batching:
             self._hand_over()
 
     def _hand_over(self) -> None:

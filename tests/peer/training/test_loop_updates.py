@@ -109,7 +109,7 @@ def test_an_update_has_the_processor_time_since_the_first_fragment():
     def clock_ns():
         return 5000 + sum(3000 * peer.loop.loads + 100_000 * peer.shared.steps for peer in peers)
 
-    with LoneLoop(cpu_ns=clock_ns) as peer:
+    with LoneLoop(clock_ns=clock_ns) as peer:
         peers.append(peer)
         peer.loop.join(0)
         for _ in range(2):

@@ -6,6 +6,8 @@ All peers take the fragments in the order of their turns, and so meet at the sam
 
 from __future__ import annotations
 
+import collections
+import statistics
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -15,7 +17,7 @@ from healmpi.peer.options import Cadence
 from healmpi.peer.shared_state import Update
 from healmpi.transport.clock import TICKS_IN_S
 
-LOOP_TIME_SHARE = 0.08
+LOOP_TIME_SHARE = 0.1
 """The share of the loop's time that averaging may take from it."""
 
 CORE_SHARE = 0.3
@@ -26,6 +28,8 @@ IDLE_INTERVAL_TICKS = TICKS_IN_S // 4
 
 MOST_MISSED = 2
 """A fragment that the team has averaged more often without this peer goes first."""
+
+MEASURED_ROUNDS = 9
 
 SMOOTHING = 0.3
 """The weight of the last round in an estimate."""
@@ -61,6 +65,7 @@ class SyncSchedule:
         self._cadence = cadence
         self._times = [_Times(now, step, now, step) for _ in range(count)]
         self._loop_cost = 0
+        self._periods = collections.deque([0], maxlen=MEASURED_ROUNDS)  # the first is costly
         self.period = 0
         self.interval = 0.0
         self.age = 0.0
@@ -93,7 +98,8 @@ class SyncSchedule:
         """The last round has taken this processor time beside the loop."""
         if self._cadence.pauses:
             period = max(self._loop_cost / LOOP_TIME_SHARE, thread_cost / CORE_SHARE)
-            self.period = round(_smoothed(self.period, period, SMOOTHING))
+            self._periods.append(round(period))
+            self.period = statistics.median_low(self._periods)
 
     def in_order(self, by_turn: Sequence[int], is_idle: bool) -> list[int]:
         """Fragments in the order in which to submit them. is_idle: no round follows from that."""
