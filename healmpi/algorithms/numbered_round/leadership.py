@@ -88,9 +88,11 @@ class Leadership:
                 self._outnumber(heartbeat.view)
 
     def on_handover(self, view: View, now: int) -> None:
+        """The view may be old. Trust in its dead leaders would unseat this one again and again."""
         if self._leader == self._id:
-            self._trust(view.members, now)
-            self._adopt(view.members, now)
+            juniors = [member for member in view.members if member.rank > self.profile.rank]
+            self._trust(juniors, now)
+            self._adopt(juniors, now)
             if view.number >= self.view.number:
                 self._outnumber(view.number)
 
