@@ -10,6 +10,7 @@ twice. So a member keeps its recent changes, and sends again what a merge has ta
 
 from __future__ import annotations
 
+import collections
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -56,7 +57,7 @@ class Outbox:
         self._sealed_share = 1.0
         self._has_ended = False
         self._recent: list[_Record] = []
-        self._known_merges: set[int] = set()
+        self._known_merges = collections.deque[int](maxlen=MOST_RECENT)
 
     @property
     def is_empty(self) -> bool:
@@ -97,7 +98,7 @@ class Outbox:
             self.sealed = self.sealed._replace(serial=1)
         for merge in head.merges:
             if merge.id not in self._known_merges:
-                self._known_merges.add(merge.id)
+                self._known_merges.append(merge.id)
                 self._repay(merge)
         self._trim()
 
