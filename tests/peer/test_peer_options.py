@@ -42,7 +42,7 @@ def test_exact_algorithms_differ_in_their_hubs_and_their_momentum(name, caplog):
 
 
 def test_the_exact_round_takes_the_options_of_heal():
-    rule = {"codec": "int8", "weighting": "samples", "outer": "nesterov"}
+    rule = {"weighting": "samples", "outer": "nesterov"}
     rule |= {"outer_rate": 0.3, "outer_momentum": 0.6}
     settings = plan(**HEAL, rule=rule).exact.settings
     assert {name: getattr(settings, name) for name in rule} == rule
@@ -101,3 +101,31 @@ def test_an_earlier_description_keeps_its_options_and_gets_the_present_protocol(
     present = described(plan())
     assert "another protocol" in differences(present, saved)
     assert options.renewed(saved, plan()) == present | {"run.nodes": "9"}
+
+
+@pytest.mark.parametrize("algorithm", ["heal-fast", "allreduce", "heal"])
+def test_an_exact_round_takes_each_codec_and_peers_must_agree_on_it(algorithm, caplog):
+    names = ["none", "bf16", "int8", "int4", "int2", "int1"]
+    run = {"algorithm": algorithm}
+    plans = [plan(run=run, rule={"codec": name}) for name in ("auto", *names)]
+    assert [one.exact.codec for one in plans] == [None, *names]
+    assert len({options.schema_hash_of(described(one)) for one in plans}) == len(plans)
+    assert described(plan(run=run)) == described(plans[0])
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("codec", ["int4", "int2", "int1"])
+@pytest.mark.parametrize(("table", "rule"), [(GOSSIP, {}), (HEAL, {"hub_exchange": "group"})])
+def test_fewer_than_8_bits_need_an_exact_round(table, rule, codec):
+    with pytest.raises(UsageError, match=rf"rule.codec = .*{codec}.* needs an exact round"):
+        plan(**table, rule=rule | {"codec": codec})
+
+
+def test_without_an_exact_round_the_automatic_codec_is_the_default_too():
+    assert described(plan(**GOSSIP, rule={"codec": "auto"})) == described(plan(**GOSSIP))
+
+
+@pytest.mark.parametrize("codec", ["int3", 4, ["int4"]])
+def test_an_unknown_codec_is_refused_with_the_known_ones(codec):
+    with pytest.raises(UsageError, match="one of auto, none, bf16, int8, int4, int2, int1"):
+        plan(rule={"codec": codec})

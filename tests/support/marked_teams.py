@@ -59,7 +59,9 @@ class MarkedTeam(Network):
         assert all(np.array_equal(first, other) for other in others)
 
 
-def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> None:
+def random_life(
+    seed: int, options: dict | None = None, fragments: int = 1, least_loss: float = 0
+) -> None:
     """Random speeds, delays, losses, pauses, joins and deaths. Fails unless each step counts once.
 
     Its weight must be 1 / k, where k peers were training about the time at which it was made. Only
@@ -83,7 +85,7 @@ def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> N
     del sizes[:-1]
     team.run(CALM_S)
     settled = team.now
-    team.loss = rng.choice((0, 0, 0.01, 0.03))
+    team.loss = max(least_loss, rng.choice((0, 0, 0.01, 0.03)))
     for _ in range(5):
         team.run(rng.uniform(0.5, 5))
         number = rng.choice([*team.members])

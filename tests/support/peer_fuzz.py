@@ -6,9 +6,12 @@ tests/peer/protocol/test_fuzzed_input.py uses a few seeds, and peer_soak.py new 
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import random
 import time
+from collections.abc import Mapping
+from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import numpy as np
 from checkpoint_fuzz import folders
@@ -16,6 +19,7 @@ from observed_models import Odd
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
+from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.messages import LOST, Message
 from healmpi.peer.hub_limits import plan_for
 from healmpi.peer.protocol import wire_format
@@ -33,6 +37,7 @@ from healmpi.transport.wire import WireError
 
 IDS = (0, 1, 2, 3, -1, 1000, 2**30, 2**31 - 1, -(2**31))
 NUMBERS = (*IDS, 2**31, 2**32, 2**33, 2**60 - 1, 2**60, 2**63 - 1, -(2**63))
+COUNTS = tuple(number for number in NUMBERS if 0 <= number < 2**60)
 JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]], {}, {"": 1})
 
 
@@ -51,25 +56,57 @@ def _payload(rng: random.Random) -> object:
     return rng.choice((None, LOST, ids, ids, np.full(length, value, np.float32)))
 
 
+def _any_of(annotation: Any, rng: random.Random) -> Any:
+    """A random value of a type that occurs in the messages of the numbered round."""
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
+    if annotation is int:
+        return rng.choice(COUNTS)
+    if annotation is bool:
+        return rng.random() < 0.5
+    if annotation is np.ndarray:
+        length = rng.choice((0, 1, SIZE // 4, SIZE, SIZE + 1))
+        return np.full(length, rng.choice((0, np.nan, 3e38)), np.float32).view(np.uint8)
+    if origin is Literal:
+        return rng.choice(arguments)
+    if origin is tuple:
+        return tuple(_any_of(arguments[0], rng) for _ in range(rng.randrange(3)))
+    if origin is Mapping:
+        return {rng.choice(COUNTS): _any_of(arguments[1], rng) for _ in range(rng.randrange(3))}
+    return annotation(*(_any_of(field, rng) for field in _fields_of(annotation).values()))
+
+
+_fields_of = functools.cache(get_type_hints)
+
+
+def _batch(rng: random.Random) -> list[numbered.Message]:
+    classes = rng.choices(get_args(numbered.Message), k=rng.randint(1, 3))
+    return [_any_of(chosen, rng) for chosen in classes]
+
+
 def envelopes(rng: random.Random, count: int = 1000) -> None:
     """Damaged bytes are rejected with WireError, or give an envelope that can be encoded again."""
     for _ in range(count):
-        code = rng.choice([*Code])
+        code = rng.choice([*Code, Code.BATCH, Code.BATCH])
+        batch = _batch(rng) if code == Code.BATCH else ()
         has_message = code in (Code.ROUND, Code.PIECE)
         message = Message(1, 2, 3, 4, 5, _payload(rng), 6) if has_message else None
         data = wire_format.encode(
-            Frame(code, Header("a", "hash"), addresses=["b"], message=message)
+            Frame(code, Header("a", "hash"), addresses=["b"], message=message, batch=batch)
         )
         assert wire_format.encode(wire_format.decode(data)) == data
+        intact = 0
+        if batch and rng.random() < 0.8:  # a batch begins like a frame, with a length and a list
+            intact = 4 + int.from_bytes(data[:4], "little")
+        damaged = data[:intact] + _damaged(data[intact:], rng)
         with contextlib.suppress(WireError):
-            again = b"".join(serialize(deserialize(_damaged(data, rng))))
+            again = b"".join(serialize(deserialize(damaged)))
             assert b"".join(serialize(deserialize(again))) == again
 
 
 def _damaged(data: bytes, rng: random.Random) -> bytes:
     end, at = 4 + int.from_bytes(data[:4], "little"), rng.randrange(len(data))
-    fields = json.loads(data[4:end])
-    fields[rng.randrange(len(fields))] = rng.choice(JSON)
+    fields = _altered(json.loads(data[4:end]), rng)
     head = rng.choice([json.dumps(fields).encode()] * 6 + [b"[" * 10**4, b"9" * 10**4])
     head += b" " * (-len(head) % 4)
     return rng.choice(
@@ -115,7 +152,9 @@ def pieces(rng: random.Random, count: int = 1000) -> None:
 
 def contents(rng: random.Random) -> None:
     """Members go on, with models of the right size, if well-formed envelopes have odd contents."""
-    network = Network(fragments=rng.choice((1, 4)))
+    elected = {"run": {"algorithm": "heal"}, "elevator": {"hub_count": 2}}
+    options = rng.choice(({}, {}, {"rule": {"codec": "int4"}}, elected))
+    network = Network(options, fragments=rng.choice((1, 4)))
     share = rng.choice((0.03, 0.1, 0.3))
 
     def alter(data: bytes) -> bytes:
@@ -195,8 +234,33 @@ def _altered(tree: object, rng: random.Random) -> object:
     return copy
 
 
+def _with_odd_field(value: Any, annotation: Any, rng: random.Random) -> Any:
+    """A copy of a message of the numbered round, with a random value at any depth."""
+    if not (isinstance(value, tuple | dict) and value) or rng.random() < 0.1:
+        return _any_of(annotation, rng)
+    if isinstance(value, dict):
+        key = rng.choice([*value])
+        return value | {key: _with_odd_field(value[key], get_args(annotation)[1], rng)}
+    if type(value) is tuple:
+        place = rng.randrange(len(value))
+        odd = _with_odd_field(value[place], get_args(annotation)[0], rng)
+        return (*value[:place], odd, *value[place + 1 :])
+    name, field = rng.choice([*_fields_of(annotation).items()])
+    return value._replace(**{name: _with_odd_field(getattr(value, name), field, rng)})
+
+
+def _odd_batch(batch: list[numbered.Message], rng: random.Random) -> list[numbered.Message]:
+    if rng.random() < 0.2:
+        return batch + _batch(rng)
+    place = rng.randrange(len(batch))
+    batch[place] = _with_odd_field(batch[place], type(batch[place]), rng)
+    return batch
+
+
 def _odd(frame: Frame, rng: random.Random) -> Frame:
     message = frame.message
+    if frame.batch and rng.random() < 0.9:
+        return frame._replace(batch=_odd_batch([*frame.batch], rng))
     if TEXT in frame.texts and frame.code != Code.SCHEMA and rng.random() < 0.5:
         text = json.dumps(_altered(json.loads(frame.texts[TEXT]), rng))
         return frame._replace(texts={TEXT: text, HISTORY: text, VERSIONS: text})

@@ -1,7 +1,7 @@
 """A simulated clock and network, with limited links, broken connections, freezes and partitions.
 
 Addresses are numbers, so nothing reaches a real network. "~" follows those of members that only dial
-out. Messages without a vector take no bandwidth.
+out. Messages on the lane for small ones take no bandwidth.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class SimulatedTransport:
     - wake: is called when bytes arrive
     - delay_s: the mean latency that it adds to all that it sends or receives
     - bytes_in_s, download_bytes_in_s: the bandwidths of its uplink and its downlink
-    - bytes_sent: in messages with a vector
+    - bytes_sent: on the lane for large messages
     - connections: by the number of the other end, the bytes and lanes that wait
     - is_killed: what it has sent and has not arrived is lost
     """

@@ -6,6 +6,8 @@ import typing
 import numpy as np
 import pytest
 
+from healmpi.algorithms.numbered_round import messages as numbered
+from healmpi.algorithms.numbered_round.heads import Entry
 from healmpi.messages import Message
 from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.messages import Envelope, Header
@@ -67,7 +69,8 @@ def test_a_message_has_its_documented_frame(body, schema_hash, code, fields):
 
 
 def test_no_class_of_message_is_untested():
-    tested = {type(body) for body, *_ in FRAMES} | {messages.Piece, messages.RoundMessage}
+    tested = {type(body) for body, *_ in FRAMES}
+    tested |= {messages.Piece, messages.RoundMessage, messages.Batch}
     assert tested == {*typing.get_args(messages.Body)}
 
 
@@ -78,13 +81,41 @@ def test_a_piece_and_a_round_message_follow_their_heads():
     inner = Message(1, 2, 3, 4, 5, (6, 7), 8)
     for body, data in (
         (piece, framed(short_head(3, [0, ["b"], texts, 2]), Message(0, 0, 0, 0, 0, values, 12))),
-        (
-            messages.RoundMessage(inner, 9, 10, ["b"]),
-            framed(short_head(6, [10, ["b"], {}, 9]), inner),
-        ),
+        (messages.RoundMessage(inner, ["b"]), framed(short_head(6, [0, ["b"], {}]), inner)),
     ):
         assert bytes_of(Envelope(Header("a", "hash"), body)) == data
         assert deserialize(data).body == body
+
+
+def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
+    payload = np.frombuffer(b"abcd", np.uint8)
+    move = numbered.Move(1, 2, 3, 5, (Entry(6, 7, 8),), 9, "none", payload, 10)
+    batch = messages.Batch([move, numbered.Call(11, 12)], ["b"])
+    rows = [[6, [1, 2, 3, 5, [[6, 7, 8]], 9, "none", 4, 10]], [3, [11, 12]]]
+    data = framed(short_head(13, [0, ["b"], {}])) + framed(rows) + b"abcd"
+    assert bytes_of(Envelope(Header("a", "hash"), batch)) == data
+    assert bytes_of(deserialize(data)) == data
+
+
+def test_the_messages_of_a_batch_have_their_documented_numbers():
+    names = "Heartbeat Handover View Call Position Change Move Poll PollReply Pull Fetch State"
+    assert [kind.__name__ for kind in typing.get_args(numbered.Message)] == names.split()
+
+
+@pytest.mark.parametrize(
+    ("rows", "arrays"),
+    [
+        ([], b""),
+        ([[12, []]], b""),
+        ([[3, [1]]], b""),
+        ([[3, [1, -1]]], b""),
+        ([[3, [1, 2]]], b"abcd"),
+    ],
+    ids=["empty", "unknown class", "missing field", "negative", "further bytes"],
+)
+def test_a_malformed_batch_is_rejected(rows, arrays):
+    with pytest.raises(WireError):
+        deserialize(framed(short_head(13, [0, [], {}])) + framed(rows) + arrays)
 
 
 def test_texts_that_a_frame_lacks_are_empty():
@@ -114,7 +145,18 @@ def test_a_huge_count_is_sent_as_the_largest_that_others_accept(field, limit):
 @pytest.mark.parametrize(
     ("place", "value"),
     [
-        *((0, 0), (0, 2), (1, 13), (1, 3), (1, 6), (2, 1), (4, -1), (4, 2**60), (7, 2**30 + 1)),
+        *(
+            (0, 0),
+            (0, 2),
+            (1, 13),
+            (1, 14),
+            (1, 3),
+            (1, 6),
+            (2, 1),
+            (4, -1),
+            (4, 2**60),
+            (7, 2**30 + 1),
+        ),
         *((9, 1), (11, [1]), (11, ["b"] * 1025), (12, {"c": 1}), (17, 0.5)),
     ],
 )

@@ -99,22 +99,35 @@ def test_options_set_the_steps_between_rounds(options, steps):
     assert team.saved(0).round - before == pytest.approx(120 / steps, abs=1)
 
 
-def test_a_loop_lacks_35_percent_of_a_change_until_its_late_answer():
-    team = plain(2, {"learner": {"local_steps": 40}})
-    for number, transport in team.transports.items():
-        team.step_s[number] = 0.05
-        transport.bytes_in_s = 1000
-    team.run(15)
+def test_a_loop_goes_on_with_its_whole_change_until_a_late_answer():
+    team = plain(2)
+    for transport in team.transports.values():
+        transport.bytes_in_s = 500  # a model takes 2.4 s
+    team.run(1)
+    shared = team.members[1].shared
+    before = shared.steps
     team.models[1][-1] += 1
-    team.until(lambda: team.models[1][-1] != 1, "the change is sent")
-    assert team.models[1][-1] == pytest.approx(0.65, abs=0.03)
+    team.until(lambda: team.models[1][-1] != 1, "the answer has come")
+    assert team.models[1][-1] == exactly(1 / 2)
+    assert shared.steps - before > 2 / STEP_S
     team.close_all()
     assert last_values(team) == exactly([1 / 2] * 2)
 
 
-@pytest.mark.parametrize(("codec", "value_bytes"), [("none", 4), ("bf16", 2), ("int8", 1)])
+@pytest.mark.parametrize(
+    ("codec", "value_bytes"),
+    [
+        ("none", 4),
+        ("bf16", 2),
+        ("int8", 1),
+        ("int4", 4.125 / 8),
+        ("int2", 2.125 / 8),
+        ("int1", 1.125 / 8),
+    ],
+)
 def test_a_round_of_two_peers_sends_two_packed_models(codec, value_bytes):
-    size = 20_000
+    """The scales of a block add an eighth of a bit to each value."""
+    size = 20_000 if value_bytes >= 1 else 100_000
     team = plain(2, {"rule": {"codec": codec}}, size=size)
 
     def bytes_and_round():

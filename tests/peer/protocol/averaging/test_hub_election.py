@@ -4,8 +4,7 @@ import random
 
 from healmpi.overlay.topology import Start
 from healmpi.peer.options import plan_of
-from healmpi.peer.protocol.averaging.durations import Durations
-from healmpi.peer.protocol.averaging.hub_election import HubElection
+from healmpi.peer.protocol.averaging.hub_election import HubElection, pace_for
 
 PEERS = range(4)
 CYCLE_TICKS = 30
@@ -19,7 +18,7 @@ def test_the_hub_is_elected_four_cycles_after_elevator_has_settled_on_it():
     for peer in PEERS:
         start = Start(peer, [other for other in PEERS if other != peer], 1, random.Random(peer))
         overlay = elevator.open_overlay(start)
-        elections.append(HubElection(peer, overlay, Durations(hop=2).pace, sent.append))
+        elections.append(HubElection(peer, overlay, pace_for(hop=2), sent.append))
 
     hubs = []
     elected = []

@@ -8,7 +8,7 @@ import pytest
 from marked_teams import MarkedTeam
 from peer_network import Network
 
-from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE
+from healmpi.algorithms.numbered_round.messages import Change, Move
 from healmpi.peer.protocol import wire_format
 
 each_codec = pytest.mark.parametrize("codec", ["bf16", "int8"])
@@ -96,25 +96,24 @@ def test_the_sides_of_a_partition_and_a_newcomer_end_with_the_same_bits(codec, f
 
 @pytest.mark.slow
 @each_codec
-def test_peers_outlive_faulty_packed_slices_and_end_with_the_same_bits(codec):
+def test_peers_outlive_faulty_payloads_and_end_with_the_same_bits(codec):
     rng = random.Random(1)
     team = settled_team(codec, fragments=1)
     damaged = []
 
+    def faulty(message):
+        """A wrong length, or NaN. No peer can tell another wrong value from a right one."""
+        if not isinstance(message, Change | Move) or rng.random() > 0.2:
+            return message
+        damaged.append(type(message))
+        not_finite = message.payload.copy()
+        not_finite[:4] = 255
+        payload = rng.choice((not_finite, not_finite, message.payload[:4], message.payload[:-4]))
+        return message._replace(payload=payload)
+
     def damage(data: bytes) -> bytes:
         frame = wire_format.decode(data)
-        message = frame.message
-        if frame.code != wire_format.Code.ROUND or rng.random() > 0.2:
-            return data
-        if team._plan.kinds[message.kind] not in (SLICE, GLOBAL_SLICE):
-            return data
-        words = message.payload.view(np.uint32).copy()
-        # The length or the checksum. No peer can tell a wrong value in a change from a right one.
-        place = rng.choice((0, -1)) if team._plan.kinds[message.kind] == GLOBAL_SLICE else 0
-        words[place] = rng.choice((0, 1, 2**31, 2**32 - 1))
-        payload = words[: rng.choice((1, 2, len(words) - 1, len(words)))].view(np.float32)
-        damaged.append(message.kind)
-        return wire_format.encode(frame._replace(message=message._replace(payload=payload)))
+        return wire_format.encode(frame._replace(batch=[*map(faulty, frame.batch)]))
 
     team.alter = damage
     team.run(10)
@@ -124,3 +123,41 @@ def test_peers_outlive_faulty_packed_slices_and_end_with_the_same_bits(codec):
     team.assert_same_models()
     assert len(damaged) > 10 and len({*damaged}) == 2
     np.testing.assert_allclose(team.weights(5, 15), 1 / PEERS, atol=ROUNDING)
+
+
+def drifting_pair(codec: str, bytes_in_s: float = 1e9) -> tuple[Network, np.ndarray]:
+    """Two peers whose steps all add the same vector, and that vector."""
+    drift = np.random.default_rng(0).standard_normal(20_000, np.float32)
+    team = Network({"rule": {"codec": codec}}, size=len(drift))
+
+    def learn(number: int) -> None:
+        team.models[number] += drift
+
+    team.learn = learn
+    for number in range(2):
+        team.add(number, [0][:number], step_s=None)
+        team.transports[number].bytes_in_s = bytes_in_s
+    team.run(3)
+    team.step_s.update({0: 0.25, 1: 0.25})
+    team.run(5)
+    return team, drift
+
+
+@pytest.mark.parametrize("codec", ["auto", "int4", "int2", "int1"])
+def test_what_few_bits_round_away_arrives_later_and_all_end_with_the_same_bits(codec):
+    team, drift = drifting_pair(codec, bytes_in_s=100_000)
+    steps = sum(member.shared.steps for member in team.members.values())
+    team.close_all()
+    assert team.ended == {0: "", 1: ""}
+    assert team.models[0].tobytes() == team.models[1].tobytes()
+    error = team.models[0] - steps / 2 * drift
+    assert np.linalg.norm(error) < 0.25 * np.linalg.norm(drift), "a lost step would make it 0.5"
+
+
+@pytest.mark.parametrize(("bytes_in_s", "fewest_bits", "most_bits"), [(1e9, 32, 33), (1e5, 2, 5)])
+def test_a_team_lowers_its_precision_only_on_a_slow_link(bytes_in_s, fewest_bits, most_bits):
+    team, drift = drifting_pair("auto", bytes_in_s)
+    lengths = []
+    team.alter = lambda data: lengths.append(len(data)) or data
+    team.run(2)
+    assert fewest_bits < 8 * max(lengths) / len(drift) < most_bits

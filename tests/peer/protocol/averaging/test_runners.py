@@ -44,9 +44,9 @@ def test_the_model_of_a_lone_peer_is_the_common_one_without_any_round(options):
     team.run(2)
     (runner,) = runners(team)
     assert runner.common[0][-1] == runner.last_values()[0][-1] == 7
-    assert (runner.round, runner.averaged_at, runner.lag, runner.heard_at) == (0, None, 0, 0)
+    assert (runner.round, runner.averaged_at, runner.heard_at) == (0, None, 0)
     assert not (runner.has_company or runner.is_hub or runner.leads)
-    assert [*runner.view, *runner.hubs, *runner.versions] == []
+    assert [*runner.view, *runner.hubs] == []
     assert runner.is_ready
 
 
@@ -58,10 +58,11 @@ def test_a_small_delay_is_made_up_for_and_a_frozen_peer_counts_missed_cycles(
     late_s, cycles, next_s
 ):
     (runner,) = runners(team_of(1, seconds=1.1, step_s=None))
-    due = runner.wake
+    due = runner._next_cycle
     before = runner.cycle
     runner.run(due + ticks(late_s), ())
-    assert (runner.cycle - before, runner.wake - due) == (cycles, ticks(next_s))
+    assert (runner.cycle - before, runner._next_cycle - due) == (cycles, ticks(next_s))
+    assert runner.wake <= runner._next_cycle
 
 
 def test_a_peer_without_averages_warns_after_a_minute_and_then_half_as_often(caplog):
@@ -108,7 +109,7 @@ def test_a_team_that_does_nothing_sleeps_and_counts_no_rounds(options):
 
 
 def test_peers_agree_on_their_leader_hubs_and_versions():
-    team = team_of(3, ALL_HUBS)
+    team = team_of(3, ALL_HUBS, fragments=3)
     assert sum(runner.leads for runner in runners(team)) == 1
     for number, runner in enumerate(runners(team)):
         assert runner.is_hub and runner.is_ready
@@ -143,7 +144,9 @@ def test_the_share_of_a_peer_grows_when_another_has_finished():
 
 
 def test_without_answers_a_loop_submits_only_a_window_of_fragments():
-    team = team_of(2, ALL_HUBS, fragments=8)
+    team = team_of(1, {"rule": {"codec": "none"}}, seconds=0, fragments=8)
+    team.add(1, [0], STEP_S, listens=False)  # a hub would answer itself
+    team.run(3)
     team.loss = 1
     team.step_s[1] = 0.05
     shared = team.members[1].shared
@@ -158,7 +161,9 @@ def test_a_private_peer_cannot_be_called_so_it_is_awaited_for_half_a_training(st
     length = {"learner": {"local_steps": steps}, "clock": {"period_s": 1.0}}
     team = team_of(2, length | {"privacy": {"unit": "node", "noise": 1.0}}, seconds=2)
     runner, _ = runners(team)
-    assert runner.work(team.now) == pytest.approx(ticks(training_s / 2), rel=0.2)
+    usual_s = 2 * STEP_S + 0.1  # two steps and the slack
+    gathering = runner.node.view.pace.gathering
+    assert gathering == pytest.approx(ticks(usual_s + training_s / 2), rel=0.2)
 
 
 def test_a_fast_peer_calls_a_slow_one_into_its_rounds():
@@ -219,11 +224,12 @@ def test_changes_whose_messages_were_lost_are_repeated_and_count_once(fragments)
 def test_a_slow_link_lengthens_the_timeouts_and_holds_back_the_end():
     team = team_of(2, ALL_HUBS)
     _, runner = runners(team)
-    assert runner.lag < ticks(0.01) and runner.patience < ticks(1.5)
+    meter = runner.node.client.meter
+    assert meter.lag < ticks(0.01) and runner.patience < ticks(1.5)
     for transport in team.transports.values():
-        transport.bytes_in_s = 600  # a slice takes a second
+        transport.bytes_in_s = 600  # a model takes 2 s
     team.run(8)
-    assert runner.lag > ticks(1) and runner.patience > ticks(4)
+    assert meter.lag > ticks(1) and runner.patience > ticks(4)
     team.until(lambda: not runner.has_delivered, "a change is under way")
     assert runner.conclude(team.now) == ""
 

@@ -17,7 +17,7 @@ class Trainer:
         self.share = Share(self.shared, by_samples, fragments, now=0)
 
     def share_at(self, now, total, steps=0, samples=0, owes=False):
-        """The share after further steps, if the weights in the roster add up to `total`."""
+        """The share after further steps, if the weights in the view add up to `total`."""
         self.shared.steps += steps
         self.shared.samples += samples
         self.share.review(now, owes, total, HOP)
@@ -40,7 +40,7 @@ def one_of(total, fragments=1):
     ("now", "total", "steps", "expected"),
     [(60, 4, 1, 1 / 4), (60, 4, 0, 0), (60, 3, 1, 0), (349, 3, 0, 0), (350, 3, 0, 1 / 3)],
 )
-def test_a_new_weight_needs_the_roster_and_a_step_or_three_hops(now, total, steps, expected):
+def test_a_new_weight_needs_the_view_and_a_step_or_three_hops(now, total, steps, expected):
     trainer = Trainer()
     assert trainer.share_at(50, 3, steps=2) == 0
     assert trainer.share_at(now, total, steps) == expected
@@ -97,7 +97,7 @@ def test_a_change_has_the_mean_share_of_the_time_since_its_fragment_was_sealed()
     assert trainer.share_at(14, 8) == 1 / 8, "or the shares of a round would exceed 1"
 
 
-def test_time_without_a_roster_does_not_lower_the_share():
+def test_time_without_a_view_does_not_lower_the_share():
     trainer = one_of(4)
     assert [trainer.share_at(now, 0) for now in (20, 900)] == [1 / 4, 1 / 4]
 
@@ -110,20 +110,14 @@ def test_the_last_change_keeps_its_share_when_others_leave():
     assert trainer.weight_at(901, steps=1) == 0
 
 
-@pytest.mark.parametrize(("now", "total", "peers"), [(1219, 2, 4), (1220, 2, 2), (30, 5, 5)])
-def test_no_share_grows_for_twelve_hops_under_a_new_leader(now, total, peers):
-    trainer = one_of(4)
-    trainer.share.leader_changed(20, HOP)
-    trainer.share_at(now, total)
-    trainer.share.sealed(0)
-    assert trainer.share.of_unsealed(0) == 1 / peers
-
-
-def test_the_first_leader_holds_no_share_back():
+@pytest.mark.parametrize(("step_s", "halt_s"), [(0, 0.5), (3, 6.5)])
+def test_a_loop_has_halted_after_half_a_second_and_two_of_its_longest_steps(step_s, halt_s):
     trainer = Trainer()
-    trainer.share.leader_changed(0, HOP)
-    trainer.share_at(0, 4, steps=1)
-    assert trainer.share_at(3 * HOP, 2) == 1 / 2
+    assert not trainer.share.is_stepping(0)
+    for now in (0, 0, step_s * SECOND):
+        trainer.weight_at(now, steps=1)
+    end = round((step_s + halt_s) * SECOND)
+    assert [trainer.share.is_stepping(now) for now in (end - 1, end)] == [True, False]
 
 
 @pytest.mark.parametrize(("samples", "weight"), [(104, 100), (106, 103), (96, 100), (94, 97)])
@@ -138,7 +132,7 @@ def test_a_weight_by_samples_is_at_least_one():
 
 
 @pytest.mark.parametrize(("total", "expected"), [(400, 1 / 4), (96, 1), (95, 0)])
-def test_a_roster_whose_sum_cannot_contain_the_weight_gives_no_share(total, expected):
+def test_a_view_whose_sum_cannot_contain_the_weight_gives_no_share(total, expected):
     trainer = Trainer(by_samples=True)
     trainer.share_at(0, 0, steps=1, samples=100)
     assert trainer.share_at(3 * HOP, total) == expected

@@ -4,11 +4,6 @@ import pytest
 from peer_network import Network, ticks
 
 from healmpi.peer.options import described, plan_of
-from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
-from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.shared_state import Update
-
-WHOLE = Layout.of(300, 0, {})
 
 
 def settled(options=None, count=3):
@@ -55,39 +50,13 @@ def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     assert all(transport._free_at < team.now + ticks(3) for transport in team.transports.values())
 
 
-@pytest.mark.parametrize(("work_s", "pause_s"), [(1.0, 0.625), (0.01, 0.125)])
-def test_averaging_takes_8_percent_of_a_busy_loop_and_more_beside_one_that_waits(work_s, pause_s):
-    turns = SyncSchedule(plan_of({}, None).cadence, WHOLE, now=0, step=0)
-    turns.submitted(ticks(1), Update(1, 1, None, None, step=1, steps=1, work=ticks(work_s)))
-    turns.answered(ticks(1.06), step=1, cost=ticks(0.05))
-    assert turns.opens_at == ticks(1 + pause_s)
-
-
 @pytest.mark.parametrize(
-    ("options", "pause_s"),
-    [({"learner": {"local_steps": 5}}, 0), ({"clock": {"period_s": 0.1}}, 0.1)],
+    "options", [{"learner": {"local_steps": 5}}, {"clock": {"period_s": 0.45}}]
 )
-def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options, pause_s):
-    turns = SyncSchedule(plan_of(options, None).cadence, WHOLE, now=0, step=0)
-    turns.submitted(ticks(1), Update(1, 1, None, None, step=5, steps=5, work=ticks(1)))
-    turns.answered(ticks(1.06), step=5, cost=ticks(0.05))
-    assert turns.opens_at == ticks(1 + pause_s)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("bytes_in_s", "kept"), [(1e9, 1), (1000, 0.65)])
-def test_a_loop_keeps_only_a_part_of_a_change_whose_answer_is_late(bytes_in_s, kept):
-    team = settled({"learner": {"local_steps": 40}})
-    for transport in team.transports.values():
-        transport.bytes_in_s = bytes_in_s
-    team.run(20)
-    team.models[1][-1] += 1
-    serial = team.loops[1]._serial
-    while team.loops[1]._serial == serial:
-        team.run(0.001)
-    assert team.models[1][-1] == pytest.approx(kept, abs=0.03)
-    team.close_all()
-    assert team.models[1][-1] == pytest.approx(1 / 3)
+def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options):
+    team = settled(options, count=2)
+    team.cpu_s_for_byte = 1e-3
+    assert steps_in_round(team, seconds=6) == pytest.approx(5, rel=0.12)
 
 
 @pytest.mark.slow

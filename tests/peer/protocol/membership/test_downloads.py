@@ -37,7 +37,7 @@ def test_vectors_and_carried_bytes_of_odd_lengths_arrive_whole():
     fragments, fetched = download.result()
     assert all(map(np.array_equal, fragments, vectors)) and fetched == carried
     assert (download.arrived, download.arrived_bytes) == (6, 4 * (3 * PIECE + 6))
-    assert [largest_envelope(values) - 2**22 for values in (1, 10**6)] == [4 * PIECE, 4 * 10**6]
+    assert [largest_envelope(values) - 2**22 for values in (1, 10**6)] == [4 * PIECE, 8 * 10**6]
 
 
 def test_16_pieces_are_under_way_and_overtaken_ones_are_asked_for_again():

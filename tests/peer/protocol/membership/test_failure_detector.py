@@ -17,7 +17,6 @@ from healmpi.peer.protocol.messages import (
     Header,
     Hello,
     HelloReply,
-    RoundMessage,
 )
 from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport
 from healmpi.transport.connection_state import State
@@ -120,9 +119,8 @@ def test_messages_tell_the_round_trip_and_the_figures_of_their_sender(own):
     sent_s = (9, 9.75, 11, 0)
     trips = [own.hear("1", HelloReply(round(moment * S))).round_trip / S for moment in sent_s]
     assert trips == [0, 0.25, 0, 5]
-    own.hear("1", RoundMessage(None, position=0, lag=44, addresses=[]))
     other = own.hear("1")
-    assert (other.work, other.lag, other.final_digests) == (7, 44, {"": "digest"})
+    assert (other.work, other.final_digests) == (7, {"": "digest"})
 
 
 def test_a_table_keeps_its_seeds_and_the_latest_4096_others(own):

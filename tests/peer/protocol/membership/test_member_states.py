@@ -177,11 +177,11 @@ def test_a_member_answers_gossip_and_says_in_it_that_it_leaves(network, founder,
     assert teammate.inbox[-1].body == messages.Goodbye({})
 
 
-def test_a_slice_that_a_goodbye_has_overtaken_does_not_revive_its_sender(
+def test_a_batch_that_a_goodbye_has_overtaken_does_not_revive_its_sender(
     network, founder, teammate
 ):
     network.run(0.5)
-    late = teammate.take(messages.RoundMessage)[0]
+    late = teammate.take(messages.Batch)[0]
     teammate.send(messages.Goodbye({}))
     teammate.send(late)
     assert founder.members == ("0",)
