@@ -21,6 +21,7 @@ from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -32,6 +33,9 @@ OFFER_TIMEOUT_S = 600.0
 
 CANCEL_POLL_S = 0.05
 """How often a step that waits looks for a reason to stop. An offer wakes it at once."""
+
+BATCH_VALUES = 2**22
+"""A step hands over up to so many values at once, so that their fragments share messages."""
 
 WARMUP_AFTER_STEPS = 100
 """A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
@@ -63,6 +67,7 @@ class Loop:
         self._wake = wake
         self._guard = guard
         self._cpu_ns = cpu_ns
+        self._statistics = TeamStatistics(model, shared)
         self.loads = 0
         self.is_interrupted = False
         self.is_hurried = False
@@ -71,6 +76,8 @@ class Loop:
         self._cost_ns = 0
         self._has_diverged = False
         self._is_ending = False
+        self._is_batching = False
+        self._batch: list[Update] = []
         self._last_taken = 0
         self._other_steps = 0
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
@@ -127,6 +134,7 @@ class Loop:
         self._raise_failure()
         self._model.after_step()
         note_step()
+        self._statistics.after_step()
         if self._guard:
             self._guard.step(self._bases[0])
         shared.samples += samples
@@ -197,7 +205,12 @@ class Loop:
         """Count the processor time inside. After an exception, `is_interrupted` stays set."""
         begun_ns = self._cpu_ns()
         self.is_interrupted = True
-        yield
+        self._is_batching = True
+        try:
+            yield
+        finally:
+            self._is_batching = False
+            self._hand_over()
         self.is_interrupted = False
         self._cost_ns += self._cpu_ns() - begun_ns
 
@@ -340,6 +353,7 @@ class Loop:
         self._team = offers[0].epoch
         self._serial = 0
         self._serials = [0] * len(offers)
+        self._statistics = TeamStatistics(self._model, self._shared)
         self._awaited.clear()
         self._submitted_steps = [self._shared.steps] * len(offers)
         for index, offer in enumerate(offers):
@@ -352,19 +366,25 @@ class Loop:
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
         """Load an offer plus the unsent steps.
 
-        Returns the fragment's new parameters with its former buffers; None if the offer is stale.
+        Returns the fragment's new parameters with its former buffers; None if `read` gives those.
         """
         self._seen[index] = offer
         if offer.serial != self._serials[index]:  # it has crossed an update; another one follows
             return None
         self._shared.taken[index] = offer
         self._awaited.discard(index)
+        start, stop = self._layout.fragments[index]
+        if not self._guard and self._model.rebase(self._bases[index], offer.model, start):
+            self.loads += 1
+            self._bases[index] = offer.model
+            return None
         trained = self._layout.trained_in(index)
-        own = self._model.read(self._layout.fragments[index])
+        own = self._model.read((start, stop))
         wanted = own - self._bases[index]
         wanted[:trained] += offer.model[:trained]
         wanted[trained:] = offer.model[trained:]
         stored = self._load(index, wanted)
+        self._statistics.note_average(start, own, stored)
         self._bases[index] = offer.model
         if stored is not wanted and not self._guard:  # rounding is no progress
             self._bases[index] = offer.model + (stored - wanted)
@@ -384,6 +404,8 @@ class Loop:
         base = self._bases[index]
         if self._diverges(values, base):
             values = self._reset(index)
+        start, _ = self._layout.fragments[index]
+        self._statistics.note_submission(start, values)
         self._put(index, values, base, self._shared.steps, linger, is_awaited)
         self._bases[index] = values
 
@@ -411,7 +433,7 @@ class Loop:
         linger: int | None,
         is_awaited: bool = False,
     ) -> None:
-        """Queue an Update, and wake the background thread."""
+        """Make an Update for the background thread."""
         self._serial += 1
         update = Update(
             epoch=self._team,
@@ -431,8 +453,16 @@ class Loop:
         self._awaited.discard(index)  # a signal's handler may close the peer during a wait
         if index == 0:
             self._cost_ns = 0
-        self._shared.updates.put(update)
-        self._wake()
+        self._batch.append(update)
+        if not self._is_batching or len(self._batch) * len(values) >= BATCH_VALUES:
+            self._hand_over()
+
+    def _hand_over(self) -> None:
+        """Queue the new updates, and wake the background thread."""
+        if self._batch:
+            while self._batch:
+                self._shared.updates.put(self._batch.pop(0))
+            self._wake()
 
     def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:
         with np.errstate(over="ignore", invalid="ignore"):
