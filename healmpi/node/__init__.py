@@ -26,6 +26,9 @@ from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.settings import Misuse, NoSettings, Section
 from healmpi.state import Stateful
 
+TICKS_IN_S = 1_000_000
+"""Ticks in a second, in simulated and real time."""
+
 NEVER = 2**62
 """A tick that is never reached."""
 

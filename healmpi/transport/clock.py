@@ -8,13 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Protocol
 
+from healmpi.node import TICKS_IN_S as TICKS_IN_S
 from healmpi.node.pace import Pace
 
 if TYPE_CHECKING:
     from healmpi.network.links import Links
-
-TICKS_IN_S = 1_000_000
-"""Ticks in a second, in simulated and real time."""
 
 LONGEST_RUN = 2**47
 """Maximum length of a run in ticks.
