@@ -72,8 +72,11 @@ def random_life(
     sizes: list[tuple[int, int]] = []  # tick, and the number of peers from then on
     deaths: dict[tuple[int, int], int] = {}  # peer and life -> tick
 
+    # A step may send all fragments, so many of them make short steps costly.
+    step_times = (0.1, 0.1, 0.15, 0.3, 1.0) if fragments == 1 else (0.3, 0.3, 0.45, 0.6, 1.0)
+
     def start(number: int) -> None:
-        team.start(number, rng.choice((0.1, 0.1, 0.15, 0.3, 1.0)))
+        team.start(number, rng.choice(step_times))
         team.transports[number].delay_s = rng.choice((0.001, 0.001, 0.02, 0.06))
         team.transports[number].bytes_in_s = rng.choice((1e9, 1e9, 1e6, 2e5))
         team.until(lambda: team.members[number].shared.steps, "it has joined")

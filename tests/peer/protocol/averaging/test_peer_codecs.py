@@ -23,7 +23,7 @@ ROUNDING = 0.02
 def settled_team(codec: str, fragments: int) -> MarkedTeam:
     team = MarkedTeam({"rule": {"codec": codec}}, fragments=fragments)
     for number in range(PEERS):
-        team.start(number)
+        team.start(number, step_s=0.1 if fragments == 1 else 0.3)
     team.run(5)
     return team
 

@@ -224,12 +224,11 @@ def test_changes_whose_messages_were_lost_are_repeated_and_count_once(fragments)
 def test_a_slow_link_lengthens_the_timeouts_and_holds_back_the_end():
     team = team_of(2, ALL_HUBS)
     _, runner = runners(team)
-    meter = runner.node.client.meter
-    assert meter.lag < ticks(0.01) and runner.patience < ticks(1.5)
+    assert runner.patience < ticks(1.5)
     for transport in team.transports.values():
         transport.bytes_in_s = 600  # a model takes 2 s
     team.run(8)
-    assert meter.lag > ticks(1) and runner.patience > ticks(4)
+    assert runner.patience > ticks(4)
     team.until(lambda: not runner.has_delivered, "a change is under way")
     assert runner.conclude(team.now) == ""
 

@@ -50,9 +50,7 @@ def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     assert all(transport._free_at < team.now + ticks(3) for transport in team.transports.values())
 
 
-@pytest.mark.parametrize(
-    "options", [{"learner": {"local_steps": 5}}, {"clock": {"period_s": 0.45}}]
-)
+@pytest.mark.parametrize("options", [{"learner": {"local_steps": 5}}, {"clock": {"period_s": 0.5}}])
 def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options):
     team = settled(options, count=2)
     team.cpu_s_for_byte = 1e-3
