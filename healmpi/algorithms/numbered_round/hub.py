@@ -3,6 +3,9 @@
 A new hub first hears every member's head, and fetches one that is ahead of its own. That only
 avoids forks. Whenever a member turns out to have changes that the hub lacks, it fetches and merges.
 
+If all loops wait, a change that has missed its turn gets a move at once. Otherwise two members could
+wait for each other at two hubs, or take their steps alternately from then on.
+
 Every member has a Hub for each fragment, since a client may learn of a view before its hub does.
 """
 
@@ -44,9 +47,9 @@ class _Report(NamedTuple):
 
 @dataclass(slots=True)
 class _Follower:
-    """The id and number of the last head that a member was sent, and the number that it has."""
+    """The ids of a member's last heads, the number of the last one sent, and of the one it has."""
 
-    id: int
+    ids: list[int]
     number: int
     confirmed: int
 
@@ -72,6 +75,7 @@ class Hub:
         self._first_view = 0
         self._settles_at = NEVER
         self._source: int | None = None  # the member whose head is being fetched
+        self._all_wait = False
         self._leaving: set[int] = set()
         self._finished: set[int] = set()
         # By member:
@@ -94,10 +98,12 @@ class Hub:
                 self._held = {}
         self._view = view
         self._leaving = {other.id for other in view.members if other.is_leaving and other.weight}
+        self._all_wait = all(other.waits for other in view.members if other.weight)
         self._finished -= gone
         if self._source in gone:
             self._source = None
-        for member in gone:
+        strangers = {*self._reports, *self._followers, *self._held} - view.authors.keys()
+        for member in gone | strangers:
             self._reports.pop(member, None)
             self._followers.pop(member, None)
             self._held.pop(member, None)
@@ -131,7 +137,10 @@ class Hub:
         }
         if not ready:
             return None
-        if now < (due_at := self._due_at(ready)):
+        late = {member: held for member, held in ready.items() if held.change.turn <= head.turn}
+        if late and self._all_wait:
+            ready = late
+        elif now < (due_at := self._due_at(ready)):
             self.wake = due_at
             return None
         self._waits = {member: now - held.arrived_at for member, held in ready.items()}
@@ -176,24 +185,24 @@ class Hub:
             return
         is_known = self._fragment.moves_after(position.id) is not None
         if is_known and sender not in self._followers:
-            self._followers[sender] = _Follower(position.id, position.number, position.number)
-        if follower := self._followers.get(sender):
+            self._followers[sender] = _Follower([position.id], position.number, position.number)
+        follower = self._followers.get(sender)
+        if follower and (is_known or position.id in follower.ids):
             follower.confirmed = max(follower.confirmed, min(position.number, follower.number))
-            if is_known or position.number < follower.number:
-                self.copied = max(self.copied, position.number)
+            self.copied = max(self.copied, position.number)
             if self.is_serving:
                 self._feed(sender)
 
     def _feed(self, member: int) -> None:
         follower = self._followers[member]
-        moves = self._fragment.moves_after(follower.id)
+        moves = self._fragment.moves_after(follower.ids[-1])
         if moves is None:  # it will pull
             del self._followers[member]
             return
         room = max(0, follower.confirmed + UNCONFIRMED_MOVES - follower.number)
         for move in moves[:room]:
             self._send(member, move._replace(held=self._waits.get(member, 0)))
-            follower.id = move.id
+            follower.ids = [*follower.ids[-UNCONFIRMED_MOVES:], move.id]
             follower.number += 1
 
     # Recovery.
@@ -242,13 +251,18 @@ class Hub:
         if report := self._reports.get(sender):
             self._reports[sender] = report._replace(number=0)
         if fragment.moves_after(theirs.id) is not None:
-            self._followers[sender] = _Follower(theirs.id, theirs.number, theirs.number)
+            self._followers[sender] = _Follower([theirs.id], theirs.number, theirs.number)
             self._feed(sender)
         else:
             # No move follows before the state has arrived.
             confirmed = head.number - UNCONFIRMED_MOVES
-            self._followers[sender] = _Follower(head.id, head.number, confirmed)
+            self._followers[sender] = _Follower([head.id], head.number, confirmed)
             self._send(sender, fragment.state)
+
+    def forget_copies(self) -> None:
+        """A state has replaced the head, and its numbers are those of another history."""
+        self.copied = 0
+        self._followers = {}
 
     def end_fetch(self, sender: int, now: int) -> None:
         if self._source == sender:
