@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from healmpi.learning.privacy.options import NONE
 from healmpi.peer import options
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.writer import CheckpointWriter
@@ -69,15 +70,15 @@ def _from_checkpoint(
     address = environment.transport.address
     LOG.info("the hub at %s has a checkpoint of %d steps", address, saved.progress)
     description = options.renewed(saved.schema.description, plan) | saved.schema.of_model
-    saved = saved._replace(schema=saved.schema._replace(description=description))
-    if plan.has_fragments:
-        saved = _cut_as_by_peers(saved)
+    saved = _cut_as_by_peers(saved._replace(schema=saved.schema._replace(description=description)))
     return _new_hub(plan, saved.schema, saved, environment)
 
 
 def _cut_as_by_peers(saved: Snapshot) -> Snapshot:
     """Another release may have cut the model into other fragments."""
     schema = saved.schema
+    if schema.options.get("privacy", {}).get("unit", NONE) != NONE:
+        return saved
     layout = Layout.of(schema.size, schema.buffers, {})
     return saved._replace(
         schema=schema._replace(fragments=len(layout.fragments)),

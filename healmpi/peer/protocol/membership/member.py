@@ -516,6 +516,8 @@ class Member:
         if message.kind >= len(self._plan.kinds) or message.payload is LOST:
             return None
         kind = self._plan.kinds[message.kind]
+        if message.payload is None and kind.ids_mean:
+            return None
         is_vector = type(message.payload) is np.ndarray
         if message.payload is not None and is_vector != kind.carries_model:
             return None

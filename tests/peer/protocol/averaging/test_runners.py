@@ -166,6 +166,17 @@ def test_a_private_peer_cannot_be_called_so_it_is_awaited_for_half_a_training(st
     assert gathering == pytest.approx(ticks(usual_s + training_s / 2), rel=0.2)
 
 
+def test_a_dedicated_hub_does_not_shorten_the_trainings_of_a_private_peer():
+    pytest.importorskip("opacus")
+    team = Network({"learner": {"local_steps": 10}, "privacy": {"unit": "node", "noise": 1.0}})
+    team.add_hub(9)
+    team.add(0, [9], step_s=0.1, listens=False)
+    team.add(1, [9], step_s=0.4, listens=False)
+    team.run(12)
+    shared = team.members[1].shared
+    assert 1 <= shared.sync_request.serial <= shared.steps / 10
+
+
 def test_a_fast_peer_calls_a_slow_one_into_its_rounds():
     team = team_of(2, {"learner": {"local_steps": 20}}, step_s=0.05)
     team.step_s[1] = 0.4  # its own 20 steps take 8 s
