@@ -59,7 +59,9 @@ class MarkedTeam(Network):
         assert all(np.array_equal(first, other) for other in others)
 
 
-def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> None:
+def random_life(
+    seed: int, options: dict | None = None, fragments: int = 1, least_loss: float = 0
+) -> None:
     """Random speeds, delays, losses, pauses, joins and deaths. Fails unless each step counts once.
 
     Its weight must be 1 / k, where k peers were training about the time at which it was made. Only
@@ -70,8 +72,11 @@ def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> N
     sizes: list[tuple[int, int]] = []  # tick, and the number of peers from then on
     deaths: dict[tuple[int, int], int] = {}  # peer and life -> tick
 
+    # A step may send all fragments, so many of them make short steps costly.
+    step_times = (0.1, 0.1, 0.15, 0.3, 1.0) if fragments == 1 else (0.3, 0.3, 0.45, 0.6, 1.0)
+
     def start(number: int) -> None:
-        team.start(number, rng.choice((0.1, 0.1, 0.15, 0.3, 1.0)))
+        team.start(number, rng.choice(step_times))
         team.transports[number].delay_s = rng.choice((0.001, 0.001, 0.02, 0.06))
         team.transports[number].bytes_in_s = rng.choice((1e9, 1e9, 1e6, 2e5))
         team.until(lambda: team.members[number].shared.steps, "it has joined")
@@ -83,7 +88,7 @@ def random_life(seed: int, options: dict | None = None, fragments: int = 1) -> N
     del sizes[:-1]
     team.run(CALM_S)
     settled = team.now
-    team.loss = rng.choice((0, 0, 0.01, 0.03))
+    team.loss = max(least_loss, rng.choice((0, 0, 0.01, 0.03)))
     for _ in range(5):
         team.run(rng.uniform(0.5, 5))
         number = rng.choice([*team.members])
