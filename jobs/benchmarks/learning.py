@@ -36,16 +36,16 @@ import torch
 from costs.common import machine
 from learners.process import optimizer_for
 from learners.runs import METHODS, Results, Run
-from learners.tables import Row, Study, markdown
+from learners.tables import Row, Study, Tables, markdown
 from learners.team import carry_out
 from learners.workloads import WORKLOADS
 
 PARTS = {
-    "loopback": Study.loopback,
-    "link": Study.link,
-    "kills": Study.kills,
-    "codec": Study.codec,
-    "outer": Study.outer,
+    "loopback": Tables.loopback,
+    "link": Tables.link,
+    "kills": Tables.kills,
+    "codec": Tables.codec,
+    "outer": Tables.outer,
 }
 MOST_PROCESSES = 64
 
@@ -53,13 +53,11 @@ MOST_PROCESSES = 64
 def main() -> None:
     options, results = arguments()
     studies = [
-        Study(
-            results=results,
+        Tables(
+            study=Study(results, options.seeds, searches_rate=not options.usual_rate),
             base=Run(model, options.steps, options.step_ms / 1000),
             team_sizes=options.processes,
-            seeds=options.seeds,
             link_mbit=options.link_mbit,
-            searches_rate=not options.usual_rate,
         )
         for model in options.models
     ]
@@ -99,7 +97,7 @@ def arguments() -> tuple[argparse.Namespace, Results]:
     )
     add = parser.add_argument
     add("parts", nargs="+", choices=PARTS)
-    add("--models", nargs="+", choices=WORKLOADS, default=[*WORKLOADS])
+    add("--models", nargs="+", choices=WORKLOADS, default=["transformer", "cnn"])
     add("--methods", nargs="*", choices=METHODS, default=METHODS, help="to run; none only prints")
     add("--processes", nargs="+", type=int, default=[2, 4, 8], help="for loopback")
     add("--seeds", type=int, default=3, help="number of seeds")

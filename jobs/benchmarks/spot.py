@@ -1,15 +1,18 @@
 """Replays a trace of spot machines with healmpi.Peer, torchft and torchrun, and compares the losses.
 
     pip install torchft==0.2.0 opentelemetry-sdk==1.39.1
-    python jobs/benchmarks/spot.py healmpi/data/bamboo-p3-trace.csv 2> spot.log  # about 40 minutes
+    python jobs/benchmarks/spot.py healmpi/data/bamboo-p3-trace.csv 2> spot.log
 
 The trace has rows of `milliseconds,add|remove,name`, like those of Bamboo (Thorpe et al., NSDI 2023;
 MIT licence). It is compressed to the time of --steps, and thinned to --processes machines.
 
-peer      healmpi.Peer, without any process that outlives its machine.
-torchft   Averages gradients at every step. It is left out if it is not installed.
-torchrun  Restarts DDP from the checkpoint of the last step.
-ideal     What DDP would learn if arrivals and deaths took no time, computed in one process.
+peer            healmpi.Peer, without any process that outlives its machine.
+peer-wait       The same with `wait=True`.
+torchft         Averages gradients at every step. It is left out if it is not installed.
+torchft-mortal  Its lighthouse dies with one of the first machines, which the seed chooses. It restarts
+                at the same address on the next machine that arrives, and dies with that one.
+torchrun        Restarts DDP from the checkpoint of the last step.
+ideal           What DDP would learn if arrivals and deaths took no time, computed in one process.
 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code or
 the trace has changed. docs/performance.md explains the figures. The rivals listen on all addresses,
@@ -39,8 +42,8 @@ from pathlib import Path
 from costs.common import machine
 from fleet import trace
 from fleet.methods import METHODS
-from fleet.replay import IDEAL, Outcome, replay
-from learners.runs import PEER, Results, Run
+from fleet.replay import Outcome, replay
+from learners.runs import IDEAL, PEER, PEERS, WAITING_PEER, Results, Run
 from learners.tables import Row, Series, Study, excess, interval, markdown
 from learners.team import carry_out
 from learning import prepare
@@ -60,12 +63,10 @@ def main() -> None:
         seed=TUNING_SEED,
         beta1=options.beta1,
     )
-    study = Study(
-        results, base, team_sizes=[], seeds=options.seeds, link_mbit=0, searches_rate=True
-    )
+    study = Study(results, options.seeds)
 
     def measured() -> dict[str, Series | None]:
-        return {method: series_of(study, method, options) for method in options.methods}
+        return {method: series_of(study, base, method, options) for method in options.methods}
 
     def wanted() -> list[Run]:
         """Take one seed at a time, so that its methods run side by side and meet the same load."""
@@ -82,30 +83,32 @@ def main() -> None:
     failed = carry_out(wanted, results, places, functools.partial(replay, machines))
 
     by_method = measured()
-    rows = [row(series, by_method.get(PEER)) for series in by_method.values() if series]
+    rows = [row(series, by_method) for series in by_method.values() if series]
     print(f"Machine: {machine()}.\n\n{markdown(rows)}")
     if failed:
         sys.exit(f"Runs that have failed, and whose rows are left out: {len(failed)}.")
 
 
-def series_of(study: Study, method: str, options: argparse.Namespace) -> Series | None:
-    run = replace(study.base, method=method, kills=method != IDEAL)
-    if method == PEER:
+def series_of(study: Study, base: Run, method: str, options: argparse.Namespace) -> Series | None:
+    run = replace(base, method=method, kills=method != IDEAL)
+    if method in PEERS:
         run = replace(run, period=options.local_steps)
     if options.rate:
         return study.series(replace(run, rate=options.rate))
     return study.tuned_around(run, METHODS["torchrun" if method == IDEAL else method].usual_rate)
 
 
-def row(series: Series, peers: Series | None) -> Row:
+def row(series: Series, by_method: dict[str, Series | None]) -> Row:
     return {
         "method": series.run.method,
         "rate": series.rate_text,
         "loss": interval(series.losses),
-        "above peers": excess(series, peers),
+        "above peers": excess(series, by_method.get(PEER)),
+        "above waiting peers": excess(series, by_method.get(WAITING_PEER)),
         "steps made, %": f"{100 * series.mean('steps_share'):.1f}",
         "pace, %": f"{100 * series.mean('pace'):.1f}",
         "kills": f"{series.mean('kills'):.1f}",
+        "coordinators killed": f"{series.mean('coordinator_kills'):.1f}",
         "crashes": f"{series.mean('crashes'):.1f}",
     }
 
@@ -125,7 +128,7 @@ def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
     add("--step-ms", type=int, default=500, help="least time of a step")
     add("--rate", type=float, help="a learning rate for all, instead of a search for each")
     add("--beta1", type=float, default=0.7, help="the momentum of AdamW")
-    add("--local-steps", type=int, default=1, help="between averages of peers; 0: they choose")
+    add("--local-steps", type=int, default=0, help="between averages of peers; 0: they choose")
     add("--side-by-side", type=int, default=3, help="number of runs at a time")
     add("--results", type=Path, help="by default out/spot-TRACE.jsonl")
     options = parser.parse_args()

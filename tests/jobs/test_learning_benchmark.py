@@ -3,56 +3,17 @@
 from __future__ import annotations
 
 import runpy
-import shutil
-import subprocess
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
-from launch import ROOT, Done, python, run_command
-from learners.runs import Outcome, Results, Run
+from benchmark_scripts import OUTCOME, needs_slow_links, run_script, tables
+from launch import ROOT
+from learners.runs import Results, Run
 from learners.tables import Series, Study, interval, period_for_bytes, share_of_gain
 
 SCRIPT = ROOT / "jobs/benchmarks/learning.py"
 RUN = Run("transformer", steps=400, step_s=0.05)
-OUTCOME = Outcome(
-    loss=2.0,
-    loss_range=0.0,
-    steps=200,
-    averages=20,
-    stepping_s=10.0,
-    training_s=19.5,
-    closing_s=0.5,
-    bytes_sent=4e6,
-    restarts=0,
-    output="",
-)
 SMALL = "--models cnn --seeds 1 --usual-rate --steps 20 --step-ms 10 --side-by-side 32"
-
-
-def learning(folder: Path, arguments: str) -> Done:
-    command = [python(), SCRIPT, *arguments.split()]
-    return run_command(command, folder, FORK_SERVER_IMPORTS="torch._dynamo")
-
-
-def tables(done: Done) -> list[list[dict[str, str]]]:
-    assert done.code == 0, done.err
-    parsed = []
-    for paragraph in done.out.split("\n\n"):
-        if paragraph.startswith("|"):
-            head, _, *rows = (line.strip("| ").split(" | ") for line in paragraph.splitlines())
-            parsed.append([dict(zip(head, row, strict=True)) for row in rows])
-    return parsed
-
-
-def can_shape_links() -> bool:
-    if not all(map(shutil.which, ("unshare", "ip", "tc"))):
-        return False
-    link = (
-        "ip link add name switch type bridge && ip link add name port type veth"
-        " && tc qdisc add dev port root tbf rate 1mbit burst 4kb latency 100ms"
-    )
-    return subprocess.call(["unshare", "-rn", "sh", "-c", link], timeout=60) == 0
 
 
 def test_an_interval_is_students_and_a_share_of_the_gain_is_paired_by_seeds():
@@ -65,7 +26,7 @@ def test_an_interval_is_students_and_a_share_of_the_gain_is_paired_by_seeds():
 
 def test_the_search_for_a_rate_goes_on_until_the_best_is_not_at_an_end(tmp_path):
     results = Results(tmp_path / "results.jsonl")
-    study = Study(results, RUN, team_sizes=[], seeds=2, link_mbit=4.0, searches_rate=True)
+    study = Study(results, seeds=2)
     tried = []
     while (series := study.tuned(RUN)) is None:
         run = results.missing[0]
@@ -84,9 +45,10 @@ def test_half_the_bytes_leave_local_sgd_the_time_of_an_average_and_a_period_for_
 
 @pytest.mark.slow
 def test_all_methods_train_on_loopback_on_a_slow_link_through_kills_and_with_8_bits(tmp_path):
-    if not can_shape_links():
-        pytest.skip("learning.py needs ip, tc and the permission to create namespaces")
-    done = learning(tmp_path, f"loopback link kills codec --processes 2 --link-mbit 20 {SMALL}")
+    needs_slow_links()
+    done = run_script(
+        tmp_path, f"learning.py loopback link kills codec --processes 2 --link-mbit 20 {SMALL}"
+    )
     loopback, link, kills, (plain, packed) = tables(done)
     assert [row["method"] for row in loopback] == [
         "one process",

@@ -22,6 +22,13 @@ def test_a_newcomer_takes_the_free_slot_and_a_thinned_fleet_is_never_empty(tmp_p
         assert trace.thinned(machines, processes=1, seed=seed) == [machines[1]]
 
 
+def test_a_mortal_coordinator_moves_to_the_first_machine_that_arrives_after_its_death(tmp_path):
+    path = tmp_path / "trace.csv"
+    path.write_text("0,add,a\n1,add,b\n2,remove,a\n3,add,c\n4,add,d\n5,remove,c\n6,add,e\n")
+    hosts = trace.succession(trace.read(path), seed=0)
+    assert [host.number for host in hosts] == [0, 2, 4]
+
+
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
@@ -53,7 +60,7 @@ def test_all_installed_methods_learn_in_a_replay_with_a_kill(tmp_path):
 
     lines = [line.strip("| ").split(" | ") for line in done.out.splitlines() if line[:1] == "|"]
     rows = [dict(zip(lines[0], line, strict=True)) for line in lines[2:]]
-    assert {row["method"] for row in rows} >= {"peer", "torchrun", "ideal"}
+    assert {row["method"] for row in rows} >= {"peer", "peer-wait", "torchrun", "ideal"}
     for row in rows:
         assert float(row["loss"]) < 4.2, row  # guessing among 70 letters has 4.25
         assert float(row["kills"]) == 1

@@ -11,13 +11,14 @@ import torch
 from fleet import elastic
 from fleet.student import Board, Student, ticks
 from fleet.trace import Machine
-from learners.runs import PEER
+from learners.runs import PEER, WAITING_PEER
 from teams.programs import FIRST_PORT, HOST, lighthouse, torchft_manager
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import healmpi
 
 TORCHFT_TIMEOUT = timedelta(seconds=1)
+TORCHFT_RETRIES = 1_000_000
 TORCHFT_SILENCE_MS = 300
 """After three missed heartbeats, torchft's lighthouse takes a machine for dead."""
 
@@ -32,7 +33,12 @@ def train_as_peer(board: Board, machine: Machine) -> None:
     join = [_address(other) for other in board.alive if other.number < machine.number]
     options = {"learner.local_steps": board.run.period} if board.run.period else {}
     with healmpi.Peer(
-        student.model, listen=_address(machine), join=join, key=board.key, options=options
+        student.model,
+        listen=_address(machine),
+        join=join,
+        key=board.key,
+        options=options,
+        wait=board.run.method == WAITING_PEER,
     ) as peer:
         for tick in ticks(board, machine, student):
             student.backward([machine], tick)
@@ -56,6 +62,9 @@ def train_with_torchft(board: Board, machine: Machine) -> None:
         use_async_quorum=False,  # so that even a newcomer's first batch counts
         timeout=TORCHFT_TIMEOUT,
         connect_timeout=TORCHFT_TIMEOUT,
+        # So that it outlasts its lighthouse: the model would be lost if all processes ended.
+        quorum_timeout=timedelta(seconds=board.run.duration_s),
+        quorum_retries=TORCHFT_RETRIES,
     ) as manager:
         manager.register_state_dict_fn("optimizer", optimizer.load_state_dict, optimizer.state_dict)
         for tick in ticks(board, machine, student):
@@ -83,18 +92,22 @@ def _try_step(manager: Any, student: Student, machine: Machine, tick: int) -> bo
 
 
 class Method(NamedTuple):
-    """A way to train. Its coordinator is never killed. The search for a rate begins at the usual."""
+    """A way to train. The search for a rate begins at the usual."""
 
     module: str
     train: Callable[[Board, Machine], None]
     usual_rate: float
     coordinator: Callable[[], None] | None = None
+    is_coordinator_mortal: bool = False
 
 
+TORCHFT = Method(
+    "torchft", train_with_torchft, 0.004, functools.partial(lighthouse, TORCHFT_SILENCE_MS)
+)
 METHODS = {
     PEER: Method("healmpi.api.peer", train_as_peer, 0.008),
-    "torchft": Method(
-        "torchft", train_with_torchft, 0.004, functools.partial(lighthouse, TORCHFT_SILENCE_MS)
-    ),
+    WAITING_PEER: Method("healmpi.api.peer", train_as_peer, 0.008),
+    "torchft": TORCHFT,
+    "torchft-mortal": TORCHFT._replace(is_coordinator_mortal=True),
     "torchrun": Method("torch.distributed.run", elastic.agent, 0.004, elastic.rendezvous_store),
 }

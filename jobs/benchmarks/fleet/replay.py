@@ -14,17 +14,16 @@ from pathlib import Path
 import numpy as np
 from fleet.methods import METHODS
 from fleet.student import Board, Student, first_model
-from fleet.trace import Machine, alive, thinned
+from fleet.trace import Machine, alive, succession, thinned
 from learners.network import end_with_parent, isolate
 from learners.process import FORK, WAIT_S
-from learners.runs import Run
+from learners.runs import IDEAL, Run
 from learners.workloads import WORKLOADS
 from torch import nn
 from torch.nn.utils import vector_to_parameters
 
 from healmpi.transport.tcp.key import write_key
 
-IDEAL = "ideal"
 POLL_S = 0.02
 COORDINATOR_START_S = 1
 
@@ -44,6 +43,7 @@ class Outcome:
     pace: float
     kills: int
     crashes: int
+    coordinator_kills: int = 0
 
 
 def _start(program: Callable[..., None], *arguments: object) -> BaseProcess:
@@ -64,14 +64,41 @@ def _kill(processes: list[BaseProcess]) -> None:
         process.join(WAIT_S)
 
 
-def _follow_trace(board: Board) -> int:
+class Coordinator:
+    """The coordinating process of a method, if it has one. A mortal one shares the fate of its host."""
+
+    def __init__(self, run: Run, machines: list[Machine]) -> None:
+        method = METHODS[run.method]
+        self._program = method.coordinator
+        self._hosts: list[Machine] = []
+        if method.is_coordinator_mortal:
+            self._hosts = succession(machines, run.seed)
+        elif method.coordinator:
+            self._hosts = [Machine(number=-1, slot=-1, arrival=0)]
+        self._processes: dict[Machine, BaseProcess] = {}
+        self.kills = 0
+
+    def follow(self, moment: float) -> None:
+        hosts = alive(self._hosts, moment)
+        for host in self._processes.keys() - hosts:
+            _kill([self._processes.pop(host)])
+            self.kills += 1
+        for host in hosts - self._processes.keys():
+            self._processes[host] = _start(self._program)
+
+    def close(self) -> None:
+        _kill(list(self._processes.values()))
+
+
+def _follow_trace(board: Board, coordinator: Coordinator) -> int:
     """Keep a process on each live machine until the time is over. Return the number of crashes."""
     train = METHODS[board.run.method].train
     processes: dict[Machine, BaseProcess] = {}
     crashes = 0
     try:
-        while board.moment < 1:
-            machines = board.alive
+        while (moment := board.moment) < 1:
+            coordinator.follow(moment)
+            machines = alive(board.machines, moment)
             _kill([processes.pop(machine) for machine in processes.keys() - machines])
             for machine in machines:
                 if machine not in processes:
@@ -108,13 +135,12 @@ def replay(trace: list[Machine], run: Run, folder: Path) -> Outcome:
         return Outcome(loss, steps_share=1, pace=1, kills=kills, crashes=0)
 
     isolate()
-    with contextlib.ExitStack() as stack:
-        if coordinator := METHODS[run.method].coordinator:
-            stack.callback(_kill, [_start(coordinator)])
-            time.sleep(COORDINATOR_START_S)
+    with contextlib.closing(Coordinator(run, machines)) as coordinator:
+        coordinator.follow(moment=0)
+        time.sleep(COORDINATOR_START_S)
         board = Board(run, machines, folder)
         write_key(board.key)
-        crashes = _follow_trace(board)
+        crashes = _follow_trace(board, coordinator)
 
     durations_s = board.durations_s[board.durations_s > 0]
     if not durations_s.size:
@@ -128,4 +154,5 @@ def replay(trace: list[Machine], run: Run, folder: Path) -> Outcome:
         pace=run.step_s / np.median(durations_s),
         kills=kills,
         crashes=crashes,
+        coordinator_kills=coordinator.kills,
     )

@@ -6,11 +6,14 @@ The processes share loopback, or each has a namespace of its own with a slow lin
 from __future__ import annotations
 
 import ctypes
+import multiprocessing
 import os
 import signal
 import socket
 import subprocess
 from pathlib import Path
+
+from learners import delay
 
 CLONE_NEWUTS = 0x04000000
 CLONE_NEWUSER = 0x10000000
@@ -18,6 +21,9 @@ CLONE_NEWNET = 0x40000000
 PR_SET_PDEATHSIG = 1
 FIRST_PORT = 7460
 COMMAND_S = 30
+
+FAST_MBIT = 10_000
+"""The rate of a slow link while nothing is measured."""
 
 LEAST_BURST_BYTES = 4096
 BURST_S = 0.005
@@ -69,23 +75,39 @@ def isolate() -> None:
 class Network:
     """Moves the process that creates it into a new network. Its children then call `enter`."""
 
-    def __init__(self, processes: int, link_mbit: float) -> None:
+    def __init__(self, processes: int, link_mbit: float, round_trip_ms: float = 0) -> None:
         _become_root()
         self._switch = _new_namespace()
         self._namespaces: list[int] = []
-        hosts = ["127.0.0.1"] * processes
+        self._other_ends: dict[int, int] = {}
+        self.hosts = ["127.0.0.1"] * processes
         if link_mbit:
             _execute("ip link add name switch up type bridge")
-            hosts = [self._add_host(index) for index in range(processes)]
+            self.hosts = [self._add_host(index, round_trip_ms > 0) for index in range(processes)]
             self.limit(link_mbit)
-        self.addresses = [f"{host}:{FIRST_PORT + index}" for index, host in enumerate(hosts)]
+        if self._other_ends:
+            fork = multiprocessing.get_context("fork")
+            fork.Process(target=self._delay, args=(round_trip_ms,), daemon=True).start()
+        self.addresses = [f"{host}:{FIRST_PORT + index}" for index, host in enumerate(self.hosts)]
 
-    def _add_host(self, index: int) -> str:
+    def _delay(self, round_trip_ms: float) -> None:
+        """Be all cables. A round trip passes four: to the switch, from it, and both again."""
+        end_with_parent()
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        delay.forward(self._other_ends, round_trip_ms / 1000 / 4)
+
+    def _add_host(self, index: int, has_delay: bool) -> str:
         host = f"10.0.0.{index + 1}"
         switch = f"/proc/{os.getpid()}/fd/{self._switch}"
 
         self._namespaces.append(_new_namespace())
-        _execute(f"ip link add name uplink type veth peer name port{index} netns {switch}")
+        if has_delay:
+            uplink = delay.open_tap("uplink")
+            port = delay.open_tap(f"port{index}")
+            self._other_ends |= {uplink: port, port: uplink}
+            _execute(f"ip link set port{index} netns {switch}")
+        else:
+            _execute(f"ip link add name uplink type veth peer name port{index} netns {switch}")
         _execute(f"ip address add {host}/24 dev uplink")
         _execute("ip link set uplink up")
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import torch
 import torch.distributed as dist
-from learners.network import Network, end_with_parent
-from learners.runs import ALONE, DDP, LOCAL, PEER, USUAL_BETA1, Run
+from learners.network import FAST_MBIT, Network
+from learners.runs import IDEAL, PEERS, USUAL_BETA1, WAITING_PEER, Run
 from learners.workloads import WORKLOADS
 from torch import nn
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
@@ -24,6 +24,7 @@ FORK = multiprocessing.get_context("fork")
 BATCH = 8
 WARM_UP = 0.05
 JITTER = 0.1
+BALLAST_DRIFT = 1e-3
 OUTER_RATE = 0.7
 """That of DiLoCo, and the default of a peer."""
 
@@ -34,19 +35,24 @@ class Board:
     """What the processes of a team share. The figures have no locks, which a kill would leave held."""
 
     def __init__(self, run: Run, folder: Path) -> None:
-        self.network = Network(run.processes, run.link_mbit)
+        # Peers measure their links from the start. The others may set up on fast ones.
+        starts_fast = run.link_mbit > 0 and run.method not in PEERS
+        link_mbit = FAST_MBIT if starts_fast else run.link_mbit
+        self.network = Network(run.processes, link_mbit, run.round_trip_ms)
         self.key = folder / "team.key"
         self.store = folder / "store"
-        self.gate = FORK.Barrier(run.processes + 1, timeout=WAIT_S)
+        self.gate = FORK.Barrier(run.forks + 1, timeout=2 * WAIT_S)
         self.restarts = FORK.RawValue("q", 0)
         self.last_average = FORK.RawValue("d", math.inf)
+        self.last_step = FORK.RawValue("q", run.steps)
         self.first_round = FORK.RawValue("q", 0)
-        self.steps = FORK.RawArray("q", run.processes)
-        self.averages = FORK.RawArray("q", run.processes)
-        self.stepping_s = FORK.RawArray("d", run.processes)
-        self.trained_at = FORK.RawArray("d", run.processes)
-        self.closed_at = FORK.RawArray("d", run.processes)
-        self.losses = FORK.RawArray("d", run.processes)
+        self.steps = FORK.RawArray("q", run.forks)
+        self.averages = FORK.RawArray("d", run.forks)
+        self.stepping_s = FORK.RawArray("d", run.forks)
+        self.processor_s = FORK.RawArray("d", run.forks)
+        self.trained_at = FORK.RawArray("d", run.forks)
+        self.closed_at = FORK.RawArray("d", run.forks)
+        self.losses = FORK.RawArray("d", run.forks)
 
 
 def rate_factor(progress: float) -> float:
@@ -62,6 +68,14 @@ def optimizer_for(model: nn.Module, name: str, beta1: float = USUAL_BETA1) -> to
     return torch.optim.AdamW(model.parameters(), betas=(beta1, 0.99), weight_decay=0.1, fused=True)
 
 
+def batches_of(run: Run, index: int) -> torch.Tensor:
+    """Return the numbers of a process's samples, with shape (steps, batch). No other one has them."""
+    count = len(WORKLOADS[run.model].split().training.targets)
+    own = torch.arange(index, count, run.processes)
+    generator = torch.Generator().manual_seed(random.Random(f"{run.seed} {index}").getrandbits(32))
+    return own[torch.randint(len(own), (run.steps, BATCH), generator=generator)]
+
+
 class Learner:
     """A model with its optimizer and its part of the data. A seed fixes the batch of each step."""
 
@@ -72,17 +86,24 @@ class Learner:
         self.is_restart = is_restart
         self.steps = 0
         self._began_at = time.monotonic()
+        self._used_s = 0.0
 
         workload = WORKLOADS[run.model]
         torch.manual_seed(run.seed)
         self.model = workload.build()
-        self._optimizer = optimizer_for(self.model, run.optimizer, run.beta1)
+        self.optimizer = optimizer_for(self.model, run.optimizer, run.beta1)
+        self._step_ends_at = 0.0
+        if run.sleeps:  # as the first hook, so that DiLoCo's exchange begins after the sleep
+            self.optimizer.register_step_post_hook(self._sleep)
 
-        self._samples = workload.split().training.at(slice(index, None, run.processes))
+        self._samples = workload.split().training
         self._random = random.Random(f"{run.seed} {index}")
+        owners = range(run.processes) if run.method == IDEAL else [index]
+        self._batches = torch.cat([batches_of(run, owner) for owner in owners], dim=1)
+
+        self.ballast = nn.Parameter(torch.zeros(run.ballast))
         generator = torch.Generator().manual_seed(self._random.getrandbits(32))
-        count = len(self._samples.targets)
-        self._batches = torch.randint(count, (run.steps, BATCH), generator=generator)
+        self._drift = BALLAST_DRIFT * torch.randn(run.ballast, generator=generator)
 
     def begin(self) -> None:
         """Start together with the others, or after a kill continue at their step."""
@@ -92,37 +113,45 @@ class Learner:
         else:
             self.board.gate.wait()
         self._began_at = time.monotonic()
+        self._used_s = time.process_time()
 
     @property
     def is_done(self) -> bool:
-        is_late = self.run.link_mbit > 0 and self._elapsed_s >= self.run.duration_s
+        is_late = self.run.is_timed and self.elapsed_s >= self.run.duration_s
         return is_late or self.steps >= self.run.steps
 
     @property
-    def _elapsed_s(self) -> float:
+    def elapsed_s(self) -> float:
         return time.monotonic() - self._began_at
+
+    def _sleep(self, *_: object) -> None:
+        time.sleep(max(0.0, self._step_ends_at - time.monotonic()))
+
+    def backward(self, model: nn.Module) -> None:
+        self.optimizer.zero_grad()
+        self._samples.at(self._batches[self.steps]).loss(model).backward()
 
     def step(self, wrapper: nn.Module | None = None) -> None:
         """Learn from a batch, and sleep as if for a GPU. The exchange of DDP overlaps with that."""
         run = self.run
         began_at = time.monotonic()
-        ends_at = began_at + run.step_s * self._random.uniform(1, 1 + JITTER)
-        steps_so_far = self._elapsed_s / run.step_s if run.link_mbit else self.steps
+        stretch = 1 if run.is_timed else self._random.uniform(1, 1 + JITTER)
+        self._step_ends_at = began_at + run.step_s * stretch
+        steps_so_far = self.elapsed_s / run.step_s if run.is_timed else self.steps
         progress = (steps_so_far + 1) / run.steps
-        self._optimizer.param_groups[0]["lr"] = run.rate * rate_factor(progress)
-        self._optimizer.zero_grad()
-        self._samples.at(self._batches[self.steps]).loss(wrapper or self.model).backward()
+        self.optimizer.param_groups[0]["lr"] = run.rate * rate_factor(progress)
+        self.backward(wrapper or self.model)
+        self.ballast.data.add_(self._drift)
         nn.utils.clip_grad_norm_(self.model.parameters(), 1.0, foreach=True)
-        self._optimizer.step()
-        if run.sleeps:
-            time.sleep(max(0.0, ends_at - time.monotonic()))
+        self.optimizer.step()
         self.steps += 1
         self.board.stepping_s[self.index] += time.monotonic() - began_at
         self.board.steps[self.index] = self.steps
 
-    def end(self, averages: int) -> None:
+    def end(self, averages: float) -> None:
         """Note that the last step has been taken."""
         self.board.trained_at[self.index] = time.monotonic()
+        self.board.processor_s[self.index] = time.process_time() - self._used_s
         self.board.averages[self.index] = averages
 
 
@@ -133,7 +162,7 @@ def train_alone(learner: Learner) -> None:
     learner.end(averages=0)
 
 
-def _join_group(learner: Learner) -> None:
+def join_group(learner: Learner) -> None:
     dist.init_process_group(
         "gloo",
         init_method=learner.board.store.as_uri(),
@@ -143,22 +172,9 @@ def _join_group(learner: Learner) -> None:
     )
 
 
-def train_with_ddp(learner: Learner) -> None:
-    _join_group(learner)
-    wrapper = nn.parallel.DistributedDataParallel(learner.model)
-    last_average = learner.board.last_average
-    learner.begin()
-    while learner.steps < min(learner.run.steps, last_average.value):
-        # All must stop at the same step. None can end this one before the first has joined it.
-        if learner.index == 0 and learner.is_done:
-            last_average.value = learner.steps + 1
-        learner.step(wrapper)
-    learner.end(averages=learner.steps)
-
-
 def train_with_local_sgd(learner: Learner) -> None:
     """Average the models after each period. With an outer momentum this is DiLoCo."""
-    _join_group(learner)
+    join_group(learner)
     run = learner.run
     last_average = learner.board.last_average
     common = parameters_to_vector(learner.model.parameters()).detach()
@@ -195,15 +211,23 @@ def train_as_peer(learner: Learner) -> None:
     if run.outer_momentum:
         options["rule.outer"] = "nesterov"
         options["rule.outer_momentum"] = run.outer_momentum
-    if run.codec != "none":
+    if run.codec:
         options["rule.codec"] = run.codec
     others = list(board.network.addresses)
     listen = others.pop(learner.index)
     founds = learner.index == 0 and not learner.is_restart
     join = others if learner.is_restart else board.network.addresses[:1]
+    model = learner.model
+    if run.ballast:
+        model = nn.ModuleList([model, nn.ParameterList([learner.ballast])])
 
     with healmpi.Peer(
-        learner.model, listen=listen, join=None if founds else join, key=board.key, options=options
+        model,
+        listen=listen,
+        join=None if founds else join,
+        key=board.key,
+        options=options,
+        wait=run.method == WAITING_PEER,
     ) as peer:
         learner.begin()
         if founds:
@@ -216,23 +240,3 @@ def train_as_peer(learner: Learner) -> None:
         deadline = time.monotonic() + WAIT_S
         while board.restarts.value < run.restarts and time.monotonic() < deadline:
             time.sleep(run.step_s)
-
-
-TRAININGS = {
-    ALONE: train_alone,
-    DDP: train_with_ddp,
-    LOCAL: train_with_local_sgd,
-    PEER: train_as_peer,
-}
-
-
-def live(run: Run, index: int, board: Board, is_restart: bool) -> None:
-    """Be a process of the team, from its start to the test of its final model."""
-    end_with_parent()
-    board.network.enter(index)
-    learner = Learner(run, index, board, is_restart)
-    TRAININGS[run.method](learner)
-    board.closed_at[index] = time.monotonic()
-    board.losses[index] = WORKLOADS[run.model].held_out_loss(learner.model)
-    if dist.is_initialized():
-        dist.barrier()  # or a process that leaves could cut off the last exchange of another

@@ -10,6 +10,11 @@ ALONE = "alone"
 DDP = "ddp"
 LOCAL = "local"
 PEER = "peer"
+WAITING_PEER = "peer-wait"
+IDEAL = "ideal"
+POWERSGD = "powersgd"
+DILOCO = "diloco"
+PEERS = (PEER, WAITING_PEER)
 METHODS = (ALONE, DDP, LOCAL, PEER)
 USUAL_BETA1 = 0.9
 
@@ -19,13 +24,17 @@ class Run:
     """One training of one team.
 
     - steps, step_s: the steps of each process, and the least time of one
-    - link_mbit: the rate of each process's link in each direction, or 0 for loopback. With a link
-      the run lasts for `steps * step_s`, however many steps fit into that time
+    - link_mbit: the rate of each process's link in each direction, or 0 for loopback
+    - round_trip_ms: what such links add to a round trip
+    - is_timed: whether the run lasts for `steps * step_s`, however many steps fit into that time
     - period: steps between averages. With 0, peers choose
     - outer_momentum: that of Nesterov's outer optimizer, or 0 for a plain average
     - kills: whether processes are killed: each once in learning.py, and by a trace in spot.py
-    - codec: the peers' `rule.codec`
+    - codec: the peers' `rule.codec`, if not the default
     - beta1: the momentum of AdamW
+    - ballast: the number of further values of a peer, which change at each step and only travel
+    - rank: that of PowerSGD
+    - delay: the steps that streaming DiLoCo makes while a fragment travels
     """
 
     model: str
@@ -40,13 +49,23 @@ class Run:
     period: int = 0
     outer_momentum: float = 0.0
     kills: bool = False
-    codec: str = "none"
+    codec: str = ""
     beta1: float = USUAL_BETA1
+    round_trip_ms: int = 0
+    is_timed: bool = False
+    ballast: int = 0
+    rank: int = 0
+    delay: int = 0
 
     @property
     def sleeps(self) -> bool:
         """Whether time affects the result. If not, steps follow each other without a pause."""
-        return self.method == PEER or self.link_mbit > 0 or self.kills
+        return self.method in PEERS or self.is_timed or self.kills
+
+    @property
+    def forks(self) -> int:
+        """The number of processes that really run. One computes ideal DDP for all."""
+        return 1 if self.method == IDEAL else self.processes
 
     @property
     def restarts(self) -> int:
@@ -67,6 +86,7 @@ class Outcome:
     - training_s, closing_s: the time until the last step, and from then to the final model
     - bytes_sent: counted by the network interfaces, with headers, until the final model
     - output: what the processes have printed, such as warnings
+    - processor_s: of all threads, until the last step
     """
 
     loss: float
@@ -79,6 +99,7 @@ class Outcome:
     bytes_sent: float
     restarts: int
     output: str
+    processor_s: float = 0.0
 
 
 class Results:

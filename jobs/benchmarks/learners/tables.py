@@ -60,18 +60,31 @@ def _differences(losses: list[float], others: list[float]) -> list[float]:
     return [loss - other for loss, other in zip(losses, others, strict=True)]
 
 
-def share_of_gain(losses: list[float], alone: list[float], ddp: list[float]) -> str:
-    """Return the mean gain over one process divided by DDP's, with the delta method's interval."""
+def gain_percent(
+    losses: list[float], alone: list[float], ddp: list[float]
+) -> tuple[float, float] | None:
+    """Return the mean gain over one process divided by DDP's, and half of its interval's width.
+
+    The interval is the delta method's. There is no result if DDP gains nothing, or a run diverges.
+    """
     gains = _differences(alone, losses)
     ddp_gains = _differences(alone, ddp)
     ddp_gain = statistics.fmean(ddp_gains)
     if not (ddp_gain > 0 and math.isfinite(sum(gains) + ddp_gain)):
-        return "none"
+        return None
     share = statistics.fmean(gains) / ddp_gain
     if len(gains) == 1:
-        return f"{100 * share:.0f}"
+        return 100 * share, 0.0
     residuals = _differences(gains, [share * gain for gain in ddp_gains])
-    return f"{100 * share:.0f} ± {100 * half_width(residuals) / ddp_gain:.0f}"
+    return 100 * share, 100 * half_width(residuals) / ddp_gain
+
+
+def share_of_gain(losses: list[float], alone: list[float], ddp: list[float]) -> str:
+    gain = gain_percent(losses, alone, ddp)
+    if gain is None:
+        return "none"
+    share, margin = gain
+    return f"{share:.0f} ± {margin:.0f}" if len(losses) > 1 else f"{share:.0f}"
 
 
 def _name(run: Run) -> str:
@@ -100,14 +113,11 @@ def excess(series: Series | None, reference: Series | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Study:
-    """What is compared. `base` is the run of one process, from which all others are derived."""
+    """Looks up runs for all seeds, and searches for their learning rates."""
 
     results: Results
-    base: Run
-    team_sizes: list[int]
     seeds: int
-    link_mbit: float
-    searches_rate: bool
+    searches_rate: bool = True
 
     def series(self, run: Run, note: str = "") -> Series | None:
         outcomes = self.results.of([replace(run, seed=seed) for seed in range(self.seeds)])
@@ -135,32 +145,46 @@ class Study:
             rates = [best / 2, *rates] if best == rates[0] else [*rates, best * 2]
         return None
 
+
+@dataclass(frozen=True, slots=True)
+class Tables:
+    """What learning.py compares. All runs are derived from `base`, which is that of one process."""
+
+    study: Study
+    base: Run
+    team_sizes: list[int]
+    link_mbit: float
+
     def loopback(self) -> Iterator[Row]:
-        alone = self.tuned(self.base)
+        alone = self.study.tuned(self.base)
         if alone:
             yield _row(alone) | {"share of DDP's gain, %": "0"}
         for size in self.team_sizes:
             team = replace(self.base, processes=size)
-            ddp = self.tuned(replace(team, method=DDP))
+            ddp = self.study.tuned(replace(team, method=DDP))
             others = [replace(team, method=LOCAL, period=period) for period in LOOPBACK_PERIODS]
             # Larger teams take longer steps, or their peers would wait for the cores that they share.
             others.append(replace(team, method=PEER, step_s=team.step_s * max(1, size / TEAM)))
-            for series in filter(None, [ddp, *map(self.tuned, others)]):
+            for series in filter(None, [ddp, *map(self.study.tuned, others)]):
                 share = "-"
                 if alone and ddp:
                     share = share_of_gain(series.losses, alone.losses, ddp.losses)
                 yield _row(series) | {"share of DDP's gain, %": "100" if series is ddp else share}
 
     def link(self) -> Iterator[Row]:
-        alone = replace(self.base, link_mbit=self.link_mbit)
+        alone = replace(self.base, link_mbit=self.link_mbit, is_timed=True)
         team = replace(alone, processes=TEAM)
-        peers = self.tuned(replace(team, method=PEER))
-        rows = [(self.tuned(alone), ""), (self.tuned(replace(team, method=DDP)), "")]
-        local = [self.tuned(replace(team, method=LOCAL, period=period)) for period in LINK_PERIODS]
+        peers = self.study.tuned(replace(team, method=PEER))
+        rows = [(self.study.tuned(alone), ""), (self.study.tuned(replace(team, method=DDP)), "")]
+        local = [
+            self.study.tuned(replace(team, method=LOCAL, period=period)) for period in LINK_PERIODS
+        ]
         rows += [(series, "") for series in local]
         if peers and local[0]:
             period = period_for_bytes(peers.mean("bytes_sent"), local[0])
-            rows.append((self.tuned(replace(team, method=LOCAL, period=period)), ", same bytes"))
+            rows.append(
+                (self.study.tuned(replace(team, method=LOCAL, period=period)), ", same bytes")
+            )
         for series, note in [*rows, (peers, "")]:
             if series:
                 yield _row(series) | {
@@ -172,8 +196,8 @@ class Study:
                 }
 
     def kills(self) -> Iterator[Row]:
-        calm = self.tuned(replace(self.base, method=PEER, processes=TEAM))
-        killed = self.series(replace(calm.run, kills=True)) if calm else None
+        calm = self.study.tuned(replace(self.base, method=PEER, processes=TEAM))
+        killed = self.study.series(replace(calm.run, kills=True)) if calm else None
         for series in filter(None, (calm, killed)):
             yield _row(series) | {
                 "restarts": f"{series.mean('restarts'):.0f}",
@@ -182,13 +206,17 @@ class Study:
 
     def codec(self) -> Iterator[Row]:
         """8 bits get the rate that is best for float32."""
-        first_seed = replace(self, seeds=1).tuned(replace(self.base, method=PEER, processes=TEAM))
+        first_seed = replace(self.study, seeds=1).tuned(
+            replace(self.base, method=PEER, processes=TEAM)
+        )
         if first_seed is None:
             return
-        runs = [first_seed.run, replace(first_seed.run, codec="int8")]
+        runs = [replace(first_seed.run, codec=codec) for codec in ("none", "int8")]
         # In this order the two runs of a seed follow each other, and meet about the same load.
-        if self.results.of([replace(run, seed=seed) for seed in range(self.seeds) for run in runs]):
-            plain, packed = map(self.series, runs)
+        if self.study.results.of(
+            [replace(run, seed=seed) for seed in range(self.study.seeds) for run in runs]
+        ):
+            plain, packed = map(self.study.series, runs)
             for series in filter(None, (plain, packed)):
                 yield _row(series) | {
                     "codec": series.run.codec,
@@ -203,12 +231,12 @@ class Study:
             for momentum in OUTER_MOMENTA:
                 run = replace(team, outer_momentum=momentum)
                 if inner == "AdamW, small rate":
-                    synchronous = self.series(replace(run, rate=TOO_SMALL_RATE))
+                    synchronous = self.study.series(replace(run, rate=TOO_SMALL_RATE))
                 else:
-                    synchronous = self.tuned(replace(run, optimizer=inner.lower()))
+                    synchronous = self.study.tuned(replace(run, optimizer=inner.lower()))
                 if synchronous is None:
                     continue
-                peers = self.series(replace(synchronous.run, method=PEER))
+                peers = self.study.series(replace(synchronous.run, method=PEER))
                 yield {
                     "model": run.model,
                     "inner optimizer": inner,

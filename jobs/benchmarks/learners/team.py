@@ -15,9 +15,32 @@ from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
 
+import torch.distributed as dist
 from learners.network import end_with_parent
-from learners.process import FORK, WAIT_S, Board, live
-from learners.runs import Outcome, Results, Run
+from learners.process import (
+    FORK,
+    WAIT_S,
+    Board,
+    Learner,
+    train_alone,
+    train_as_peer,
+    train_with_local_sgd,
+)
+from learners.runs import (
+    ALONE,
+    DDP,
+    DILOCO,
+    IDEAL,
+    LOCAL,
+    PEER,
+    POWERSGD,
+    WAITING_PEER,
+    Outcome,
+    Results,
+    Run,
+)
+from learners.synchronous import train_with_ddp, train_with_diloco, train_with_powersgd
+from learners.workloads import WORKLOADS
 
 from healmpi.transport.tcp.key import write_key
 
@@ -29,6 +52,30 @@ Conduct = Callable[[Run, Path], Any]
 """What a supervisor does: it gets a run and a temporary folder, and returns the outcome."""
 
 
+TRAININGS = {
+    ALONE: train_alone,
+    DDP: train_with_ddp,
+    LOCAL: train_with_local_sgd,
+    IDEAL: train_alone,
+    POWERSGD: train_with_powersgd,
+    DILOCO: train_with_diloco,
+    WAITING_PEER: train_as_peer,
+    PEER: train_as_peer,
+}
+
+
+def live(run: Run, index: int, board: Board, is_restart: bool) -> None:
+    """Be a process of the team, from its start to the test of its final model."""
+    end_with_parent()
+    board.network.enter(index)
+    learner = Learner(run, index, board, is_restart)
+    TRAININGS[run.method](learner)
+    board.closed_at[index] = time.monotonic()
+    board.losses[index] = WORKLOADS[run.model].held_out_loss(learner.model)
+    if dist.is_initialized():
+        dist.barrier()  # or a process that leaves could cut off the last exchange of another
+
+
 class Team:
     """The processes of a run, as their supervisor sees them."""
 
@@ -38,7 +85,7 @@ class Team:
         # Enough for a synchronous method on a busy machine, whose steps do not depend on `step_s`.
         self._deadline = time.monotonic() + 2 * WAIT_S + 3 * run.duration_s + run.steps / 4
         write_key(self._board.key)
-        self._processes = [self._start(index, is_restart=False) for index in range(run.processes)]
+        self._processes = [self._start(index, is_restart=False) for index in range(run.forks)]
 
     def _start(self, index: int, is_restart: bool) -> BaseProcess:
         process = FORK.Process(
@@ -75,7 +122,8 @@ class Team:
         """Let the processes train, and wait for their end."""
         run = self._run
         board = self._board
-        self._wait_until(lambda: board.gate.n_waiting == run.processes, "all are ready")
+        self._wait_until(lambda: board.gate.n_waiting == run.forks, "all are ready")
+        board.network.limit(run.link_mbit)
         bytes_before = board.network.bytes_sent()
         began_at = time.monotonic()
         board.gate.wait()
@@ -97,6 +145,7 @@ class Team:
             closing_s=statistics.fmean(board.closed_at) - trained_at,
             bytes_sent=(board.network.bytes_sent() - bytes_before) / run.processes,
             restarts=board.restarts.value,
+            processor_s=statistics.fmean(board.processor_s),
             output=output.read_text(errors="replace"),
         )
 
@@ -145,14 +194,21 @@ class Job:
 
 
 def carry_out(
-    wanted: Callable[[], list[Run]], results: Results, places: int, conduct: Conduct = _train
+    wanted: Callable[[], list[Run]],
+    results: Results,
+    places: int,
+    conduct: Conduct = _train,
+    needs: Callable[[Run], float] | None = None,
 ) -> list[Run]:
     """Carry out runs until no more are wanted, and return those that have failed.
 
     Runs that sleep share the machine, with up to `places` processes. The others have it alone.
+    `needs` replaces this rule, and returns the places that a run takes.
     """
 
-    def load(run: Run) -> int:
+    def load(run: Run) -> float:
+        if needs:
+            return min(needs(run), places)
         return min(run.processes, places) if run.sleeps else places
 
     jobs: dict[Run, Job] = {}

@@ -1,4 +1,4 @@
-"""The two models and their data. They are tiny, so that many processes can share a core."""
+"""The models and their data. They are small, so that many processes can share a core."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import torch
+from learners.transformer import DeepTransformer
 from teams.team import digits
 from torch import nn
 
@@ -53,4 +54,6 @@ class Workload(NamedTuple):
 WORKLOADS = {
     "transformer": Workload(Transformer, split_shakespeare, usual_rate=0.004),
     "cnn": Workload(cnn, split_digits, usual_rate=0.016),
+    "half-million": Workload(lambda: DeepTransformer(2), split_shakespeare, usual_rate=0.002),
+    "million": Workload(lambda: DeepTransformer(4), split_shakespeare, usual_rate=0.002),
 }

@@ -74,21 +74,27 @@ def lighthouse(heartbeat_timeout_ms: int = 500) -> None:
 
 
 @contextlib.contextmanager
-def torchft_manager(model: torch.nn.Module, index: int, **options: Any) -> Iterator:
-    """The manager of a replica with one rank, on loopback. Its store lasts as long as the block."""
+def torchft_manager(
+    model: torch.nn.Module,
+    index: int,
+    host: str = HOST,
+    lighthouse_host: str = HOST,
+    **options: Any,
+) -> Iterator:
+    """The manager of a replica with one rank. Its store lasts as long as the block."""
     import torchft
 
-    store = torch.distributed.TCPStore(HOST, 0, is_master=True, wait_for_workers=False)
+    store = torch.distributed.TCPStore(host, 0, is_master=True, wait_for_workers=False)
     yield torchft.Manager(
         load_state_dict=model.load_state_dict,
         state_dict=model.state_dict,
         rank=0,
         world_size=1,
-        store_addr=HOST,
+        store_addr=host,
         store_port=store.port,
-        lighthouse_addr=f"http://{HOST}:{LIGHTHOUSE_PORT}",
+        lighthouse_addr=f"http://{lighthouse_host}:{LIGHTHOUSE_PORT}",
         replica_id=str(index),
-        hostname=HOST,
+        hostname=host,
         init_sync=False,
         **options,
     )
