@@ -1,13 +1,15 @@
 """Measures what healmpi.Peer costs with models of up to GPT-2's size, as ratios to baselines.
 
-    python jobs/benchmarks/sizes.py    # about 20 minutes
+    python jobs/benchmarks/sizes.py
     python jobs/benchmarks/sizes.py --millions 30 --measures loopback step --json out/sizes.json
 
 memory      The peak of a process above its bare model, from joining to closing.
 bytes       What a peer sends in a round, against the least that an average in float32 needs.
 loopback    A round without pauses, against gloo's all-reduce, and torchft 0.2.0 if it is installed.
-encryption  The same round among ranks of mpirun, and the processor time of CURVE for its bytes.
+processor   The processor time of that round in all threads, against gloo's. Means of the processes.
+encryption  The same round among ranks of mpirun, and the processor time of CURVE for it in float32.
 link        A round on slow links, against its bytes divided by their rate.
+close       `close` on slow links, against the bytes of an all-reduce in float32 divided by their rate.
 step        The longest call of `peer.step()`, against a clone of the model into new memory.
 loop        A loop that computes, with the default options, against the same loop without a Peer.
 
@@ -15,7 +17,7 @@ docs/performance.md explains the figures. Each team has a network namespace of i
 Linux with user namespaces, `ip` and `tc`. Leave the cores idle.
 
 Times and bytes of rounds are means after a warm-up. If the peers' mean of the bytes is below 1
-without a codec, some rounds have lacked a peer. gloo sums one vector in place, without encryption,
+in float32, some rounds have lacked a peer. gloo sums one vector in place, without encryption,
 and torchft runs its LocalSGD (rivals.py says how to install it). Packet headers count against the
 rate of a link. The wall clock of `step()` includes waits for a core. The loop trains with SGD on 32
 tokens, in three blocks with a Peer that alternate with bare ones.
@@ -40,7 +42,8 @@ from large import loops
 from large.study import MEASURES, Study, TrialFailed
 from large.trial import Trial
 
-CODECS = ["none", "bf16", "int8"]
+CODECS = ["auto", "none", "bf16", "int8", "int4", "int2", "int1"]
+USUAL_CODECS = ["auto", "none", "int2"]
 
 MEASURED_MILLIONS = 600
 """By default, the rounds on loopback average about so many values, but they are 5 to 40."""
@@ -120,8 +123,8 @@ def arguments() -> argparse.Namespace:
     add("--millions", nargs="+", type=float, default=[3.7, 30, 124], help="of parameters")
     add("--peers", type=int, default=2)
     add("--measures", nargs="+", choices=MEASURES, default=[*MEASURES])
-    codecs_help = "for memory and bytes; the other measures use the first"
-    add("--codecs", nargs="+", choices=CODECS, default=CODECS, help=codecs_help)
+    codecs_help = "for memory, bytes and processor; the other measures use the first"
+    add("--codecs", nargs="+", choices=CODECS, default=USUAL_CODECS, help=codecs_help)
     add(
         "--rounds",
         type=int,

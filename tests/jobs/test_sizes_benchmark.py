@@ -68,6 +68,8 @@ def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
         "processor time of CURVE for a round / gloo",
         "round at 100 Mbit/s / (bytes sent / rate)",
         "longest `step()` / copy, processor time",
+        "processor time of a round / gloo's, codec none",
+        "`close` at 100 Mbit/s / all-reduce in float32",
         "loop with a Peer / bare loop",
     }
     # A peer keeps at least the team's model, and sends about a whole one for an average of two.

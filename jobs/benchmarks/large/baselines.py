@@ -17,12 +17,16 @@ COPIES = 3
 MESSAGE_BYTES = 2**18
 
 
-def _mean_s(action: Callable[[], object], repeats: int) -> float:
+def _time_rounds(action: Callable[[], object], repeats: int) -> Figures:
     action()  # connects, and touches the memory
     began_at = time.monotonic()
+    used_s = time.process_time()
     for _ in range(repeats):
         action()
-    return (time.monotonic() - began_at) / repeats
+    return {
+        "round_s": (time.monotonic() - began_at) / repeats,
+        "round_processor_s": (time.process_time() - used_s) / repeats,
+    }
 
 
 def gloo(trial: Trial, place: Place) -> Figures:
@@ -31,10 +35,10 @@ def gloo(trial: Trial, place: Place) -> Figures:
     torch.distributed.init_process_group(
         "gloo", f"file://{place.folder}/store", world_size=trial.processes, rank=place.index
     )
-    round_s = _mean_s(lambda: torch.distributed.all_reduce(vector), trial.rounds)
+    figures = _time_rounds(lambda: torch.distributed.all_reduce(vector), trial.rounds)
     place.meet("measured")
     torch.distributed.destroy_process_group()
-    return {"round_s": round_s}
+    return figures
 
 
 def torchft(trial: Trial, place: Place) -> Figures:
@@ -56,7 +60,7 @@ def torchft(trial: Trial, place: Place) -> Figures:
     with torchft_manager(model, place.index, pg=group, min_replica_size=trial.processes) as manager:
         model.shift(place.index)
         local = LocalSGD(manager, model, torch.optim.SGD(model.parameters()), sync_every=1)
-        round_s = _mean_s(local.sync, trial.rounds)
+        figures = _time_rounds(local.sync, trial.rounds)
         assert manager.current_step() == trial.rounds + 1, "torchft has discarded an average"
 
         place.meet("measured")
@@ -64,7 +68,7 @@ def torchft(trial: Trial, place: Place) -> Figures:
     place.meet("ended")
     if place.index == 0:
         lighthouse.shutdown()
-    return {"round_s": round_s, "checksum": model.checksum()}
+    return figures | {"checksum": model.checksum()}
 
 
 def copy(trial: Trial, place: Place) -> Figures:

@@ -1,4 +1,4 @@
-"""The two loops around a Peer: one whose steps sleep, and one whose steps compute."""
+"""The loops around a Peer: those whose steps sleep, and one whose steps compute."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ import h5py
 import numpy as np
 import torch
 from large.model import Transformer
-from large.trial import FAST_MBIT, Figures, Place, Trial
+from large.trial import DEFAULT_CODEC, Figures, Place, Trial
+from learners.network import FAST_MBIT
 
 import healmpi
 
@@ -28,7 +29,7 @@ def _join(
     model: Transformer, trial: Trial, place: Place, options: dict[str, Any], log: Path | None = None
 ) -> healmpi.Peer:
     arguments: dict[str, Any] = {"timeout": trial.deadline_s, "linger": trial.deadline_s}
-    if trial.codec != "none":
+    if trial.codec != DEFAULT_CODEC:
         options = options | {"rule.codec": trial.codec}
     if place.network:
         addresses = place.network.addresses
@@ -112,6 +113,7 @@ class SleepingLoop:
         self._step_s = step_s
         self._shifted_round = -1
         self._shifted_at = -math.inf
+        self.shifting_processor_s = 0.0
         self.longest_step_s = 0.0
         self.longest_step_processor_s = 0.0
 
@@ -120,7 +122,9 @@ class SleepingLoop:
         if is_due or self._peer.round > self._shifted_round:
             self._shifted_round = self._peer.round
             self._shifted_at = time.monotonic()
+            used_s = time.thread_time()
             self._optimizer.step()
+            self.shifting_processor_s += time.thread_time() - used_s
 
         began_at = time.monotonic()
         used_s = time.thread_time()
@@ -154,7 +158,9 @@ def sleeping(trial: Trial, place: Place) -> Figures:
             _run(loop.step, peer, 1, 2 * trial.least_s)
         else:
             _run(loop.step, peer, WARM_UP_ROUNDS, trial.least_s / 2)
+        loop.shifting_processor_s = 0.0
         stretch = _run(loop.step, peer, trial.rounds, trial.least_s)
+        averaging_processor_s = stretch.processor_s - loop.shifting_processor_s
         _step_until_all_reach("measured", place, loop.step)
         training_bytes = _peak_bytes() - bare_bytes
         limit(FAST_MBIT)
@@ -163,7 +169,7 @@ def sleeping(trial: Trial, place: Place) -> Figures:
     return {
         "rounds": stretch.rounds,
         "round_s": stretch.wall_s / stretch.rounds,
-        "round_processor_s": stretch.processor_s / stretch.rounds,
+        "round_processor_s": averaging_processor_s / stretch.rounds,
         "steps_in_round": stretch.steps / stretch.rounds,
         "bytes_sent": bytes_in_round(rows, stretch.first_round, stretch.last_round),
         "peak_bytes_after_joining": joining_bytes,
@@ -173,6 +179,33 @@ def sleeping(trial: Trial, place: Place) -> Figures:
         "longest_step_processor_s": loop.longest_step_processor_s,
         "checksum": model.checksum(),
     }
+
+
+def closing(trial: Trial, place: Place) -> Figures:
+    """Train on a link that is slow throughout, and time `close`, which all call at the same moment."""
+    assert place.network
+    torch.manual_seed(place.index)
+    model = Transformer(trial.parameters)
+    optimizer = torch.optim.SGD(model.parameters(), lr=SHIFT)
+    for parameter in model.parameters():  # equal values would leave a codec no error to carry
+        parameter.grad = torch.randn_like(parameter)
+    if place.index == 0:
+        place.network.limit(trial.link_mbit)
+    place.meet("limited")
+
+    with _join(model, trial, place, options={}) as peer:
+
+        def step() -> None:
+            time.sleep(trial.step_s)
+            optimizer.step()
+            peer.step()
+
+        place.meet("joined")
+        _run(step, peer, WARM_UP_ROUNDS, trial.least_s)
+        _step_until_all_reach("trained", place, step)
+        place.meet("closing")
+        began_at = time.monotonic()
+    return {"close_s": time.monotonic() - began_at, "checksum": model.checksum()}
 
 
 def _bare_block(trial: Trial, place: Place, name: str, train: Callable[[], None]) -> float:

@@ -21,6 +21,9 @@ Cells = Iterator[tuple[str, str]]
 LINK_S = 30
 """About so long a slow link is measured, but for 2 to 10 rounds."""
 
+CLOSING_STEP_S = 0.1
+"""The least sleep of a step before `close`. Each of these steps changes all values."""
+
 
 class TrialFailed(Exception):
     """Its argument is the name of the trial."""
@@ -86,6 +89,17 @@ class Study:
             torchft_s = self._largest("round_s", "torchft", work=baselines.torchft)
             yield "torchft's round / gloo", f"{torchft_s / gloo_s:.2f}"
 
+    def processor(self) -> Cells:
+        def mean_s(name: str, **changes: object) -> float:
+            team = self._run(name, replace(self.base, **changes))
+            return statistics.fmean(process["round_processor_s"] for process in team)
+
+        gloo_s = mean_s("gloo", work=baselines.gloo)
+        yield "processor time of gloo's all-reduce, ms", f"{1000 * gloo_s:.1f}"
+        for codec in self.codecs:
+            ratio = mean_s(f"peers, {codec}", codec=codec) / gloo_s
+            yield f"processor time of a round / gloo's, codec {codec}", f"{ratio:.2f}"
+
     def encryption(self) -> Cells:
         gloo_s = self._gloo_s()
         ranks_s = self._largest("round_s", "ranks", under_mpirun=True)
@@ -102,6 +116,16 @@ class Study:
         label = f"round at {self.link_mbit:g} Mbit/s"
         yield f"{label}, s", f"{round_s:.2f}"
         yield f"{label} / (bytes sent / rate)", f"{round_s / bound_s:.2f}"
+
+    def close(self) -> Cells:
+        step_s = max(self.base.step_s, CLOSING_STEP_S)
+        close_s = self._largest(
+            "close_s", "close", work=loops.closing, link_mbit=self.link_mbit, step_s=step_s
+        )
+        all_reduce_s = 8 * self.base.least_bytes / (self.link_mbit * 1e6)
+        label = f"`close` at {self.link_mbit:g} Mbit/s"
+        yield f"{label}, s", f"{close_s:.2f}"
+        yield f"{label} / all-reduce in float32", f"{close_s / all_reduce_s:.2f}"
 
     def step(self) -> Cells:
         copy_s = self._largest("copy_s", "copy", work=baselines.copy, processes=1)
@@ -129,8 +153,10 @@ MEASURES: dict[str, Callable[[Study], Cells]] = {
     "memory": Study.memory,
     "bytes": Study.traffic,
     "loopback": Study.loopback,
+    "processor": Study.processor,
     "encryption": Study.encryption,
     "link": Study.link,
+    "close": Study.close,
     "step": Study.step,
     "loop": Study.loop,
 }

@@ -21,15 +21,13 @@ from pathlib import Path
 from typing import Any
 
 from costs.common import mpirun
-from learners.network import Network, end_with_parent
+from learners.network import FAST_MBIT, Network, end_with_parent
 
 from healmpi.transport.tcp.key import write_key
 
 FORK = multiprocessing.get_context("fork")
 POLL_S = 0.005
-
-FAST_MBIT = 10_000
-"""The rate of a slow link while peers join and close."""
+DEFAULT_CODEC = "auto"
 
 RANKS_OVER_TCP = {
     "OMPI_MCA_pml": "ob1",
@@ -59,7 +57,7 @@ class Trial:
     parameters: int
     processes: int
     rounds: int
-    codec: str = "none"
+    codec: str = DEFAULT_CODEC
     step_s: float = 0.0
     least_s: float = 0.0
     link_mbit: float = 0.0
