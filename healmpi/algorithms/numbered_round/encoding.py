@@ -32,7 +32,9 @@ def encode(messages: Sequence[Message]) -> tuple[Any, ...]:
         if type(value) is int:
             return min(value, LARGEST)  # counts go on from those of others
         if isinstance(value, tuple):
-            return [item if type(item) is int and item <= LARGEST else plain(item) for item in value]
+            return [
+                item if type(item) is int and item <= LARGEST else plain(item) for item in value
+            ]
         if isinstance(value, dict):
             return [*map(plain, value.items())]
         if isinstance(value, np.ndarray):
@@ -103,7 +105,9 @@ def _reader_of(annotation: Any) -> Reader:
 def _fields(readers: Sequence[Reader], value: Any, rest: _Bytes) -> Any:
     """Most fields are counts, which pass without a call."""
     return [
-        field if read is _count and type(field) is int and 0 <= field <= LARGEST else read(field, rest)
+        field
+        if read is _count and type(field) is int and 0 <= field <= LARGEST
+        else read(field, rest)
         for read, field in zip(readers, _as_list(value), strict=True)
     ]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 
-from healmpi.transport.clock import TICKS_IN_S
+from healmpi.node import TICKS_IN_S
 
 SMOOTHING = 0.25
 """The weight of the last poll in a lag."""

@@ -134,7 +134,7 @@ class Node:
     def _last_codec(self) -> Codec:
         """No change follows the last one to carry its error, so it has at least 8 bits."""
         pace = self.view.pace
-        if self._planner.codec is None and pace.limit != "link":
+        if self._planner.codec is None and self._planner.is_fast(self.leadership.profile.speed):
             return "none"
         return pace.codec if pace.codec in ("none", "bf16") else "int8"
 

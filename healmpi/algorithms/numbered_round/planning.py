@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.algorithms.numbered_round.views import Codec, Limit, Pace, Profile, Speed, View
-from healmpi.transport.clock import TICKS_IN_S
+from healmpi.node import TICKS_IN_S
 
 AUTOMATIC_CODECS: tuple[Codec, ...] = ("none", "int8", "int4", "int2")
 
@@ -32,6 +32,9 @@ LEAST_WINDOW_BYTES = 2**14
 
 CHEAP_BYTES_IN_S = 10**7
 """Beyond this rate, encryption costs more processor time than a lower precision does."""
+
+FLOAT32_S = 1
+"""A member's last changes travel as float32 if that takes at most so long."""
 
 TOLERANCE = 1.25
 """A pace is kept until the measurements differ from it by this factor."""
@@ -166,6 +169,10 @@ class Planner:
         """How many fragments return in time at this speed."""
         count = round(_returning_bytes(speed) / self._bytes(codec))
         return max(1, min(count, self.most_window(codec)))
+
+    def is_fast(self, speed: Speed) -> bool:
+        """Whether the whole model as float32 returns soon, as far as is known."""
+        return not 0 < FLOAT32_S * speed.rate < self.fragments * self._bytes("none")
 
     def most_window(self, codec: Codec) -> int:
         return max(1, min(self.fragments, self.most_bytes // self._bytes(codec)))

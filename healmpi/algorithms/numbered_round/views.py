@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from healmpi.transport.clock import TICKS_IN_S
+from healmpi.node import TICKS_IN_S
 
 HEARTBEAT_TICKS = TICKS_IN_S // 2
 """Time between a member's heartbeats to its leader, and between its polls of a hub."""

@@ -108,7 +108,9 @@ class SimulatedTeam(SimulatedNetwork):
         info = model_info_of(model, self._plan)._replace(layout=self._layout)
         member = Member(self._plan, info, saved or state_of(model, info, progress), environment)
         wake = self.transports[number].wake
-        self.loops[number] = Loop(model, self._layout, member.shared, wake, None, clock_ns=lambda: 0)
+        self.loops[number] = Loop(
+            model, self._layout, member.shared, wake, None, clock_ns=lambda: 0
+        )
         self.models[number] = values.detach().numpy()
         self.step_s[number] = step_s
         self._start(number, member)

@@ -135,7 +135,9 @@ class TcpTransport:
 
     def id_of(self, address: str) -> int | None:
         """A hash of the address, so a peer that restarts there has its id again."""
-        is_proper = NAME.fullmatch(address) or (len(address) <= LONGEST_ADDRESS and _is_address(address))
+        is_proper = NAME.fullmatch(address) or (
+            len(address) <= LONGEST_ADDRESS and _is_address(address)
+        )
         return zlib.crc32(address.encode()) >> 1 if is_proper else None
 
     def send(self, address: str, data: Any, lane: int) -> None:

@@ -115,7 +115,8 @@ class SyncSchedule:
         steps = {}
         wake = NEVER
         for index in free:
-            due_at, due_step = (now, step) if index in called else self._due(index, pause)
+            is_called = index in called and not self._cadence.is_fixed
+            due_at, due_step = (now, step) if is_called else self._due(index, pause)
             if due_at <= now:
                 steps[index] = max(due_step, step + 1)
             else:
