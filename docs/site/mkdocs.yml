@@ -24,6 +24,7 @@ nav:
   - Train with peers:
       - The demo: docs/demo.md
       - Your own training loop: docs/peer.md
+      - How a team works: docs/teams.md
       - Restarts and spot machines: docs/restarts.md
       - Firewalls, hubs and the status: docs/firewalls.md
       - Sites, Lightning and the Trainer: docs/sites.md
