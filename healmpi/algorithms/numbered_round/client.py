@@ -14,7 +14,7 @@ from healmpi.algorithms.numbered_round.fragment import Fragment
 from healmpi.algorithms.numbered_round.link_meter import LinkMeter
 from healmpi.algorithms.numbered_round.messages import Move, Poll, PollReply, Pull, Send
 from healmpi.algorithms.numbered_round.outbox import Outbox
-from healmpi.algorithms.numbered_round.views import HEARTBEAT_TICKS, Profile, View
+from healmpi.algorithms.numbered_round.views import HEARTBEAT_TICKS, SUSPICION_TICKS, Profile, View
 
 PULLED_BYTES = 2**21
 """The states of so many bytes may be on their way to a member, and at least one."""
@@ -52,6 +52,8 @@ class Client:
         self._view = View()
         self._routes = [_Route() for _ in fragments]
         self._polls = 0
+        self._next_polls: dict[int, int] = {}  # by hub; they must not fill a slow link
+        self._silent_since: dict[int, int] = {}  # by hub: about when the oldest open poll left
         self._to_pull: dict[int, None] = {}  # fragments, the longest waiting first
         self._most_pulls = max(1, PULLED_BYTES // fragments[0].values.nbytes)
         self.meter = LinkMeter()
@@ -67,6 +69,7 @@ class Client:
             if hub != route.hub or hub in gone:
                 self._routes[index] = _Route(hub, sent_after=self._polls)
                 self._to_pull.pop(index, None)
+                self._next_polls = {}
                 self.wake = now
                 if hub == self._own.id:
                     self._send_change(index)
@@ -105,6 +108,7 @@ class Client:
         self._send(sender, self._fragments[index].position)
 
     def on_reply(self, sender: int, reply: PollReply, now: int) -> None:
+        self._silent_since[sender] = reply.sent_at + self._poll_interval(sender)
         self.meter.note_poll(sender, max(0, now - reply.sent_at))
         for index, head_id, serial in reply.receipts:
             if index >= len(self._routes) or (route := self._routes[index]).hub != sender:
@@ -148,11 +152,18 @@ class Client:
             route.pulled_after = self._polls
             self._send(route.hub, Pull(index, self._fragments[index].head))
 
+    def _poll_interval(self, hub: int) -> int:
+        return min(self.meter.lag_to(hub), SUSPICION_TICKS)
+
     def _poll(self, now: int) -> None:
         self._polls += 1
         hubs = self._view.hubs
+        self._silent_since = {hub: self._silent_since.get(hub, now) for hub in hubs}
         for place, hub in enumerate(hubs):
-            if hub != self._own.id:
+            if hub != self._own.id and now >= self._next_polls.get(hub, 0):
+                self._next_polls[hub] = now + self._poll_interval(hub)
+                if (silence := now - self._silent_since[hub]) >= SUSPICION_TICKS:
+                    self.meter.note_silence(hub, silence)
                 served = self._fragments[place :: len(hubs)]
                 positions = tuple(fragment.position for fragment in served)
                 poll = Poll(self._polls, now, self._view.number, self._own.author, positions)

@@ -91,7 +91,8 @@ class Hub:
             self.is_serving = is_serving
             self.is_settled = False
             self._first_view = view.number
-            self._settles_at = now + SUSPICION_TICKS
+            longest_lag = max(member.speed.lag for member in view.members)
+            self._settles_at = now + SUSPICION_TICKS + 2 * longest_lag
             self._source = None
             if not is_serving:
                 self._followers = {}
@@ -117,10 +118,11 @@ class Hub:
             return
         awaited = self._view.awaited
         if self._calls and sender in awaited and self._held.keys().isdisjoint(awaited):
-            call = Call(self._fragment.index, self._fragment.head.number)
             for member in self._view.members:
-                if member.weight and member.id != sender and member.id not in self._held:
-                    self._send(member.id, call)
+                if member.weight and member.id != sender:
+                    # A change that was late for the last round is in this one: call for the next.
+                    number = self._fragment.head.number + (member.id in self._held)
+                    self._send(member.id, Call(self._fragment.index, number))
         self._held[sender] = _Held(change, now)
         self.wake = now
 
@@ -135,7 +137,7 @@ class Hub:
             for member, held in sorted(self._held.items())
             if held.change.serial == head.serial_of(held.change.entry.author) + 1
         }
-        if not ready:
+        if not ready or (ready.keys() == {self._id} and self._is_ahead_of_all()):
             return None
         late = {member: held for member, held in ready.items() if held.change.turn <= head.turn}
         if late and self._all_wait:
@@ -147,6 +149,10 @@ class Hub:
         self._finished.update(member for member, held in ready.items() if held.change.is_last)
         changes = [held.change for held in ready.values()]
         return self._fragment.move_for(changes, self._view.total_weight)
+
+    def _is_ahead_of_all(self) -> bool:
+        """Its own changes cross no link, so nothing else keeps them from filling its uplink."""
+        return len(self._view.members) > 1 and self._fragment.head.number > self.copied + 1
 
     def _due_at(self, ready: dict[int, _Held]) -> int:
         awaited = {*self._view.awaited} - self._finished
@@ -189,6 +195,8 @@ class Hub:
         follower = self._followers.get(sender)
         if follower and (is_known or position.id in follower.ids):
             follower.confirmed = max(follower.confirmed, min(position.number, follower.number))
+            if self._id in self._held and self._is_ahead_of_all():
+                self.wake = 0
             self.copied = max(self.copied, position.number)
             if self.is_serving:
                 self._feed(sender)

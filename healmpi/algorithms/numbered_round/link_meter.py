@@ -15,6 +15,9 @@ SHORTEST_TRANSFER_TICKS = TICKS_IN_S // 1000
 MOST_GROWTH = 16
 """A measurement counts as at most so many times the rate. A short burst can pass at any speed."""
 
+MOST_EXCESS = 4
+"""The rate counts as at most so many times a measurement, so that it falls fast."""
+
 
 class LinkMeter:
     """`round_trip`, which the owner sets, `rate` and `lag` are those of views.py:Speed."""
@@ -30,9 +33,16 @@ class LinkMeter:
     def lag(self) -> int:
         return round(min(self._lags.values(), default=0))
 
+    def lag_to(self, hub: int) -> int:
+        return round(self._lags.get(hub, 0))
+
     def note_poll(self, hub: int, duration: int) -> None:
         lag = self._lags.get(hub, duration)
         self._lags[hub] = lag + SMOOTHING * (duration - lag)
+
+    def note_silence(self, hub: int, duration: int) -> None:
+        """A poll has had no answer for this time."""
+        self._lags[hub] = max(self._lags.get(hub, 0), duration)
 
     def note_change(self, window_bytes: int, duration: int) -> None:
         """A change has travelled for this time, while so many bytes of changes were under way."""
@@ -43,7 +53,7 @@ class LinkMeter:
         self._lags = {hub: lag for hub, lag in self._lags.items() if hub in hubs}
         if self._ticks:
             measured = TICKS_IN_S * self._bytes / self._ticks
-            former = self.rate or measured
+            former = min(self.rate or measured, MOST_EXCESS * measured)
             self.rate = math.ceil(math.sqrt(former * min(measured, MOST_GROWTH * former)))
             self._bytes = 0
             self._ticks = 0

@@ -103,7 +103,8 @@ class Planner:
     # Hubs.
 
     def _well_connected(self, members: Sequence[Profile], step_time: int) -> list[Profile]:
-        usual_lag = _usual(member.speed.lag for member in members)
+        lags = [member.speed.lag for member in members if member.speed.lag]
+        usual_lag = statistics.median_high(lags or [0])  # two members measure the same links
         longest = SLOW_LINK_FACTOR * usual_lag + step_time + self.slack
         return [member for member in members if member.speed.lag <= longest]
 
@@ -116,6 +117,8 @@ class Planner:
         count = self.most_hubs
         if not chosen:
             chosen = self._well_connected(able, step_time) if self.by_capacity else [*able]
+            if not step_time:  # nobody trains, and other hubs would only delay the last changes
+                chosen = [member for member in able if member in chosen or member.id in before]
             # A second hub shows whether a long lag is due to the first one.
             count = min(count, max(2, self.fragments), math.ceil(self.hub_share * len(members)))
         dedicated = [member.id for member in able if member.is_dedicated]
