@@ -243,6 +243,7 @@ class Hub:
         if not self.is_serving:
             return
         if not head.contains(theirs):
+            self._followers.pop(sender, None)
             if self._source in (None, sender) and sender in self._view.authors:
                 self._source = sender
                 self._send(sender, Fetch(fragment.index, head.id))
