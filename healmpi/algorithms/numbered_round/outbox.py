@@ -6,6 +6,7 @@ further noise, and a change that reaches two hubs is the same in both.
 A merge takes the mean of two sides. That is right for steps that had the shares of one side. But
 the last steps before a cut is noticed have the smaller shares of the whole team, and would shrink
 twice. So a member keeps its recent changes, and sends again what a merge has taken from them.
+If a third side still has such a change in full, a later merge makes it count for more than its share.
 """
 
 from __future__ import annotations
