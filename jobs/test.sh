@@ -7,6 +7,7 @@
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
 #   bash jobs/test.sh soak peers [MINUTES]      peers that are killed, frozen and replaced at random
+#   bash jobs/test.sh soak rounds [SEEDS]       simulated teams, which must keep the round's invariants
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
@@ -32,6 +33,7 @@ case "${1:-}" in
         shift
         if [ "${1:-}" = damage ]; then shift; exec "$python" tests/support/damage.py "$@"; fi
         if [ "${1:-}" = peers ]; then shift; exec "$python" tests/support/peer_soak.py "$@"; fi
+        if [ "${1:-}" = rounds ]; then shift; exec "$python" tests/support/round_soak.py "$@"; fi
         exec "$python" tests/support/soak.py "$@" ;;
     documents) shift; exec "$python" tests/support/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.

@@ -1,0 +1,74 @@
+"""Some seeds of tests/support/round_soak.py, and defects that it must find."""
+
+import inspect
+import sys
+import textwrap
+
+import pytest
+from round_fuzz import odd_messages
+from round_soak import life
+
+from healmpi.algorithms.numbered_round.client import Client
+from healmpi.algorithms.numbered_round.fragment import Fragment
+from healmpi.algorithms.numbered_round.hub import Hub
+from healmpi.algorithms.numbered_round.node import Node
+from healmpi.algorithms.numbered_round.outbox import Outbox
+
+HARD_SEEDS = {
+    47: "a client pulls while moves are on their way",
+    119: "moves are sent again after a loss",
+    122: "a newcomer trains on its download, and then merges",
+    153: "waiting loops are out of step after a join",
+    399: "waiting loops are out of step",
+    424: "waiting loops are out of step",
+    493: "a member returns with a view of two dead leaders",
+    941: "two hubs merge the same fork",
+    1615: "three sides share some changes",
+}
+
+# The invariant that breaks, a method, a part of its source, and what replaces that.
+DEFECTS = [
+    (1, Fragment.install, "(state.head, values,", "(state.head, self.values,"),
+    (2, Fragment.install, "state.head.contains(self.head)", "True"),
+    (3, Hub.next_move, "in ready.values()]", "in ready.values()] * 2"),
+    (3, Fragment._payload, "codec == NONE", "True"),
+    (3, Outbox.add, "base=base, ", ""),
+    (3, Outbox._repay, "np.float32(owed)", "np.float32(2 * owed)"),
+    (3, Outbox.follow_head, "self._repay(merge)", "pass"),
+    (4, Outbox.follow_head, "serial >= self.sealed.serial", "True"),
+    (4, Node.has_delivered, ">= last.number", ">= 0"),
+    (5, Fragment.install, "values, part)", "values, part + 1)"),
+    (6, Node.seal, "len(sealed) < room", "True"),
+    (6, Client.on_reply, "route.sent_after < reply.serial", "True"),
+    (7, Client.on_reply, "self._send_change(index)", "pass"),
+    (7, Hub.on_pull, "self._source in (None, sender)", "False"),
+]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_team_keeps_the_invariants(seed):
+    life(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", HARD_SEEDS)
+def test_a_team_keeps_the_invariants_in_hard_cases(seed):
+    life(seed)
+
+
+def test_odd_messages_do_no_harm():
+    for seed in range(20):
+        odd_messages(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("invariant", "method", "right", "wrong"), DEFECTS)
+def test_the_simulation_finds_a_defect(monkeypatch, invariant, method, right, wrong):
+    source = textwrap.dedent(inspect.getsource(method))
+    assert source.count(right) == 1
+    defined = {}
+    exec(source.replace(right, wrong), vars(sys.modules[method.__module__]), defined)
+    monkeypatch.setattr(f"{method.__module__}.{method.__qualname__}", defined[method.__name__])
+    with pytest.raises(AssertionError, match=f"^{invariant}: "):
+        for seed in range(200):
+            life(seed)

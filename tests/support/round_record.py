@@ -1,0 +1,184 @@
+"""Records what each head of the numbered round contains, and asserts invariants 1 to 5.
+
+It never reads marks or serials. A change is known by its payload, and each step adds 1 to a value of
+its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.
+
+1. Equal head ids mean equal bits.
+2. A head is replaced only by one with all its changes. That need not be a descendant, since a change
+   that is sent again may reach two hubs. A newcomer's download counts as a head without changes.
+3. No change enters a history twice, and what a member owes is what it has sent plus its carried
+   error. In float32 without momentum, a step has exactly its share. After one merge it has at most
+   that, and in the end at least its share of the whole team, if its author lives and remembers it.
+   After more merges it has at most twice its share: one may restore what was made up for another.
+4. A member drops a change only when its own head contains it.
+5. A step has one weight throughout a fragment. Only sealed changes move a head, and a merge is a
+   mean of two heads that each have a change that the other lacks. So watchers move nothing.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.algorithms.numbered_round.fragment import Fragment
+
+TOLERANCE = 1e-4
+
+
+class Content(NamedTuple):
+    """What is in a head or a change.
+
+    - changes: a bit for each
+    - shares, downloaded: the weights of the steps in those, and in the first head
+    - is_merged: a merge has had an effect on it
+    """
+
+    changes: int
+    shares: np.ndarray
+    is_merged: bool = False
+    downloaded: np.ndarray | float = 0.0
+
+    def plus(self, other):
+        assert not self.changes & other.changes, "3: a change enters a history twice"
+        is_merged = self.is_merged or other.is_merged
+        shares = self.shares + other.shares
+        return Content(self.changes | other.changes, shares, is_merged, self.downloaded)
+
+    def merged(self, other):
+        shares = np.maximum(self.shares, other.shares)
+        downloaded = np.maximum(self.downloaded, other.downloaded)
+        return Content(self.changes | other.changes, shares, True, downloaded)
+
+    def has(self, changes):
+        return not changes & ~self.changes
+
+
+class Record:
+    """Of one fragment in a whole team. is_exact: nothing is rounded, and there is no momentum."""
+
+    def __init__(self, is_exact):
+        self.is_exact = is_exact
+        self.heads = {}  # id -> Content
+        self.bits = {}  # by the id of a head
+        self.payloads = {}  # id of a payload -> the payload, and its Content
+        self.changes = 0
+        self.merges = 0
+
+
+def are_close(first, second):
+    return np.abs(first - second).max() < TOLERANCE
+
+
+class RecordedFragment(Fragment):
+    """A real fragment with one buffer, which tells the record what is done to it.
+
+    - sealed, unsealed: the member's steps up to its last change, and since
+    - own, last: the bits of all its changes, and the Content of the last one
+    """
+
+    def __init__(self, record, index, values, momentum, rules):
+        super().__init__(index, values, momentum, len(values) - 1, rules)
+        self.record = record
+        self.unsealed = np.zeros(self.trained, np.float32)
+        self.sealed = self.unsealed.copy()
+        self.own = 0
+        self.last = None
+        self._owed = np.zeros(self.trained, np.float32)
+        self._has_repaid = False
+        record.heads.setdefault(self.head.id, Content(0, self.unsealed.copy(), False, values[:-1]))
+        self._check_head(0)
+
+    @property
+    def content(self):
+        return self.record.heads[self.head.id]
+
+    def carry(self, differences):
+        super().carry(differences)
+        assert self.record.merges, "3: steps are sent again without a merge"
+        self._owed += differences
+        self._has_repaid = True
+
+    def pack(self, codec, values, base, share):
+        payload = super().pack(codec, values, base, share)
+        self._seal(share)
+        self.record.payloads[id(payload)] = payload, self.last
+        self._owed += self.last.shares
+        self._pay(codec, payload)
+        return payload
+
+    def _seal(self, share):
+        assert self.content.has(self.own), "4: a change is dropped too early"
+        self.last = Content(1 << self.record.changes, share * self.unsealed, self._has_repaid)
+        self.record.changes += 1
+        self.own |= self.last.changes
+        self.sealed += self.unsealed
+        self.unsealed.fill(0)
+
+    def _pay(self, codec, payload):
+        self._owed -= self.unpacked(codec, payload)
+        error = self._error if self.has_error else 0
+        assert are_close(self._owed, error), "3: steps are neither sent nor carried"
+
+    def move_for(self, changes, total_weight):
+        move = super().move_for(changes, total_weight)
+        content = self.content
+        for change in changes:
+            _, added = self.record.payloads[id(change.payload)]
+            content = content.plus(added)
+            self._owed += self.unpacked(change.codec, change.payload)
+        self._pay(move.codec, move.payload)
+        is_merged = content.is_merged or self._has_repaid
+        self.record.heads[move.id] = content._replace(is_merged=is_merged)
+        return move
+
+    def apply(self, move):
+        before = self.content
+        expected = self.values[:-1] + self.unpacked(move.codec, move.payload)
+        super().apply(move)
+        self._check_head(before.changes)
+        assert len(self.momentum) or are_close(self.values[:-1], expected), "3: a move is not added"
+
+    def advance_alone(self, values, entry, turn):
+        before = self.content
+        if self.unsealed.any():
+            self._seal(1.0)
+        super().advance_alone(values, entry, turn)
+        self.record.heads[self.head.id] = before.plus(self.last)
+        self._check_head(before.changes)
+
+    def install(self, state):
+        ours = self.content
+        theirs = self.record.heads[state.head.id]
+        our_values = self.values
+        super().install(state)
+        if self.head.id != state.head.id:
+            is_fork = not (ours.has(theirs.changes) or theirs.has(ours.changes))
+            assert is_fork, "5: a side without new steps has a weight"
+            self._check_mean(our_values, state.values.view(np.float32))
+            self.record.heads[self.head.id] = ours.merged(theirs)
+            self.record.merges += 1
+        self._check_head(ours.changes)
+
+    def _check_mean(self, ours, theirs):
+        apart = theirs - ours
+        moved = self.values - ours
+        part = np.clip(moved @ apart / (apart @ apart or 1), 0, 1)
+        assert are_close(moved, part * apart), "5: a merge is no mean of its parents"
+
+    def _check_head(self, former_changes):
+        content = self.content
+        assert content.has(former_changes), "2: a head is replaced by one that lacks a change"
+        bits = self.values.tobytes() + self.momentum.tobytes()
+        if self.head.id in self.record.bits:
+            assert bits == self.record.bits[self.head.id], "1: equal ids have different bits"
+            return
+        self.record.bits[self.head.id] = bits
+        weights = self.values[:-1] - content.downloaded
+        assert are_close(*weights.reshape(2, -1)), "5: a step has two weights"
+        assert 0 <= self.values[-1] <= 1, "5: a buffer is no mean"
+        if self.record.is_exact and content.is_merged:
+            excess = (weights - min(2, self.record.merges) * content.shares).max()
+            assert excess < TOLERANCE, f"3: a step has more than its share, by {excess}"
+        elif self.record.is_exact:
+            assert are_close(weights, content.shares), "3: a step does not have its share"
