@@ -9,7 +9,7 @@ from peer_network import Network
 def team_of(count, view_size=0):
     network = Network({"topology": {"view_size": view_size}})
     for number in range(count):
-        network.add(number, [0][:number])
+        network.add(number, [0][:number], step_s=0.5)
         network.run(0.2)
     network.until_mixed()
     return network
