@@ -13,24 +13,28 @@ from dataclasses import dataclass
 
 from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.algorithms.numbered_round.views import Codec, Limit, Pace, Profile, Speed, View
-from healmpi.transport.clock import TICKS_IN_S
+from healmpi.node import TICKS_IN_S
 
 AUTOMATIC_CODECS: tuple[Codec, ...] = ("none", "int8", "int4", "int2")
 
 RETURN_STEPS = 0.6
 """The steps in which a window shall return. It also waits at the hubs for the last trainer."""
 
-USUAL_AGE_STEPS = 1.5
+USUAL_AGE_STEPS = 1.25
+"""The steps from one window to the next."""
 
 SHORTEST_STEP_TICKS = TICKS_IN_S // 50
 """Shorter steps count as this long, since threads alone delay a message by some milliseconds."""
 
-FIRST_WINDOW_BYTES = 2**18
+FIRST_WINDOW_BYTES = 2**15
 LEAST_WINDOW_BYTES = 2**14
 """Until the links are measured, and however slow they are: fewer bytes would be mostly headers."""
 
 CHEAP_BYTES_IN_S = 10**7
 """Beyond this rate, encryption costs more processor time than a lower precision does."""
+
+FLOAT32_S = 1
+"""A member's last changes travel as float32 if that takes at most so long."""
 
 TOLERANCE = 1.25
 """A pace is kept until the measurements differ from it by this factor."""
@@ -134,8 +138,8 @@ class Planner:
             limit = "options"
         elif usual.period > round_time > 0 and not all_wait:
             limit = "processor"
-            window = math.ceil(window * round_time / usual.period)
-            pause = round(usual.period - USUAL_AGE_STEPS * usual.step_time)
+            window = min(window, math.ceil(2 * window * round_time / usual.period))
+            pause = usual.period - usual.step_time
 
         gathering = 2 * (usual.step_time + usual.lag) + self.slack
         if usual.rate:
@@ -165,6 +169,10 @@ class Planner:
         """How many fragments return in time at this speed."""
         count = round(_returning_bytes(speed) / self._bytes(codec))
         return max(1, min(count, self.most_window(codec)))
+
+    def is_fast(self, speed: Speed) -> bool:
+        """Whether the whole model as float32 returns soon, as far as is known."""
+        return not 0 < FLOAT32_S * speed.rate < self.fragments * self._bytes("none")
 
     def most_window(self, codec: Codec) -> int:
         return max(1, min(self.fragments, self.most_bytes // self._bytes(codec)))
