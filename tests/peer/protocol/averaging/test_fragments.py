@@ -193,6 +193,7 @@ def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting()
     team.limit(MODEL_BYTES)
+    team.measure(4)  # the window shrinks
     usual, _ = team.measure(3)
     team.add(2, [0], start=np.nan)
     team.transports[2].delay_s = 0.3  # 16 of 320 pieces in each round trip
