@@ -51,6 +51,7 @@ class FinalAgreement:
         self._begun = now
         self._linger = linger
         self._carried = carried
+        self._patience = 0  # the longest so far, since a new hub's link is not measured yet
         self.proposals: dict[str, str] = {}
         self.digests: dict[str, str] = {}
         self.proof: Mapping[str, str] = {}
@@ -94,8 +95,9 @@ class FinalAgreement:
         if self.is_agreed or (have_finished and not live and not awaits_lost):
             return "; ".join(self._remarks(live, lost))
         is_under_way = have_finished or not runner.has_delivered
+        self._patience = max(self._patience, runner.patience)
         extension = (
-            AVERAGE_TIMEOUT_TICKS + 2 * runner.patience if self._linger and is_under_way else 0
+            AVERAGE_TIMEOUT_TICKS + 2 * self._patience if self._linger and is_under_way else 0
         )
         end = self._begun + self._linger
         if now < min(max(end, runner.heard_at) + extension, end + MOST_EXTENSIONS * extension):

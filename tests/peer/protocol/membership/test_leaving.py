@@ -88,6 +88,16 @@ def test_without_agreement_a_peer_leaves_at_its_deadline_and_says_why(live, case
     assert told in missing
 
 
+def test_a_deadline_stays_when_the_links_seem_faster_again():
+    agreement = FinalAgreement(0, 10 * S, {})
+
+    def waits(second, patience_s):
+        own = runner(patience=patience_s * S)
+        return agreement.missing(second * S, own, [finished(1, "other")], {}, True, ()) is None
+
+    assert [waits(0, 50), waits(139, 1), waits(140, 1)] == [True, True, False]
+
+
 def test_a_tensor_that_differs_is_named_unless_all_take_one_proposal():
     assert "the peers differ in count" in ending([finished(1, count="8")])[1]
     assert ending([finished(1, count="8", **{"the value of count": "8"})])[1] == ""
