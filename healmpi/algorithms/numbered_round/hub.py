@@ -139,7 +139,12 @@ class Hub:
         }
         if not ready or (ready.keys() == {self._id} and self._is_ahead_of_all()):
             return None
-        late = {member: held for member, held in ready.items() if held.change.turn <= head.turn}
+        late = {
+            member: held
+            for member, held in ready.items()
+            if held.change.turn <= head.turn and member not in self._leaving
+            if not held.change.is_last
+        }
         if late and self._all_wait:
             ready = late
         elif now < (due_at := self._due_at(ready)):

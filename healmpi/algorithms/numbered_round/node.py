@@ -118,7 +118,7 @@ class Node:
     def train_alone(self, index: int, steps: Steps, now: int) -> None:
         """Make the only member's values the head. Its steps must have begun at the present one."""
         fragment = self.fragments[index]
-        turn = self._next_turn(steps)
+        turn = max(self._next_turn(steps), fragment.head.turn)
         if self.view.number > 1 and fragment.values.nbytes <= fragment.history_bytes:
             self.outboxes[index].add(steps)  # it remembers them for a merge
             self.outboxes[index].seal("none", 1.0, self._weight, turn)

@@ -24,6 +24,7 @@ HARD_SEEDS = {
     493: "a member returns with a view of two dead leaders",
     941: "two hubs merge the same fork",
     1615: "three sides share some changes",
+    5378: "many waiting loops end one after the other",
 }
 
 # The invariant that breaks, a method, a part of its source, and what replaces that.
