@@ -68,6 +68,7 @@ class Share:
         self._active_at: int | None = None  # when the loop last seemed to learn
         self._has_changed = False  # whether any update has changed the model
         self._changing = {*range(fragments)}  # all but those whose last update has not
+        self._unsealed: set[int] = set()  # those with a change that still needs its share
         self._has_finished = False
         self._reviewed_at = now
         self.current = 0.0
@@ -80,12 +81,20 @@ class Share:
         """How long a step takes; 0: unknown."""
         return statistics.median_low(self._durations) if self._durations else 0
 
+    @property
+    def _owes_no_step(self) -> bool:
+        """Whether its changes are empty, or carry only what it has rounded away as a hub."""
+        if not self._has_changed:
+            return len(self._changing) < len(self._sealed)
+        return not (self._changing or self._unsealed or self._has_finished)
+
     def submitted(self, now: int, fragment: int, is_empty: bool) -> None:
         self._count_steps(now)
         if is_empty:
             self._changing.discard(fragment)
         else:
             self._changing.add(fragment)
+            self._unsealed.add(fragment)
             self._has_changed = True
             self._active_at = now
         if not (self._changing or self._has_changed):
@@ -124,7 +133,8 @@ class Share:
             self._sum += self.current * (now - self._reviewed_at)
         self._reviewed_at = now
         longest = max(PAUSE_TICKS, PAUSE_STEPS * max(self._durations, default=0))
-        trains = owes or (self._active_at is not None and now < self._active_at + longest)
+        is_active = self._active_at is not None and now < self._active_at + longest
+        trains = is_active or (owes and not self._owes_no_step)
         before = self.weight
         self.weight = self._weight_in_training() if trains else 0
         if self.weight and not before:
@@ -150,10 +160,13 @@ class Share:
 
         It is at most the present one, so that the shares of one round add up to at most 1.
         """
+        if self._owes_no_step and not self.weight:
+            return 1.0  # of nothing
         seal = self._sealed[fragment]
         elapsed = self._time - seal.time
         mean = (self._sum - seal.sum) / elapsed if elapsed > 0 else self.current
         return min(mean, self.current or mean)
 
     def sealed(self, fragment: int) -> None:
+        self._unsealed.discard(fragment)
         self._sealed[fragment] = _Seal(self._time, self._sum)

@@ -87,6 +87,17 @@ def test_a_loop_that_changes_no_fragment_only_watches_until_it_changes_one():
     assert trainer.weight_at(60) == 1, "one that has learnt before may only be pausing"
 
 
+@pytest.mark.parametrize("has_trained", [False, True])
+def test_empty_changes_under_way_give_a_watcher_no_weight_and_can_leave(has_trained):
+    trainer = one_of(2)
+    trainer.share.submitted(20, 0, is_empty=not has_trained)
+    trainer.share.submitted(30, 0, is_empty=True)
+    assert trainer.weight_at(11 * SECOND, owes=True) == has_trained
+    trainer.share.sealed(0)
+    assert trainer.weight_at(11 * SECOND, owes=True) == 0
+    assert trainer.share.of_unsealed(0) > 0
+
+
 def test_a_change_has_the_mean_share_of_the_time_since_its_fragment_was_sealed():
     trainer = one_of(4, fragments=2)
     assert trainer.share_at(11, 2) == 1 / 4
@@ -105,6 +116,7 @@ def test_time_without_a_view_does_not_lower_the_share():
 def test_the_last_change_keeps_its_share_when_others_leave():
     trainer = one_of(4)
     trainer.share_at(20, 2)
+    trainer.share.submitted(20, 0, is_empty=False)
     trainer.share.finish()
     assert trainer.share_at(900, 2, owes=True) == 1 / 4
     assert trainer.weight_at(901, steps=1) == 0
