@@ -98,7 +98,8 @@ class SharedState:
     - updates: in their order
     - flushed: an event for the thread to set once the updates so far are delivered and saved
     - waits: whether its steps wait for their averages. It is set before the thread starts
-    - taken: by fragment, the last offer that it has continued from
+    - taken: by fragment, the last offer that it has continued from. Between an update and the next
+      offer, the thread may replace it
 
     From the thread:
 

@@ -80,7 +80,7 @@ class Loop:
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
         # By fragment:
         self._bases: dict[int, np.ndarray] = {}  # without the steps that are not submitted
-        self._seen: list[Offer] = []  # the last offers that it has looked at
+        self._seen: list[Offer | None] = []  # the last offers that it has taken since its updates
         self._serials: list[int] = []  # of the last updates
         self._submitted_steps: list[int] = []
 
@@ -291,9 +291,8 @@ class Loop:
         missing = self.await_end()
         for index, offer in self._offers().items():
             self._seen[index] = offer
-            if offer.serial == self._serials[index]:
-                self._bases[index] = offer.model
-                self._load(index, offer.model, exactly=True)
+            self._bases[index] = offer.model
+            self._load(index, offer.model, exactly=True)
         if self._shared.settled:
             with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
                 self._model.load_carried(self._shared.settled)
@@ -331,12 +330,16 @@ class Loop:
 
     def _new_offers(self) -> dict[int, Offer]:
         """The unseen offers of the loop's team by fragment, in round-robin order."""
-        offers = self._shared.offers
+        offers = [*self._shared.offers]
         if not offers or offers[0].epoch != self._team:
             return {}
         first = self._last_taken + 1
         order = [*range(first, len(offers)), *range(min(first, len(offers)))]
-        return {index: offers[index] for index in order if offers[index] is not self._seen[index]}
+        return {index: offers[index] for index in order if self._is_new(index, offers[index])}
+
+    def _is_new(self, index: int, offer: Offer) -> bool:
+        """An offer that has crossed an update is not; another one follows."""
+        return offer is not self._seen[index] and offer.serial == self._serials[index]
 
     def _has_trained_unseen(self) -> bool:
         """Whether the loop has changed the model in its team, and has submitted nothing there."""
@@ -369,8 +372,6 @@ class Loop:
         Returns the fragment's new parameters with its former buffers; None if `read` gives those.
         """
         self._seen[index] = offer
-        if offer.serial != self._serials[index]:  # it has crossed an update; another one follows
-            return None
         self._shared.taken[index] = offer
         self._awaited.discard(index)
         start, stop = self._layout.fragments[index]
@@ -414,7 +415,7 @@ class Loop:
         base = self._bases[index]
         values = own
         offer = self._new_offers().get(index)
-        if offer is not None and offer.serial == self._serials[index]:
+        if offer is not None:
             trained = self._layout.trained_in(index)
             values = own - base
             values += offer.model
@@ -449,6 +450,7 @@ class Loop:
             is_awaited=is_awaited,
         )
         self._serials[index] = self._serial
+        self._seen[index] = None
         self._submitted_steps[index] = step
         self._awaited.discard(index)  # a signal's handler may close the peer during a wait
         if index == 0:

@@ -193,9 +193,7 @@ class ExactRunner(Runner):
             self._share.finish()
         if index == 0:
             self._note_cost()
-        # An offer may have crossed this update.
-        if self._shared.offers[index] is not self._shared.taken[index]:
-            self._unoffered.add(index)
+        self._withdraw_offer(update)
 
         effort = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
         steps = Steps(update.values, update.base, effort, update.is_last)
@@ -212,10 +210,22 @@ class ExactRunner(Runner):
         if update.is_awaited:
             self._unoffered.add(index)
 
+    def _withdraw_offer(self, update: Update) -> None:
+        """An update outdates its fragment's offer, which would keep an old head in memory."""
+        shared = self._shared
+        index = update.fragment
+        if shared.offers[index] is not shared.taken[index]:  # the two have crossed
+            self._unoffered.add(index)
+        outdated = shared.offers[index]._replace(model=update.values)
+        shared.offers[index] = outdated
+        shared.taken[index] = outdated
+
     def _train_alone(self, index: int, steps: Steps, is_empty: bool, now: int) -> None:
         trained = self._around.layout.trained_in(index)
         has_same_buffers = np.array_equal(steps.values[trained:], steps.base[trained:])
-        if not is_empty or (self._share.weight and not has_same_buffers):
+        if is_empty and not self._share.weight:  # a watcher's buffers give it no weight in a merge
+            steps = steps._replace(effort=0)
+        if not (is_empty and has_same_buffers):
             self.node.train_alone(index, steps, now)
             self.common[index] = steps.values
         self._share.sealed(index)
@@ -396,7 +406,7 @@ class ExactRunner(Runner):
 
     def offer_last(self) -> None:
         for index, box in enumerate(self.node.outboxes):
-            if index in self._unoffered or not box.is_empty:
+            if self.has_company or index in self._unoffered or not box.is_empty:
                 self._offer(box.expected(), index)
             self._compare(self._shared.offers[index].model, index)
         self._record(self.has_delivered and not self.node.is_alone)
