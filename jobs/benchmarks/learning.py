@@ -1,24 +1,19 @@
-"""Compares what healmpi.Peer learns with one process, torch's DDP and synchronous local SGD.
+"""Measures how kills, 8 bits and an outer optimizer change what healmpi.Peer learns.
 
-    python jobs/benchmarks/learning.py loopback link kills codec
+    python jobs/benchmarks/learning.py kills codec
     python jobs/benchmarks/learning.py outer --models transformer
 
-loopback  Equal steps in each process. The gain over one process is divided by that of DDP.
-link      Equal time, with a slow link for each of four processes.
 kills     Each of four peers is killed once and restarted: every 100 of the 400 steps.
 codec     Four peers on loopback, with float32 and with rule.codec = 'int8'.
 outer     Averages every 20 steps, with and without the outer optimizer of DiLoCo.
 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code has
 changed. docs/performance.md explains the figures. Each team has a network namespace of its own.
-This needs Linux with user namespaces, `ip`, `tc` and scipy.
+This needs Linux with user namespaces, `ip` and scipy.
 
-The first command takes about an hour. Each process trains on its part of the data, with batches of
-8, a warm-up and a cosine. Where time matters, a step sleeps until 50 to 55 ms are over, as if for a
-GPU; with eight peers, twice as long. Each method has its best learning rate on the first seed,
-among at least three that differ by factors of two, and never one at the end of the list. On the
-slow link, local SGD has the period with which it sends as many bytes as the peers, or the best of
-10, 20, 40 and 80 steps.
+Each process trains on its part of the data, with batches of 8, a warm-up and a cosine. A peer's step
+sleeps until 50 to 55 ms are over, as if for a GPU. Each method has its best learning rate on the
+first seed, among at least three that differ by factors of two. gain.py compares peers with DDP.
 """
 
 from __future__ import annotations
@@ -26,7 +21,6 @@ from __future__ import annotations
 import argparse
 import gc
 import importlib
-import math
 import shutil
 import signal
 import sys
@@ -35,19 +29,17 @@ from pathlib import Path
 import torch
 from costs.common import machine
 from learners.process import optimizer_for
-from learners.runs import METHODS, Results, Run
+from learners.runs import LOCAL, PEER, Results, Run
 from learners.tables import Row, Study, Tables, markdown
 from learners.team import carry_out
 from learners.workloads import WORKLOADS
 
 PARTS = {
-    "loopback": Tables.loopback,
-    "link": Tables.link,
     "kills": Tables.kills,
     "codec": Tables.codec,
     "outer": Tables.outer,
 }
-MOST_PROCESSES = 64
+METHODS = (LOCAL, PEER)
 
 
 def main() -> None:
@@ -56,8 +48,6 @@ def main() -> None:
         Tables(
             study=Study(results, options.seeds, searches_rate=not options.usual_rate),
             base=Run(model, options.steps, options.step_ms / 1000),
-            team_sizes=options.processes,
-            link_mbit=options.link_mbit,
         )
         for model in options.models
     ]
@@ -99,11 +89,9 @@ def arguments() -> tuple[argparse.Namespace, Results]:
     add("parts", nargs="+", choices=PARTS)
     add("--models", nargs="+", choices=WORKLOADS, default=["transformer", "cnn"])
     add("--methods", nargs="*", choices=METHODS, default=METHODS, help="to run; none only prints")
-    add("--processes", nargs="+", type=int, default=[2, 4, 8], help="for loopback")
     add("--seeds", type=int, default=3, help="number of seeds")
     add("--steps", type=int, default=400)
     add("--step-ms", type=int, default=50, help="least time of a step, where time matters")
-    add("--link-mbit", type=float, default=4.0, help="for each process and direction")
     add("--usual-rate", action="store_true", help="do not search for the best learning rate")
     add("--side-by-side", type=int, default=8, help="number of sleeping processes at a time")
     add("--results", type=Path, default=Path("out/learning.jsonl"))
@@ -112,14 +100,8 @@ def arguments() -> tuple[argparse.Namespace, Results]:
     for name in ("seeds", "steps", "step-ms", "side-by-side"):
         if (value := getattr(options, name.replace("-", "_"))) < 1:
             parser.error(f"--{name} = {value} is not allowed: expected 1 or more")
-    for size in options.processes:
-        if not 2 <= size <= MOST_PROCESSES:
-            parser.error(f"--processes = {size} is not allowed: expected 2 to {MOST_PROCESSES}")
-    if not 0.1 <= options.link_mbit < math.inf:
-        parser.error(f"--link-mbit = {options.link_mbit} is not allowed: expected 0.1 or more")
-    for program in ("ip", "tc"):
-        if options.methods and not shutil.which(program):
-            parser.error(f"this script needs the program {program}")
+    if options.methods and not shutil.which("ip"):
+        parser.error("this script needs the program ip")
     try:
         return options, Results(options.results)
     except (OSError, ValueError, KeyError, TypeError) as error:

@@ -1,7 +1,8 @@
-"""jobs/benchmarks/learning.py compares what peers learn with one process, DDP and local SGD."""
+"""jobs/benchmarks/learning.py measures what peers learn with kills, 8 bits and outer momentum."""
 
 from __future__ import annotations
 
+import json
 import runpy
 from dataclasses import replace
 
@@ -9,7 +10,7 @@ import pytest
 from benchmark_scripts import OUTCOME, needs_slow_links, run_script, tables
 from launch import ROOT
 from learners.runs import Results, Run
-from learners.tables import Series, Study, interval, period_for_bytes, share_of_gain
+from learners.tables import Study, interval, share_of_gain
 
 SCRIPT = ROOT / "jobs/benchmarks/learning.py"
 RUN = Run("transformer", steps=400, step_s=0.05)
@@ -38,36 +39,29 @@ def test_the_search_for_a_rate_goes_on_until_the_best_is_not_at_an_end(tmp_path)
     assert Results(tmp_path / "results.jsonl").of([series.run]) == series.outcomes[:1]
 
 
-def test_half_the_bytes_leave_local_sgd_the_time_of_an_average_and_a_period_for_further_steps():
-    known = Series(replace(RUN, period=10), [OUTCOME], rate_text="")
-    assert [period_for_bytes(sent, known) for sent in (2e6, 4e6, 1e9)] == [30, 10, 1]
-
-
 @pytest.mark.slow
-def test_all_methods_train_on_loopback_on_a_slow_link_through_kills_and_with_8_bits(tmp_path):
+def test_peers_train_through_kills_and_with_8_bits(tmp_path):
     needs_slow_links()
-    done = run_script(
-        tmp_path, f"learning.py loopback link kills codec --processes 2 --link-mbit 20 {SMALL}"
-    )
-    loopback, link, kills, (plain, packed) = tables(done)
-    assert [row["method"] for row in loopback] == [
-        "one process",
-        "DDP",
-        "local SGD, period 2",
-        "local SGD, period 20",
-        "peers",
-    ]
-    assert [row["steps per average"] for row in loopback[1:4]] == ["1.0", "2.0", "20.0"]
-    assert float(loopback[1]["loss"]) < float(loopback[0]["loss"])
-    assert [float(row["MB sent"]) > 0 for row in link] == [False] + [True] * 7
+    done = run_script(tmp_path, f"learning.py kills codec {SMALL}")
+    kills, (plain, packed) = tables(done)
     assert [row["restarts"] for row in kills] == ["0", "4"]
     assert (plain["codec"], packed["codec"]) == ("none", "int8")
     difference = float(packed["loss"]) - float(plain["loss"])
     assert float(packed["above float32"]) == pytest.approx(difference, abs=0.002)
 
 
+@pytest.mark.slow
+def test_local_sgd_averages_after_each_period_and_at_its_end(tmp_path):
+    needs_slow_links()
+    done = run_script(tmp_path, f"learning.py outer --methods local {SMALL} --steps 21")
+    assert len(tables(done)[0]) == 9
+    for line in (tmp_path / "out/learning.jsonl").read_text().splitlines():
+        outcome = json.loads(line)["outcome"]
+        assert (outcome["averages"], outcome["loss_range"]) == (2, 0)
+
+
 def test_a_bad_argument_is_refused_with_a_sentence(monkeypatch, capsys):
-    monkeypatch.setattr("sys.argv", ["learning.py", "loopback", "--processes", "1"])
+    monkeypatch.setattr("sys.argv", ["learning.py", "kills", "--seeds", "0"])
     with pytest.raises(SystemExit, match="2"):
         runpy.run_path(str(SCRIPT), run_name="__main__")
-    assert "--processes = 1 is not allowed: expected 2 to 64" in capsys.readouterr().err
+    assert "--seeds = 0 is not allowed: expected 1 or more" in capsys.readouterr().err

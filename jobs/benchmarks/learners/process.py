@@ -43,7 +43,6 @@ class Board:
         self.store = folder / "store"
         self.gate = FORK.Barrier(run.forks + 1, timeout=2 * WAIT_S)
         self.restarts = FORK.RawValue("q", 0)
-        self.last_average = FORK.RawValue("d", math.inf)
         self.last_step = FORK.RawValue("q", run.steps)
         self.first_round = FORK.RawValue("q", 0)
         self.steps = FORK.RawArray("q", run.forks)
@@ -176,7 +175,6 @@ def train_with_local_sgd(learner: Learner) -> None:
     """Average the models after each period. With an outer momentum this is DiLoCo."""
     join_group(learner)
     run = learner.run
-    last_average = learner.board.last_average
     common = parameters_to_vector(learner.model.parameters()).detach()
     momentum = torch.zeros_like(common)
     learner.begin()
@@ -185,9 +183,6 @@ def train_with_local_sgd(learner: Learner) -> None:
             if not learner.is_done:
                 learner.step()
         learner.end(averages=average)
-        # All must stop at the same average. None can end this one before the first has joined it.
-        if learner.index == 0 and learner.is_done:
-            last_average.value = average
 
         change = (
             parameters_to_vector(learner.model.parameters()).detach() - common
@@ -198,7 +193,7 @@ def train_with_local_sgd(learner: Learner) -> None:
             change = OUTER_RATE * (change + run.outer_momentum * momentum)
         common += change
         vector_to_parameters(common.clone(), learner.model.parameters())
-        if average >= last_average.value:
+        if learner.is_done:
             return
 
 

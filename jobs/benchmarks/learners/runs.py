@@ -15,7 +15,6 @@ IDEAL = "ideal"
 POWERSGD = "powersgd"
 DILOCO = "diloco"
 PEERS = (PEER, WAITING_PEER)
-METHODS = (ALONE, DDP, LOCAL, PEER)
 USUAL_BETA1 = 0.9
 
 

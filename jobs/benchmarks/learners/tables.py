@@ -11,17 +11,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from learners.runs import ALONE, DDP, LOCAL, PEER, Outcome, Results, Run
+from learners.runs import LOCAL, PEER, Outcome, Results, Run
 from learners.workloads import WORKLOADS
 from scipy.special import stdtrit
 
 Row = dict[str, str]
 
 TEAM = 4
-"""The number of processes in all comparisons but the first."""
+"""The number of processes in all comparisons."""
 
-LOOPBACK_PERIODS = (2, 20)
-LINK_PERIODS = (10, 20, 40, 80)
 OUTER_PERIOD = 20
 OUTER_MOMENTA = (0.0, 0.5, 0.9)
 USUAL_SGD_RATE = 0.512
@@ -87,18 +85,12 @@ def share_of_gain(losses: list[float], alone: list[float], ddp: list[float]) -> 
     return f"{share:.0f} ± {margin:.0f}" if len(losses) > 1 else f"{share:.0f}"
 
 
-def _name(run: Run) -> str:
-    names = {ALONE: "one process", DDP: "DDP", LOCAL: f"local SGD, period {run.period}"}
-    return names.get(run.method, "peers")
-
-
 def _row(series: Series) -> Row:
     run = series.run
     averages = series.mean("averages")
     return {
         "model": run.model,
         "processes": str(run.processes),
-        "method": _name(run),
         "rate": series.rate_text,
         "loss": interval(series.losses),
         "steps per average": f"{series.mean('steps') / averages:.1f}" if averages else "-",
@@ -152,48 +144,6 @@ class Tables:
 
     study: Study
     base: Run
-    team_sizes: list[int]
-    link_mbit: float
-
-    def loopback(self) -> Iterator[Row]:
-        alone = self.study.tuned(self.base)
-        if alone:
-            yield _row(alone) | {"share of DDP's gain, %": "0"}
-        for size in self.team_sizes:
-            team = replace(self.base, processes=size)
-            ddp = self.study.tuned(replace(team, method=DDP))
-            others = [replace(team, method=LOCAL, period=period) for period in LOOPBACK_PERIODS]
-            # Larger teams take longer steps, or their peers would wait for the cores that they share.
-            others.append(replace(team, method=PEER, step_s=team.step_s * max(1, size / TEAM)))
-            for series in filter(None, [ddp, *map(self.study.tuned, others)]):
-                share = "-"
-                if alone and ddp:
-                    share = share_of_gain(series.losses, alone.losses, ddp.losses)
-                yield _row(series) | {"share of DDP's gain, %": "100" if series is ddp else share}
-
-    def link(self) -> Iterator[Row]:
-        alone = replace(self.base, link_mbit=self.link_mbit, is_timed=True)
-        team = replace(alone, processes=TEAM)
-        peers = self.study.tuned(replace(team, method=PEER))
-        rows = [(self.study.tuned(alone), ""), (self.study.tuned(replace(team, method=DDP)), "")]
-        local = [
-            self.study.tuned(replace(team, method=LOCAL, period=period)) for period in LINK_PERIODS
-        ]
-        rows += [(series, "") for series in local]
-        if peers and local[0]:
-            period = period_for_bytes(peers.mean("bytes_sent"), local[0])
-            rows.append(
-                (self.study.tuned(replace(team, method=LOCAL, period=period)), ", same bytes")
-            )
-        for series, note in [*rows, (peers, "")]:
-            if series:
-                yield _row(series) | {
-                    "method": _name(series.run) + note,
-                    "above peers": excess(series, peers),
-                    "steps": f"{series.mean('steps'):.0f}",
-                    "MB sent": f"{series.mean('bytes_sent') / 1e6:.1f}",
-                    "end, s": f"{series.mean('training_s') + series.mean('closing_s'):.1f}",
-                }
 
     def kills(self) -> Iterator[Row]:
         calm = self.study.tuned(replace(self.base, method=PEER, processes=TEAM))
@@ -247,17 +197,6 @@ class Tables:
                     "peers above synchronous": excess(peers, synchronous),
                     "steps per average": _row(peers)["steps per average"] if peers else "-",
                 }
-
-
-def period_for_bytes(bytes_sent: float, known: Series) -> int:
-    """Return the period with which local SGD sends these bytes, from its costs with another one."""
-    run = known.run
-    averages = known.mean("averages")
-    elapsed_s = known.mean("training_s") + known.mean("closing_s")
-    wanted_averages = averages * bytes_sent / known.mean("bytes_sent")
-    # Each average costs its own time, and that of the steps before it.
-    further_s = elapsed_s / wanted_averages - elapsed_s / averages
-    return max(1, round(run.period + further_s / run.step_s))
 
 
 def markdown(rows: list[Row]) -> str:
