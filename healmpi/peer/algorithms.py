@@ -118,7 +118,7 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     if averages_exactly:
         own.add("rule.codec")
         if table.get("rule", {}).get("codec") == TOPK:
-            why = "expected 'auto', 'none', 'bf16', 'int8', 'int4', 'int2' or 'int1' in a Peer"
+            why = "expected 'auto', 'none', 'bf16', 'int8', 'int4' or 'int2' in a Peer"
             raise UsageError("rule.codec", TOPK, why)
     for title in table.keys() & {*COMMON_OPTIONS, *TOPOLOGIES}:
         for name, value in table[title].items():

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.algorithms import outer_optimizers
-from healmpi.algorithms.codecs.changes import CODECS, INT1, INT2, INT4
+from healmpi.algorithms.codecs.changes import CODECS, INT2, INT4
 from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
 from healmpi.algorithms.numbered_round.views import Codec
@@ -135,7 +135,7 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
     fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
     if not algorithms.is_exact(config, table):
-        if codec in (INT4, INT2, INT1):
+        if codec in (INT4, INT2):
             raise UsageError("rule.codec", codec, "it needs an exact round, such as the default")
         if inexact := algorithms.inexact_options(config, table):
             LOG.warning(
@@ -180,7 +180,7 @@ def _split_codec(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
     if not isinstance(rule, Mapping) or "codec" not in rule:
         return table, AUTO
     codec = rule["codec"]
-    if codec in (AUTO, INT4, INT2, INT1):
+    if codec in (AUTO, INT4, INT2):
         return {**table, "rule": {name: rule[name] for name in rule if name != "codec"}}, codec
     if codec not in (*CODECS, TOPK):
         raise UsageError("rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))}")

@@ -42,7 +42,7 @@ from large import loops
 from large.study import MEASURES, Study, TrialFailed
 from large.trial import Trial
 
-CODECS = ["auto", "none", "bf16", "int8", "int4", "int2", "int1"]
+CODECS = ["auto", "none", "bf16", "int8", "int4", "int2"]
 USUAL_CODECS = ["auto", "none", "int2"]
 
 MEASURED_MILLIONS = 600

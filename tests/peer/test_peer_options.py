@@ -100,7 +100,7 @@ def test_an_option_that_needs_another_gets_a_warning(caplog):
         ({"clock": {"period_s": 0}}, "period_s"),
         ({"learner": {"batch_size": 8}}, "your own loop has the data"),
         ({"rule": {"codec": "topk"}}, "codec"),
-        (HEAL | {"rule": {"codec": "topk"}}, "codec.*'auto', .*'int2' or 'int1' in a Peer"),
+        (HEAL | {"rule": {"codec": "topk"}}, "codec.*'auto', .*'int4' or 'int2' in a Peer"),
         ({"rule": {"merge": "age"}}, "which takes rule.codec, rule.outer, "),
         (HEAL | {"rule": {"hubs_train": False}}, "expected true in a Peer"),
         (HEAL | {"rule": {"fanout": 2, "weighting": "samples"}}, "averages exactly"),
@@ -138,7 +138,7 @@ def test_an_earlier_description_keeps_its_options_and_gets_the_present_protocol(
 
 @pytest.mark.parametrize("algorithm", ["heal-fast", "allreduce", "heal"])
 def test_an_exact_round_takes_each_codec_and_peers_must_agree_on_it(algorithm, caplog):
-    names = ["none", "bf16", "int8", "int4", "int2", "int1"]
+    names = ["none", "bf16", "int8", "int4", "int2"]
     run = {"algorithm": algorithm}
     plans = [plan(run=run, rule={"codec": name}) for name in ("auto", *names)]
     assert [one.exact.codec for one in plans] == [None, *names]
@@ -147,7 +147,7 @@ def test_an_exact_round_takes_each_codec_and_peers_must_agree_on_it(algorithm, c
     assert caplog.text == ""
 
 
-@pytest.mark.parametrize("codec", ["int4", "int2", "int1"])
+@pytest.mark.parametrize("codec", ["int4", "int2"])
 @pytest.mark.parametrize(("table", "rule"), [(GOSSIP, {}), (HEAL, {"hub_exchange": "group"})])
 def test_fewer_than_8_bits_need_an_exact_round(table, rule, codec):
     with pytest.raises(UsageError, match=rf"rule.codec = .*{codec}.* needs an exact round"):
@@ -160,5 +160,5 @@ def test_without_an_exact_round_the_automatic_codec_is_the_default_too():
 
 @pytest.mark.parametrize("codec", ["int3", 4, ["int4"]])
 def test_an_unknown_codec_is_refused_with_the_known_ones(codec):
-    with pytest.raises(UsageError, match="one of auto, none, bf16, int8, int4, int2, int1"):
+    with pytest.raises(UsageError, match="one of auto, none, bf16, int8, int4, int2"):
         plan(rule={"codec": codec})

@@ -90,14 +90,14 @@ INLINE uint32_t round_to_steps(int bits, const float *block, float peak, int32_t
 }
 
 typedef struct {
-    float first, second, energy;
+    float first, second;
 } Means;
 
 INLINE Means group_means(int32_t second_sum, int second_count, int32_t total, int length) {
     float first_sum = total - second_sum;
     float first = first_sum / (length > second_count ? length - second_count : 1);
     float second = (float)second_sum / second_count;
-    return (Means){first, second, first * first_sum + second * second_sum};
+    return (Means){first, second};
 }
 
 INLINE uint32_t word_of_levels(Means means, float peak, bool is_sparse) {
@@ -130,46 +130,6 @@ INLINE uint32_t split_magnitudes(const float *block, int length, float peak, int
     return word_of_levels(group_means(large_sum, large_count, total, length), peak, is_sparse);
 }
 
-INLINE Means means_around(int32_t threshold, const int32_t *fixed, int32_t total, int length) {
-    int32_t sum = 0;
-    int count = 0;
-    for (int i = 0; i < BLOCK; i++) {
-        int32_t above_mask = -(fixed[i] > threshold);
-        sum += fixed[i] & above_mask;
-        count -= above_mask;
-    }
-    return group_means(sum, count, total, length);
-}
-
-INLINE uint32_t split_values(const float *block, int length, float peak, int32_t *codes) {
-    int32_t highest = 0;
-    for (int i = 0; i < BLOCK; i++) {
-        int32_t word = bits_of(block[i]);
-        highest = word > highest ? word : highest;
-    }
-    bool peak_is_positive = float_of(highest) * (FIXED_PEAK / peak) >= FIXED_PEAK - 1;
-    float signed_peak = peak_is_positive ? peak : -peak;
-
-    float factor = FIXED_PEAK / signed_peak;
-    int32_t upright[BLOCK];
-    int32_t total = 0;
-    int zeros = length - BLOCK;
-    for (int i = 0; i < BLOCK; i++) {
-        upright[i] = (int32_t)(block[i] * factor);
-        total += upright[i];
-        zeros += upright[i] == 0;
-    }
-    bool is_sparse = zeros >= SPARSE_ZEROS;
-    Means by_sign = means_around(0, upright, total, length);
-    Means by_peak = means_around(FIXED_PEAK / 4, upright, total, length);
-
-    bool takes_peak = is_sparse || by_peak.energy > by_sign.energy;
-    int32_t threshold = takes_peak ? FIXED_PEAK / 4 : 0;
-    for (int i = 0; i < BLOCK; i++)
-        codes[i] = upright[i] > threshold;
-    return word_of_levels(takes_peak ? by_peak : by_sign, signed_peak, is_sparse);
-}
-
 /* The value of a code, which is given as a signed number. */
 INLINE float decoded(int bits, uint32_t scales, int32_t code) {
     if (bits >= 4)
@@ -177,7 +137,7 @@ INLINE float decoded(int bits, uint32_t scales, int32_t code) {
     uint32_t first = scales << 16;
     uint32_t second = scales & UPPER_HALF;
     uint32_t level = first ^ ((first ^ second) & -(code & 1));
-    return float_of(bits == 2 ? level ^ (code & SIGN) : level);
+    return float_of(level ^ (code & SIGN));
 }
 
 /* ---- One block. It always has BLOCK values, of which `length` are not padding. ---- */
@@ -214,10 +174,8 @@ INLINE uint32_t pack_block(int bits, float *restrict block, int length, uint32_t
     uint32_t scales;
     if (bits >= 4)
         scales = round_to_steps(bits, block, peak, codes);
-    else if (bits == 2)
-        scales = split_magnitudes(block, length, peak, codes);
     else
-        scales = split_values(block, length, peak, codes);
+        scales = split_magnitudes(block, length, peak, codes);
 
     for (int column = 0; column < width; column++) {
         uint32_t word = 0;
@@ -286,7 +244,6 @@ static void pack_vector(int bits, uint32_t *packed, float *error, const float *v
     case 8: pack_blocks(8, packed, error, values, base, share, count); break;
     case 4: pack_blocks(4, packed, error, values, base, share, count); break;
     case 2: pack_blocks(2, packed, error, values, base, share, count); break;
-    case 1: pack_blocks(1, packed, error, values, base, share, count); break;
     }
 }
 
@@ -323,7 +280,6 @@ static void add_vector(int bits, const void *packed, const float *base, float *o
     case 8: add_blocks(8, packed, base, out, count); break;
     case 4: add_blocks(4, packed, base, out, count); break;
     case 2: add_blocks(2, packed, base, out, count); break;
-    case 1: add_blocks(1, packed, base, out, count); break;
     }
 }
 
@@ -405,8 +361,8 @@ static void *borrow_packed(Call *call, PyObject *array, int flags, int bits) {
     Py_buffer *view = borrow(call, array, flags);
     if (!view)
         return NULL;
-    if (bits < 1 || 32 % bits != 0)
-        return refuse(call, "expected 32, 16, 8, 4, 2 or 1 bits");
+    if (bits < 2 || 32 % bits != 0)
+        return refuse(call, "expected 32, 16, 8, 4 or 2 bits");
     size_t words = scale_words(bits, call->count) + code_words(bits, call->count);
     if (call->count > SIZE_MAX / 64 || (size_t)view->len != 4 * words)
         return refuse(call, "the packed changes have the wrong length");

@@ -1,4 +1,4 @@
-"""Packs the changes of a model into 32 to 1 bits for each value, with error feedback.
+"""Packs the changes of a model into 32 to 2 bits for each value, with error feedback.
 
 What rounding loses stays in the sender's vector `error`, and is sent with later changes. Each codec
 shrinks the error of each block of 256 values, so the error stays bounded.
@@ -20,9 +20,9 @@ import numpy as np
 from healmpi.algorithms.codecs import numpy_kernel
 from healmpi.algorithms.codecs.codec import BF16, INT8, NONE
 
-INT4, INT2, INT1 = "int4", "int2", "int1"
+INT4, INT2 = "int4", "int2"
 
-BITS = {NONE: 32, BF16: 16, INT8: 8, INT4: 4, INT2: 2, INT1: 1}
+BITS = {NONE: 32, BF16: 16, INT8: 8, INT4: 4, INT2: 2}
 """Bits for each value, without the scales."""
 
 CODECS = tuple(BITS)

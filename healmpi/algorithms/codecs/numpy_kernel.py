@@ -7,12 +7,11 @@ block. The last block is padded with zeros.
     bits    word of scales                    a code means
     8, 4    a float32 step                    a signed number of steps
     2       two bfloat16: small, large        bit 0: the large magnitude; bit 1: negative
-    1       two bfloat16 levels               the second level
 
 The codes of a block fill w = 8 * bits words. Value i is in word i % w, from bit i // w * bits. So
 one vector instruction handles neighbouring values with the same shift.
 
-With 2 bits or 1, a block is split in two groups, and each gets its mean. That is a projection, so
+With 2 bits, a block is split in two groups, and each gets its mean. That is a projection, so
 it shrinks the error. In a sparse block the first group gets 0, so that zeros stay zeros.
 
 c_kernel.c must give the same bits. So sums are taken in fixed point, where their order does not
@@ -191,8 +190,7 @@ def _unpack_chunk(bits: int, packed: np.ndarray, chunk: slice) -> np.ndarray:
         levels = codes.view(np.uint32) & 1
         levels *= first ^ second
         levels ^= first
-        if bits == 2:
-            levels ^= codes.view(np.uint32) & 0x80000000
+        levels ^= codes.view(np.uint32) & 0x80000000
         blocks = levels.view(np.float32)
     return blocks.reshape(-1)[: chunk.stop - chunk.start]
 
@@ -201,7 +199,7 @@ def _from_bfloat16(halves: np.ndarray) -> np.ndarray:
     return (halves.astype(np.uint32) << 16).view(np.float32)
 
 
-_SHIFTS = {bits: np.arange(BLOCK, dtype=np.uint32) // (8 * bits) * bits for bits in (8, 4, 2, 1)}
+_SHIFTS = {bits: np.arange(BLOCK, dtype=np.uint32) // (8 * bits) * bits for bits in (8, 4, 2)}
 
 
 def _join_codes(bits: int, codes: np.ndarray) -> np.ndarray:
@@ -232,8 +230,7 @@ def _quantize(
     lengths = np.full_like(peaks, BLOCK)
     lengths[-1] -= blocks.size - count
     is_sparse = lengths - _sums(fixed != 0) >= SPARSE_ZEROS
-    split = _split_magnitudes if bits == 2 else _split_values
-    first, second, codes = split(fixed, lengths, is_sparse)
+    first, second, codes = _split_magnitudes(fixed, lengths, is_sparse)
 
     units = peaks / FIXED_PEAK
     first *= units
@@ -262,40 +259,21 @@ def _split_magnitudes(
     # For Gaussian values this is near the best threshold: 1.0 deviations, or 0.6 with a level of 0.
     thresholds = FIXED_PEAK // 5 + np.where(is_sparse, 0, totals / (2 * lengths))
     is_large = magnitudes > thresholds.astype(np.float32)
-    small, large, _ = _group_means(magnitudes, is_large, totals, lengths)
+    small, large = _group_means(magnitudes, is_large, totals, lengths)
     return small, large, (fixed < 0).view(np.uint8) * 2 + is_large
-
-
-def _split_values(
-    fixed: np.ndarray, lengths: np.ndarray, is_sparse: np.ndarray
-) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return two levels and codes of 1 bit: a split by sign, or the peak's side against the rest.
-
-    The split by sign alone would spread a spike over half of its block.
-    """
-    peak_is_positive = fixed.max(axis=1, keepdims=True) >= FIXED_PEAK - 1
-    signs = np.where(peak_is_positive, np.float32(1), np.float32(-1))
-    upright = fixed * signs
-    totals = _sums(upright)
-    *by_sign, sign_energy = _group_means(upright, upright > 0, totals, lengths)
-    *by_peak, peak_energy = _group_means(upright, upright > FIXED_PEAK / 4, totals, lengths)
-
-    takes_peak = is_sparse | (peak_energy > sign_energy)
-    first, second = np.where(takes_peak, by_peak, by_sign) * signs
-    return first, second, upright > np.where(takes_peak, FIXED_PEAK / 4, 0).astype(np.float32)
 
 
 def _group_means(
     fixed: np.ndarray, is_second: np.ndarray, totals: np.ndarray, lengths: np.ndarray
-) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the means of each block's two groups, and the sum of squares that they explain."""
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the means of each block's two groups."""
     members = is_second.astype(np.float32)
     second_counts = _sums(members)
     second_sums = np.einsum("bv,bv->b", fixed, members)[:, None]
     first_sums = totals - second_sums
     first = first_sums / np.maximum(lengths - second_counts, 1)
     second = second_sums / second_counts
-    return first, second, first * first_sums + second * second_sums
+    return first, second
 
 
 def _sums(blocks: np.ndarray) -> np.ndarray:

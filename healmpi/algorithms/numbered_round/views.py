@@ -12,7 +12,7 @@ HEARTBEAT_TICKS = TICKS_IN_S // 2
 SUSPICION_TICKS = 3 * TICKS_IN_S
 """How long a member is waited for without a sign that it takes part."""
 
-Codec = Literal["none", "bf16", "int8", "int4", "int2", "int1"]
+Codec = Literal["none", "bf16", "int8", "int4", "int2"]
 Limit = Literal["", "link", "processor", "options"]
 
 

@@ -89,7 +89,6 @@ def test_the_lengths_are_whole_words_with_one_word_of_scales_for_each_block():
         ("int8", struct.pack("=f2I", 0.5, 0xFF03, 0x7F), 0, {0: 1.5, 64: -0.5, 1: 63.5}),
         ("int4", struct.pack("=f2I", 0.5, 0xF3, 0x7), 0, {0: 1.5, 32: -0.5, 1: 3.5}),
         ("int2", struct.pack("=3I", 0x4000_3F80, 0b1001, 0b11), 1, {0: 2, 16: -1, 1: -2}),
-        ("int1", struct.pack("=3I", 0xC000_3F80, 0b10, 0b1), 1, {8: -2, 1: -2}),
     ],
     ids=CODECS,
 )
@@ -141,7 +140,6 @@ def test_a_steady_change_arrives_in_full(kernel, codec):
         ("int8", (3.06 / 127) ** 2 / 12),
         ("int4", (3.06 / 7) ** 2 / 12),
         ("int2", 0.1175),
-        ("int1", 1 - 2 / np.pi),
     ],
 )
 def test_gaussian_values_have_the_squared_error_of_theory(kernel, codec, expected):
@@ -173,7 +171,7 @@ def test_padding_does_not_count_as_zeros(kernel, codec):
     assert rounded(codec, values) == pytest.approx(values, rel=0.01)
 
 
-@pytest.mark.parametrize("codec", ["int8", "int4", "int2", "int1"])
+@pytest.mark.parametrize("codec", ["int8", "int4", "int2"])
 def test_tiny_changes_wait_in_the_error(kernel, codec):
     values = varied(5000, seed=3, powers=(-149, -95))
     error = values.copy()

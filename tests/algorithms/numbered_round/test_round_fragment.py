@@ -21,7 +21,7 @@ def test_a_median_ignores_an_outlier_in_weights_and_buffers():
     assert fragment.values.tolist() == [3 * 2, 2]
 
 
-@pytest.mark.parametrize("codec", ["bf16", "int8", "int4", "int2", "int1"])
+@pytest.mark.parametrize("codec", ["bf16", "int8", "int4", "int2"])
 def test_what_packing_rounds_away_goes_with_the_next_change(codec):
     fragment = fragment_of(0, 0, 0)
     zeros = fragment.values

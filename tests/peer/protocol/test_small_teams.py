@@ -122,7 +122,6 @@ def test_a_loop_goes_on_with_its_whole_change_until_a_late_answer():
         ("int8", 1),
         ("int4", 4.125 / 8),
         ("int2", 2.125 / 8),
-        ("int1", 1.125 / 8),
     ],
 )
 def test_a_round_of_two_peers_sends_two_packed_models(codec, value_bytes):

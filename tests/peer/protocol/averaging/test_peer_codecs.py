@@ -143,7 +143,7 @@ def drifting_pair(codec: str, bytes_in_s: float = 1e9) -> tuple[Network, np.ndar
     return team, drift
 
 
-@pytest.mark.parametrize("codec", ["auto", "int4", "int2", "int1"])
+@pytest.mark.parametrize("codec", ["auto", "int4", "int2"])
 def test_what_few_bits_round_away_arrives_later_and_all_end_with_the_same_bits(codec):
     team, drift = drifting_pair(codec, bytes_in_s=100_000)
     steps = sum(member.shared.steps for member in team.members.values())
