@@ -17,8 +17,8 @@ from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.settings import UsageError
 
-COPIES = 3
-"""Of the trained values: the model, the one that is being saved, and the slices under way."""
+COPIES = 4
+"""Of the trained values: the model, the one being saved, the rounding error, and what is under way."""
 
 COPIES_FOR_MOMENTUM = 4
 COPIES_WITHOUT_FRAGMENTS = 4

@@ -20,10 +20,10 @@ def leave(monkeypatch, megabytes):
 @pytest.mark.parametrize(
     ("changes", "megabytes"),
     [
-        ({}, 600),
-        ({"most_carried": 4 * 7 * 10**9}, 600),
-        ({"options": {"rule": {"outer": "nesterov"}}}, 1000),
-        ({"fragments": 1}, 1000),
+        ({}, 700),
+        ({"most_carried": 4 * 7 * 10**9}, 700),
+        ({"options": {"rule": {"outer": "nesterov"}}}, 1100),
+        ({"fragments": 1}, 1100),
     ],
 )
 def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, changes, megabytes):
@@ -40,10 +40,10 @@ def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, c
 def test_a_checkpoint_that_is_loaded_does_not_count_twice(monkeypatch):
     saved = Snapshot(SCHEMA, 1, 1, [np.empty(SIZE, np.float32)], [], b"", {}, "")
     plan = plan_for(SCHEMA, SIZE)
-    leave(monkeypatch, 200)
+    leave(monkeypatch, 300)
     check_memory(SCHEMA, plan, saved)
-    leave(monkeypatch, 199)
-    with pytest.raises(UsageError, match="has 299 MB"):
+    leave(monkeypatch, 299)
+    with pytest.raises(UsageError, match="has 399 MB"):
         check_memory(SCHEMA, plan, saved)
 
 

@@ -11,6 +11,7 @@ Every member has a Hub for each fragment, since a client may learn of a view bef
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -31,6 +32,9 @@ from healmpi.node import NEVER
 
 UNCONFIRMED_MOVES = 3
 """At most so many moves are under way to a member, so no queue grows before a slow link."""
+
+HANDOVER_TICKS = 20 * SUSPICION_TICKS
+"""How long a new hub waits for a former one that lives. Its last moves may be in a long queue."""
 
 
 class _Held(NamedTuple):
@@ -73,7 +77,8 @@ class Hub:
         self.copied = 0
         self.wake = NEVER
         self._first_view = 0
-        self._settles_at = NEVER
+        self._named_at = 0
+        self._former: int | None = None  # the hub before this one
         self._source: int | None = None  # the member whose head is being fetched
         self._all_wait = False
         self._leaving: set[int] = set()
@@ -91,8 +96,8 @@ class Hub:
             self.is_serving = is_serving
             self.is_settled = False
             self._first_view = view.number
-            longest_lag = max(member.speed.lag for member in view.members)
-            self._settles_at = now + SUSPICION_TICKS + 2 * longest_lag
+            self._named_at = now
+            self._former = self._view.hub_of(self._fragment.index)
             self._source = None
             if not is_serving:
                 self._followers = {}
@@ -171,11 +176,16 @@ class Hub:
             if member in awaited:
                 wait = gathering
             elif member in self._leaving:
-                wait = min(gathering, HEARTBEAT_TICKS)
+                wait = min(gathering, HEARTBEAT_TICKS) + 2 * self._longest_lag(leaving)
             else:  # it goes with the next round of the others
                 wait = gathering + SUSPICION_TICKS
             deadlines.append(held.arrived_at + wait)
         return min(deadlines)
+
+    def _longest_lag(self, members: Container[int]) -> int:
+        return max(
+            (other.speed.lag for other in self._view.members if other.id in members), default=0
+        )
 
     def follow_head(self, now: int) -> None:
         """Send on the fragment's new head."""
@@ -223,10 +233,13 @@ class Hub:
     def _settle(self, now: int) -> bool:
         if self.is_settled or self._source is not None:
             return self.is_settled
-        others = (member.id for member in self._view.members if member.id != self._id)
-        self.is_settled = now >= self._settles_at or all(map(self._is_level, others))
+        others = self._view.authors.keys() - {self._id}
+        unheard = {member for member in others if not self._is_level(member)}
+        wait = HANDOVER_TICKS if self._former in unheard else SUSPICION_TICKS
+        deadline = self._named_at + wait + 2 * self._longest_lag(unheard)
+        self.is_settled = not unheard or now >= deadline
         if not self.is_settled:
-            self.wake = self._settles_at
+            self.wake = deadline
         return self.is_settled
 
     def _is_level(self, member: int) -> bool:

@@ -196,6 +196,8 @@ class ExactRunner(Runner):
         self._withdraw_offer(update)
 
         effort = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
+        if is_empty and not self._share.weight:  # a watcher has no weight in a merge
+            effort = 0
         steps = Steps(update.values, update.base, effort, update.is_last)
         is_expected = bool(self._share.weight and (update.steps or update.is_last))
         has_error = self.node.fragments[index].has_error
@@ -223,8 +225,6 @@ class ExactRunner(Runner):
     def _train_alone(self, index: int, steps: Steps, is_empty: bool, now: int) -> None:
         trained = self._around.layout.trained_in(index)
         has_same_buffers = np.array_equal(steps.values[trained:], steps.base[trained:])
-        if is_empty and not self._share.weight:  # a watcher's buffers give it no weight in a merge
-            steps = steps._replace(effort=0)
         if not (is_empty and has_same_buffers):
             self.node.train_alone(index, steps, now)
             self.common[index] = steps.values
