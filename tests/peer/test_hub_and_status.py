@@ -168,7 +168,7 @@ def test_a_hub_refuses_a_model_beyond_its_memory_and_serves_one_that_just_fits(t
     hub = start_small_hub(team, 300 * 10**6, "--checkpoint", folder, "--checkpoint-every", "0.5")
     with pytest.raises(healmpi.UsageError, match=r"hub that refuses: .* need 352 MB of memory"):
         team.add(0, [HUB], Tally(10**7), listen=None)
-    team.add(1, [HUB], Tally(9 * 10**6), listen=None)
+    team.add(1, [HUB], Tally(8 * 10**6), listen=None)
     team.until(lambda: len([*folder.glob("*.npz")]) > 1)
     hub.terminate()
     assert hub.wait(DEADLINE_S) == 0

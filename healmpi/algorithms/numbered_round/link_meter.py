@@ -12,6 +12,9 @@ SMOOTHING = 0.25
 
 SHORTEST_TRANSFER_TICKS = TICKS_IN_S // 1000
 
+MOST_LATENCY = 3
+"""A change's time counts as at most so many transfers. A round trip may have waited in a queue."""
+
 MOST_GROWTH = 16
 """A measurement counts as at most so many times the rate. A short burst can pass at any speed."""
 
@@ -47,7 +50,9 @@ class LinkMeter:
     def note_change(self, window_bytes: int, duration: int) -> None:
         """A change has travelled for this time, while so many bytes of changes were under way."""
         self._bytes += window_bytes
-        self._ticks += max(SHORTEST_TRANSFER_TICKS, duration - self.round_trip)
+        self._ticks += max(
+            SHORTEST_TRANSFER_TICKS, duration - self.round_trip, duration // MOST_LATENCY
+        )
 
     def review(self, hubs: Collection[int]) -> None:
         self._lags = {hub: lag for hub, lag in self._lags.items() if hub in hubs}

@@ -101,3 +101,11 @@ def test_a_rate_leaves_out_the_round_trip_and_grows_slowly():
     meter.note_change(10**9, STEP)
     meter.review([])
     assert meter.rate == 200_000
+
+
+def test_a_round_trip_from_a_busy_link_does_not_make_that_link_seem_fast():
+    meter = LinkMeter()
+    meter.round_trip = 5 * STEP
+    meter.note_change(15_000, 3 * STEP)
+    meter.review([])
+    assert meter.rate == 150_000
