@@ -34,7 +34,7 @@ POLL = 500 * MS
 BLOCK = 256
 WHOLE_LIFE = 200  # more changes than a member makes
 MOST_EVENTS_OF_A_MEMBER = 20_000
-CODECS = (*["none"] * 6, None, "bf16", "int8", "int4", "int2")
+CODECS = (*["none"] * 6, None, "bf16", "int8", "int4", "int2", "int2")
 NESTEROV = SimpleNamespace(outer="nesterov", outer_rate=0.7, outer_momentum=0.5)
 
 

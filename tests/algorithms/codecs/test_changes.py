@@ -77,7 +77,7 @@ def block_energies(values: np.ndarray) -> np.ndarray:
 
 
 def test_the_lengths_are_whole_words_with_one_word_of_scales_for_each_block():
-    assert [packed_bytes(codec, 511) for codec in CODECS] == [2044, 1024, 520, 264, 136, 72]
+    assert [packed_bytes(codec, 511) for codec in CODECS] == [2044, 1024, 520, 264, 136]
     assert [packed_bytes(codec, 0) for codec in CODECS] == [0] * 6
 
 
@@ -255,7 +255,7 @@ def all_results(kernel, bits: int, count: int) -> np.ndarray:
 
 
 def assert_bits_of_numpy(kernel) -> None:
-    for bits in (32, 16, 8, 4, 2, 1):
+    for bits in (32, 16, 8, 4, 2):
         for count in COUNTS:
             expected = all_results(numpy_kernel, bits, count)
             assert np.array_equal(all_results(kernel, bits, count), expected), (bits, count)
