@@ -33,7 +33,7 @@ def test_the_need_depends_on_the_options_but_not_on_frozen_values(monkeypatch, c
     check_memory(schema, plan)
     assert 0 < room_for_carried(schema, plan, None) < 10**7
     leave(monkeypatch, megabytes - 1)
-    with pytest.raises(UsageError, match=f"need {megabytes:,} MB .* has {megabytes - 1} MB"):
+    with pytest.raises(UsageError, match=f"need {megabytes:,} MB .* has {megabytes - 1:,} MB"):
         check_memory(schema, plan)
 
 

@@ -78,7 +78,7 @@ def block_energies(values: np.ndarray) -> np.ndarray:
 
 def test_the_lengths_are_whole_words_with_one_word_of_scales_for_each_block():
     assert [packed_bytes(codec, 511) for codec in CODECS] == [2044, 1024, 520, 264, 136]
-    assert [packed_bytes(codec, 0) for codec in CODECS] == [0] * 6
+    assert [packed_bytes(codec, 0) for codec in CODECS] == [0] * 5
 
 
 @pytest.mark.parametrize(
