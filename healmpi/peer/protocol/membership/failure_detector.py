@@ -14,6 +14,7 @@ import logging
 
 from healmpi.peer.protocol.environment import Transport
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
+from healmpi.peer.protocol.membership.proposals import greatest
 from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, HelloReply
 from healmpi.transport.connection_state import State
 
@@ -42,7 +43,8 @@ class FailureDetector:
         sender.work = header.work
         match body:
             case Hello():
-                sender.final_digests = body.final_digests
+                proposed = greatest([sender.final_digests]) if header.has_finished else {}
+                sender.final_digests = body.final_digests or proposed
             case HelloReply() if was_live:  # the first one has waited for the connection
                 sender.round_trip = max(0, min(CONNECT_TIMEOUT_TICKS, now - body.sent_at))
             case Goodbye():

@@ -202,6 +202,8 @@ class Member:
             self._agreement.proposals = proposals.proposals_of(
                 model.carried(), self.shared.steps, self.peer_table.id
             )
+            # A hub so has all proposals before it shows a digest to peers that never meet.
+            self._agreement.digests = self._agreement.proposals
         self._gossip.tell(self.peer_table.live(), self._now)
         self._greet(self.peer_table.live())
 

@@ -181,3 +181,11 @@ def test_a_member_probes_its_seed_always_and_old_contacts_rarely(own, view_has_r
         recent_calls, abs=0.05
     )
     assert sum(calls[number] for number in range(100, 184)) / 500 == pytest.approx(0.083, abs=0.04)
+
+
+@pytest.mark.parametrize(("has_finished", "kept"), [(True, {"the value of x": "3"}), (False, {})])
+def test_the_proposals_of_a_finished_peer_outlast_its_digest(own, has_finished, kept):
+    other = own.hear("1", Hello(0, [], {"": "digest", "the value of x": "3"}))
+    header = Header("1", "", has_finished=has_finished)
+    own.detector.hear(Envelope(header, Hello(0, [], {})), other, 0)
+    assert other.final_digests == kept
