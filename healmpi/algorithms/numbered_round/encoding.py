@@ -27,25 +27,27 @@ LARGEST = 2**60 - 1
 def encode(messages: Sequence[Message]) -> tuple[Any, ...]:
     """A row of buffers. The arrays are among them, and are not copied."""
     arrays: list[np.ndarray] = []
-
-    def plain(value: Any) -> Any:
-        if type(value) is int:
-            return min(value, LARGEST)  # counts go on from those of others
-        if isinstance(value, tuple):
-            return [
-                item if type(item) is int and item <= LARGEST else plain(item) for item in value
-            ]
-        if isinstance(value, dict):
-            return [*map(plain, value.items())]
-        if isinstance(value, np.ndarray):
-            arrays.append(value)
-            return len(value)
-        return value
-
-    rows = [(CLASSES.index(type(message)), plain(message)) for message in messages]
+    rows = [(CLASSES.index(type(message)), _plain(message, arrays)) for message in messages]
     text = json.dumps(rows, separators=(",", ":")).encode()
     text += b" " * (-len(text) % WORD_BYTES)
     return len(text).to_bytes(WORD_BYTES, "little") + text, *filter(len, arrays)
+
+
+def _plain(value: Any, arrays: list[np.ndarray]) -> Any:
+    """A value as JSON can write it. Its arrays are appended to the list."""
+    if type(value) is int:
+        return min(value, LARGEST)  # counts go on from those of others
+    if isinstance(value, tuple):
+        return [
+            item if type(item) is int and item <= LARGEST else _plain(item, arrays)
+            for item in value
+        ]
+    if isinstance(value, dict):
+        return [_plain(pair, arrays) for pair in value.items()]
+    if isinstance(value, np.ndarray):
+        arrays.append(value)
+        return len(value)
+    return value
 
 
 def decode(data: Any) -> list[Message]:

@@ -17,6 +17,21 @@ from healmpi.algorithms.numbered_round.planning import Planner
 from healmpi.algorithms.numbered_round.views import Codec, Profile, View
 
 
+class _Queues:
+    """What a node's parts send. If they referred to the node, a cycle would keep its model alive."""
+
+    def __init__(self, own_id: int):
+        self._id = own_id
+        self.outgoing: list[tuple[int, Message]] = []
+        self.to_itself = collections.deque[Message]()
+
+    def send(self, receiver: int, message: Message) -> None:
+        if receiver == self._id:
+            self.to_itself.append(message)
+        else:
+            self.outgoing.append((receiver, message))
+
+
 class Node:
     """Its owner adds steps to the outboxes, and calls `receive`, `seal` and `run`. Times are ticks.
 
@@ -29,8 +44,8 @@ class Node:
         self._id = profile.id
         self._author = profile.author
         self._planner = planner
-        self._outgoing: list[tuple[int, Message]] = []
-        self._to_itself = collections.deque[Message]()
+        self._queues = _Queues(profile.id)
+        self._send = self._queues.send
         self._waits = profile.waits
         self._turn = 0
         self._never_level = set() if profile.is_current else {*range(len(fragments))}
@@ -156,16 +171,16 @@ class Node:
     def run(self, now: int) -> list[tuple[int, Message]]:
         """Do what is due. Returns the messages to send, each after the id of its receiver."""
         self.follow_view(now)
-        while self._to_itself:
-            self.receive(self._id, self._to_itself.popleft(), now)
+        while self._queues.to_itself:
+            self.receive(self._id, self._queues.to_itself.popleft(), now)
         for index, hub in self._serving.items():
             while hub.wake <= now and (move := hub.next_move(now)):
                 self.fragments[index].apply(move)
                 self._follow_head(index, now)
         self.client.review(now)
         self._never_level = {index for index in self._never_level if not self.is_level(index)}
-        outgoing = self._outgoing
-        self._outgoing = []
+        outgoing = self._queues.outgoing
+        self._queues.outgoing = []
         return outgoing
 
     def follow_view(self, now: int) -> None:
@@ -265,9 +280,3 @@ class Node:
         self.renewed.add(index)
         if not (self.is_alone or index in self._never_level):
             self.averaged.add(index)
-
-    def _send(self, receiver: int, message: Message) -> None:
-        if receiver == self._id:
-            self._to_itself.append(message)
-        else:
-            self._outgoing.append((receiver, message))
