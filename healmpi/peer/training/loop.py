@@ -456,7 +456,7 @@ class Loop:
         if index == 0:
             self._cost_ns = 0
         self._batch.append(update)
-        if not self._is_batching:
+        if self._is_ending or not self._is_batching:  # a handler may close the peer inside a step
             self._hand_over()
 
     def _hand_over(self) -> None:

@@ -256,3 +256,9 @@ def test_samples_are_whole_numbers_up_to_a_limit():
     for samples in None, -1, 2**22 + 1, True, 2.0, torch.tensor([5]):
         with pytest.raises(UsageError, match="number of samples"):
             count_of(samples, is_needed=True)
+
+
+def test_a_handler_that_closes_the_peer_inside_a_step_hands_over_its_last_updates():
+    with LoneLoop() as peer, peer.loop._syncing():
+        peer.loop.submit_last(linger_s=0)
+        assert peer.shared.updates.qsize() == 2
