@@ -165,7 +165,9 @@ class Loop:
         self._raise_failure()
         with self._syncing():
             for index, offer in self._offers().items():
-                if index in self._awaited:
+                if self._model.needs_pause():  # the next step loads it
+                    self._awaited.discard(index)
+                elif index in self._awaited:
                     self._take(index, offer)
 
     def await_averages(self, is_cancelled: Callable[[], bool]) -> None:

@@ -339,6 +339,10 @@ class BorrowedModel:
         """Whether loads should wait for a step, which then shows if the loop undoes them."""
         return self._copies.detector.wants_pause
 
+    def needs_pause(self) -> bool:
+        """Whether that is worth a late average for a loop that waits."""
+        return self.wants_pause() and self._copies.detector.is_persistent
+
     def after_step(self) -> None:
         """Restore loads that the step has undone.
 

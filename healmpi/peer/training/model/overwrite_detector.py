@@ -34,6 +34,9 @@ BACKOFF_STEPS = 4
 LONGEST_BACKOFF_STEPS = 256
 """The steps without a trial after one that found nothing. They double if it has paused loads."""
 
+PERSISTENT_BACKOFF_STEPS = 64
+"""Once they have grown to this, even a loop that waits for its averages goes without a load."""
+
 IDLE_STEPS = 64
 """A trial ends after so many steps that leave the parameter alone."""
 
@@ -82,6 +85,11 @@ class OverwriteDetector:
         trial = self._trial
         return trial is not None and trial.is_undone and trial.idle_steps < BACKOFF_STEPS
 
+    @property
+    def is_persistent(self) -> bool:
+        """Whether steps have taken loads back again and again."""
+        return self._backoff_after_pause >= PERSISTENT_BACKOFF_STEPS
+
     def observes(self, name: str) -> bool:
         """Whether a load into this tensor must pass through `loading`."""
         return name == self.name and not self._backoff_steps
@@ -111,7 +119,8 @@ class OverwriteDetector:
         Any thread may call this.
         """
         trial = self._trial
-        if trial is None or not self._score or not _is_torchs_for(optimizer, trial.tensor):
+        is_suspect = self._score or self.is_persistent
+        if trial is None or not is_suspect or not _is_torchs_for(optimizer, trial.tensor):
             return
         earlier = _sample_of(trial.tensor)
 

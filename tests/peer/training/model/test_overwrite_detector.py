@@ -3,11 +3,15 @@
 import contextlib
 import functools
 
+import numpy as np
 import pytest
 import torch
 from peers import Tally, Team
 from torch import optim
 
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.shared_state import Offer, SharedState, SyncRequest
+from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 WARNING = "keeps overwriting the team's averages in counts"
@@ -124,3 +128,38 @@ def test_a_peer_whose_loop_overwrites_is_told(tmp_path, caplog):
             return caplog.text.count(WARNING) == 2
 
         team.until(trains_and_is_told, learns=False)
+
+
+def late_averages_of_a_waiting_loop(make):
+    """Its team always answers with the same model. Returns the steps that end without that."""
+    average = np.zeros(50, np.float32)
+    shared = SharedState()
+    shared.offers = [Offer(1, 0, average)]
+    late = []
+    net = Tally(50)
+    with contextlib.closing(BorrowedModel(net)) as model:
+        loop = Loop(model, Layout.of(50, 0, {}, 1), shared, lambda: None, None)
+        loop.join(0)
+        optimizer = make(net.parameters())
+        for count in range(300):
+            shared.sync_request = SyncRequest(1, count, 0, (0,), True)
+            step(net, optimizer, target=1, noise=0)
+            loop.step(0)
+            shared.offers[0] = Offer(1, shared.updates.get_nowait().serial, average)
+            loop.load_awaited()
+            assert not loop.is_waiting
+            if net.counts.any():
+                late.append(count)
+    return late
+
+
+def test_a_waiting_loop_that_overwrites_is_told(caplog):
+    late_averages_of_a_waiting_loop(DualAveraging)
+    assert caplog.text.count(WARNING) == 1
+
+
+def test_an_ordinary_waiting_loop_hardly_has_a_late_average_and_with_torch_none(caplog):
+    assert late_averages_of_a_waiting_loop(functools.partial(optim.SGD, lr=0.02)) == []
+    late = late_averages_of_a_waiting_loop(OwnSGD)
+    assert len(late) <= 2 and min(late) > 100
+    assert not caplog.records
