@@ -5,11 +5,11 @@ its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.
 
 1. Equal head ids mean equal bits.
 2. A head is replaced only by one with all its changes. That need not be a descendant, since a change
-   that is sent again may reach two hubs. A newcomer's download counts as a head without changes.
+   that is sent again may reach two hubs.
 3. No change enters a history twice, and what a member owes is what it has sent plus its carried
-   error. In float32 without momentum, a step has exactly its share. After one merge it has at most
-   that, and in the end at least its share of the whole team, if its author lives and remembers it.
-   After more merges it has at most twice its share: one may restore what was made up for another.
+   error. In float32 without momentum, a step has exactly its share. After any merges it ends with at
+   most that, and at least its share of the whole team, if its author lives and remembers it. Until the
+   author has corrected it, it may have up to twice its share, but only after several merges.
 4. A member drops a change only when its own head contains it.
 5. A step has one weight throughout a fragment. Only sealed changes move a head, and a merge is a
    mean of two heads that each have a change that the other lacks. So watchers move nothing.
@@ -30,25 +30,23 @@ class Content(NamedTuple):
     """What is in a head or a change.
 
     - changes: a bit for each
-    - shares, downloaded: the weights of the steps in those, and in the first head
+    - shares: the weights of the steps in those
     - is_merged: a merge has had an effect on it
     """
 
     changes: int
     shares: np.ndarray
     is_merged: bool = False
-    downloaded: np.ndarray | float = 0.0
 
     def plus(self, other):
         assert not self.changes & other.changes, "3: a change enters a history twice"
         is_merged = self.is_merged or other.is_merged
         shares = self.shares + other.shares
-        return Content(self.changes | other.changes, shares, is_merged, self.downloaded)
+        return Content(self.changes | other.changes, shares, is_merged)
 
     def merged(self, other):
         shares = np.maximum(self.shares, other.shares)
-        downloaded = np.maximum(self.downloaded, other.downloaded)
-        return Content(self.changes | other.changes, shares, True, downloaded)
+        return Content(self.changes | other.changes, shares, True)
 
     def has(self, changes):
         return not changes & ~self.changes
@@ -77,8 +75,8 @@ class RecordedFragment(Fragment):
     - own, last: the bits of all its changes, and the Content of the last one
     """
 
-    def __init__(self, record, index, values, momentum, rules):
-        super().__init__(index, values, momentum, len(values) - 1, rules)
+    def __init__(self, record, index, values, momentum, rules, head):
+        super().__init__(index, values, momentum, len(values) - 1, rules, head)
         self.record = record
         self.unsealed = np.zeros(self.trained, np.float32)
         self.sealed = self.unsealed.copy()
@@ -86,7 +84,7 @@ class RecordedFragment(Fragment):
         self.last = None
         self._owed = np.zeros(self.trained, np.float32)
         self._has_repaid = False
-        record.heads.setdefault(self.head.id, Content(0, self.unsealed.copy(), False, values[:-1]))
+        record.heads.setdefault(self.head.id, Content(0, self.unsealed.copy()))
         self._check_head(0)
 
     @property
@@ -174,7 +172,7 @@ class RecordedFragment(Fragment):
             assert bits == self.record.bits[self.head.id], "1: equal ids have different bits"
             return
         self.record.bits[self.head.id] = bits
-        weights = self.values[:-1] - content.downloaded
+        weights = self.values[:-1]
         assert are_close(*weights.reshape(2, -1)), "5: a step has two weights"
         assert 0 <= self.values[-1] <= 1, "5: a buffer is no mean"
         if self.record.is_exact and content.is_merged:

@@ -82,10 +82,12 @@ class Member:
         team = self.team
         values = np.zeros(2 * team.width + 1, np.float32)
         momentum = values if team.rules.outer else NO_MOMENTUM
+        head = None
         if donor is not None:
+            head = donor.fragments[index].head
             values = donor.fragments[index].values
             momentum = donor.fragments[index].momentum
-        return RecordedFragment(team.records[index], index, values, momentum, team.rules)
+        return RecordedFragment(team.records[index], index, values, momentum, team.rules, head)
 
     @property
     def owes(self):
@@ -390,10 +392,14 @@ class Team:
         for member in self.members.values():
             for fragment in member.fragments:
                 assert not fragment.unsealed.any(), "4: steps are never sent"
-                if remembers and fragment.record.is_exact and fragment.record.merges == 1:
+                if remembers and fragment.record.is_exact:
                     least = fragment.sealed * member.weight / total_weight
                     lack = (least - fragment.values[:-1]).max()
                     assert lack < TOLERANCE, f"3: a merge has taken {lack} from a step"
+                    excess = (
+                        (fragment.values[:-1] - fragment.content.shares) * fragment.sealed
+                    ).max()
+                    assert excess < TOLERANCE, f"3: a step keeps {excess} more than its share"
 
 
 def _bytes_of(message):

@@ -14,6 +14,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import numpy as np
 
+from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.algorithms.numbered_round.messages import Message
 from healmpi.files.nesting import parse_json
 
@@ -62,6 +63,15 @@ def decode(data: Any) -> list[Message]:
         messages.append(_reader_of(CLASSES[index])(fields, rest))
     _require(not len(rest.left))
     return messages
+
+
+def encode_head(head: Head) -> str:
+    return json.dumps(_plain(head, []), separators=(",", ":"))
+
+
+def decode_head(text: str) -> Head:
+    """Read any text. Raises ValueError."""
+    return _reader_of(Head)(parse_json(text), _Bytes(b""))
 
 
 class _Bytes:

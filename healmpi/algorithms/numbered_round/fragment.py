@@ -48,20 +48,27 @@ class Rules(NamedTuple):
 class Fragment:
     """Its arrays are replaced, and never changed.
 
+    - head: that of downloaded values; by default they contain no changes
     - trained: the number of values before the buffers
     - momentum: empty without an outer optimizer
     - history_bytes: how much a list of its recent moves or changes may take
     """
 
     def __init__(
-        self, index: int, values: np.ndarray, momentum: np.ndarray, trained: int, rules: Rules
+        self,
+        index: int,
+        values: np.ndarray,
+        momentum: np.ndarray,
+        trained: int,
+        rules: Rules,
+        head: Head | None = None,
     ):
         self.index = index
         self.values = values
         self.momentum = momentum
         self.trained = trained
         self.history_bytes = max(rules.spare_bytes, LOGGED_SHARE * values.nbytes)
-        self.head = Head(_id_of(values, momentum))
+        self.head = head or Head(id_of(values, momentum))
         self._rules = rules
         self._error: np.ndarray | None = None
         self._log = collections.deque[Move](maxlen=LOGGED_MOVES)
@@ -239,8 +246,8 @@ class Fragment:
             excess -= len(self._log.popleft().payload)
 
 
-def _id_of(values: np.ndarray, momentum: np.ndarray) -> int:
-    """The id of a first head. A newcomer whose download has the founder's bits needs no second."""
+def id_of(values: np.ndarray, momentum: np.ndarray = NO_MOMENTUM) -> int:
+    """The id of a head that no hub has made."""
     crc = zlib.crc32(momentum.data, zlib.crc32(values.data))
     return zlib.adler32(values.data) << 28 ^ crc
 

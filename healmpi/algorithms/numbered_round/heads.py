@@ -12,7 +12,8 @@ from typing import NamedTuple
 MOST_MARKS = 4096
 """Beyond so many authors, a head forgets the half that has been silent for longest."""
 
-REMEMBERED_MERGES = 4
+MOST_DILUTIONS = 16
+"""A mark lists at most so many, and forgets the oldest."""
 
 WHOLE = 2**30
 """Stands for 1 in a fraction that travels as a whole number."""
@@ -32,36 +33,41 @@ class Entry(NamedTuple):
     effort: int
 
 
+class Dilution(NamedTuple):
+    """What merges have done to an author's changes up to the serial `last`, since the one before.
+
+    - kept: of WHOLE, the part of them that is left
+    - total_weight: the largest of the teams that these merges have united; 0: there was none
+    """
+
+    last: int
+    kept: int = WHOLE
+    total_weight: int = 0
+
+
 class Mark(NamedTuple):
     """What a head has of one author.
 
     - serial, effort: the number of its changes, and their milliseconds of training
     - weight, number: its weight at the last one, and the number of the head that took that
+    - dilutions: in the order of their serials. They say nothing up to the serial `untracked`
     """
 
     serial: int = 0
     effort: int = 0
     weight: int = 0
     number: int = 0
+    untracked: int = 0
+    dilutions: tuple[Dilution, ...] = ()
+
+    def dilution_of(self, serial: int) -> Dilution:
+        for dilution in self.dilutions:
+            if serial <= dilution.last:
+                return dilution
+        return Dilution(serial, kept=WHOLE if serial <= self.serial else 0)
 
 
 NO_MARK = Mark()
-
-
-class Dilution(NamedTuple):
-    """The serials from `first` to `last` were in one parent, whose weight was `kept` of WHOLE."""
-
-    first: int
-    last: int
-    kept: int
-
-
-class Merge(NamedTuple):
-    """What a merge has done to each author. total_weight: of those on both sides."""
-
-    id: int
-    total_weight: int
-    dilutions: Mapping[int, Dilution]
 
 
 class Head(NamedTuple):
@@ -78,10 +84,12 @@ class Head(NamedTuple):
     turn: int = 0
     marks: Mapping[int, Mark] = {}
     forgotten: int = 0
-    merges: tuple[Merge, ...] = ()
+
+    def mark_of(self, author: int) -> Mark:
+        return self.marks.get(author, NO_MARK)
 
     def serial_of(self, author: int) -> int:
-        return self.marks.get(author, NO_MARK).serial
+        return self.mark_of(author).serial
 
     def authors_beyond(self, other: Head) -> list[int]:
         """The authors of whom this head has changes that the other lacks."""
@@ -101,8 +109,15 @@ class Head(NamedTuple):
         marks = dict(self.marks)
         for author, weight, effort in entries:
             last = marks.get(author, NO_MARK)
-            marks[author] = Mark(last.serial + 1, last.effort + effort, weight, number)
-        return _pruned(Head(id, number, turn, marks, self.forgotten, self.merges))
+            marks[author] = Mark(
+                last.serial + 1,
+                last.effort + effort,
+                weight,
+                number,
+                last.untracked,
+                last.dilutions,
+            )
+        return _pruned(Head(id, number, turn, marks, self.forgotten))
 
 
 def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
@@ -118,24 +133,24 @@ def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
     their_part = their_weight / (our_weight + their_weight)
 
     marks = {**ours.marks, **{author: theirs.marks[author] for author in their_efforts}}
-    dilutions = _dilutions(ours, theirs, 1 - their_part) | _dilutions(theirs, ours, their_part)
-    merge = Merge(id, sum(marks[author].weight for author in dilutions), dilutions)
-    # Both may have merged the same fork, which must not count twice.
-    earlier = theirs.merges if their_weight > our_weight else ours.merges
+    trainers = our_efforts.keys() | their_efforts.keys()
+    total_weight = sum(marks[author].weight for author in trainers)
+    for author in trainers | (ours.marks.keys() & theirs.marks.keys()):
+        both = ours.mark_of(author), theirs.mark_of(author)
+        marks[author] = _merged_mark(*both, their_part, total_weight)
     head = Head(
         id=id,
         number=max(ours.number, theirs.number) + 1,
         turn=max(ours.turn, theirs.turn),
         marks=marks,
         forgotten=max(ours.forgotten, theirs.forgotten),
-        merges=(*earlier, merge)[-REMEMBERED_MERGES:],
     )
     return _pruned(head), their_part
 
 
 def _efforts_beyond(head: Head, other: Head) -> dict[int, int]:
     return {
-        author: max(1, head.marks[author].effort - other.marks.get(author, NO_MARK).effort)
+        author: max(1, head.marks[author].effort - other.mark_of(author).effort)
         for author in head.authors_beyond(other)
     }
 
@@ -148,11 +163,23 @@ def _weight_of_side(head: Head, efforts: Mapping[int, int], longest: int) -> flo
     return total
 
 
-def _dilutions(head: Head, other: Head, part: float) -> dict[int, Dilution]:
-    return {
-        author: Dilution(other.serial_of(author) + 1, head.serial_of(author), round(part * WHOLE))
-        for author in head.authors_beyond(other)
-    }
+def _merged_mark(ours: Mark, theirs: Mark, their_part: float, total_weight: int) -> Mark:
+    """The further mark. What is left of each change is the same mean as that of the values."""
+    untracked = max(ours.untracked, theirs.untracked)
+    ends = {dilution.last for dilution in (*ours.dilutions, *theirs.dilutions)}
+    if ours.serial != theirs.serial:
+        ends |= {ours.serial, theirs.serial}
+    dilutions = []
+    for last in sorted(end for end in ends if end > untracked):
+        our = ours.dilution_of(last)
+        their = theirs.dilution_of(last)
+        kept = round(our.kept + their_part * (their.kept - our.kept))
+        united = total_weight if our.kept != their.kept else 0
+        dilutions.append(Dilution(last, kept, max(united, our.total_weight, their.total_weight)))
+    while len(dilutions) > MOST_DILUTIONS:
+        untracked = dilutions.pop(0).last
+    further = theirs if theirs.serial > ours.serial else ours
+    return further._replace(untracked=untracked, dilutions=tuple(dilutions))
 
 
 def _pruned(head: Head) -> Head:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from healmpi.algorithms.numbered_round import messages
 from healmpi.algorithms.numbered_round.client import Client
 from healmpi.algorithms.numbered_round.fragment import Fragment
-from healmpi.algorithms.numbered_round.heads import NO_MARK, Entry
+from healmpi.algorithms.numbered_round.heads import Entry
 from healmpi.algorithms.numbered_round.hub import Hub
 from healmpi.algorithms.numbered_round.leadership import Leadership
 from healmpi.algorithms.numbered_round.messages import Message
@@ -61,6 +61,7 @@ class Node:
         calls = planner.is_sparse and not planner.is_fixed
         self._hubs = [Hub(profile.id, fragment, self._send, calls) for fragment in fragments]
         self._serving: dict[int, Hub] = {}
+        self._follow_turn(max(fragment.head.turn for fragment in fragments))
         self.follow_view(now)
 
     @property
@@ -89,7 +90,7 @@ class Node:
             return False
         if self.is_alone or index not in self._serving:
             return True
-        last = self.fragments[index].head.marks.get(self._author, NO_MARK)
+        last = self.fragments[index].head.mark_of(self._author)
         return self._hubs[index].copied >= last.number
 
     @property
@@ -134,7 +135,7 @@ class Node:
         """Make the only member's values the head. Its steps must have begun at the present one."""
         fragment = self.fragments[index]
         turn = max(self._next_turn(steps), fragment.head.turn)
-        if self.view.number > 1 and fragment.values.nbytes <= fragment.history_bytes:
+        if fragment.values.nbytes <= fragment.history_bytes:
             self.outboxes[index].add(steps)  # it remembers them for a merge
             self.outboxes[index].seal("none", 1.0, self._weight, turn)
         fragment.advance_alone(steps.values, Entry(self._author, self._weight, steps.effort), turn)

@@ -6,19 +6,18 @@ further noise, and a change that reaches two hubs is the same in both.
 A merge takes the mean of two sides. That is right for steps that had the shares of one side. But
 the last steps before a cut is noticed have the smaller shares of the whole team, and would shrink
 twice. So a member keeps its recent changes, and sends again what a merge has taken from them.
-If a third side still has such a change in full, a later merge makes it count for more than its share.
+If a later merge brings such a change back in full, the member takes that repayment back.
 """
 
 from __future__ import annotations
 
-import collections
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 
 from healmpi.algorithms.numbered_round.fragment import Fragment
-from healmpi.algorithms.numbered_round.heads import WHOLE, Entry, Merge
+from healmpi.algorithms.numbered_round.heads import WHOLE, Dilution, Entry, Mark
 from healmpi.algorithms.numbered_round.messages import Change
 from healmpi.algorithms.numbered_round.views import Codec
 
@@ -26,6 +25,9 @@ MOST_RECENT = 128
 
 SMALLER_SHARE = 0.99
 """A change with less than this part of the present share is from before a loss."""
+
+LEAST_CORRECTION = 1e-6
+"""A smaller part of a change is a rounding error."""
 
 
 class Steps(NamedTuple):
@@ -39,12 +41,26 @@ class Steps(NamedTuple):
 
 @dataclass(slots=True)
 class _Record:
-    """kept: the part of a change that merges have left. repaid: the part that was sent again."""
+    """A recent change. copies: which part of it each change has, by serial, this one included."""
 
     change: Change
     share: float
-    kept: float = 1.0
-    repaid: float = 0.0
+    copies: dict[int, float]
+
+    def shortfall(self, mark: Mark) -> float:
+        """The part of the change that its author must add to the head; negative if it has too much.
+
+        It shall have at least the author's share of the united team, and at most its own.
+        """
+        if self.change.serial <= mark.untracked:
+            return 0.0
+        present = sum(
+            part * mark.dilution_of(serial).kept / WHOLE for serial, part in self.copies.items()
+        )
+        total_weight = max(mark.dilution_of(serial).total_weight for serial in self.copies)
+        least = self.change.entry.weight / max(1, total_weight) / self.share
+        shortfall = min(1.0, max(least, present)) - present
+        return shortfall if abs(shortfall) >= LEAST_CORRECTION else 0.0
 
 
 class Outbox:
@@ -58,7 +74,7 @@ class Outbox:
         self._sealed_share = 1.0
         self._has_ended = False
         self._recent: list[_Record] = []
-        self._known_merges = collections.deque[int](maxlen=MOST_RECENT)
+        self._balanced: tuple[Dilution, ...] = ()  # the dilutions that need no further correction
 
     @property
     def is_empty(self) -> bool:
@@ -76,10 +92,13 @@ class Outbox:
     def seal(self, codec: Codec, share: float, weight: int, turn: int) -> None:
         assert self.unsent is not None and self.sealed is None
         fragment = self._fragment
+        mark = fragment.head.mark_of(self._author)
+        if mark.dilutions != self._balanced:
+            self._correct(mark)
         self.sealed = Change(
             position=fragment.position,
             entry=Entry(self._author, weight, self.unsent.effort),
-            serial=fragment.head.serial_of(self._author) + 1,
+            serial=mark.serial + 1,
             turn=turn,
             is_last=self._has_ended,
             codec=codec,
@@ -90,35 +109,40 @@ class Outbox:
 
     def follow_head(self) -> None:
         """Drop the sealed change if the new head contains it, and make up for its merges."""
-        head = self._fragment.head
-        serial = head.serial_of(self._author)
-        if self.sealed is not None and serial >= self.sealed.serial:
-            self._recent.append(_Record(self.sealed, self._sealed_share))
+        mark = self._fragment.head.mark_of(self._author)
+        if not mark.serial:  # the head may have forgotten the author
+            self._recent = []
+            self.sealed = self.sealed and self.sealed._replace(serial=1)
+        elif self.sealed is not None and mark.serial >= self.sealed.serial:
+            self._recent.append(_Record(self.sealed, self._sealed_share, {self.sealed.serial: 1.0}))
             self.sealed = None
-        elif self.sealed is not None and not serial:  # the head may have forgotten the author
-            self.sealed = self.sealed._replace(serial=1)
-        for merge in head.merges:
-            if merge.id not in self._known_merges:
-                self._known_merges.append(merge.id)
-                self._repay(merge)
-        self._trim()
+        if mark.dilutions != self._balanced and self.sealed is None:
+            self._plan_correction(mark)
+        if mark.dilutions == self._balanced:
+            self._trim()
 
-    def _repay(self, merge: Merge) -> None:
-        if (dilution := merge.dilutions.get(self._author)) is None:
-            return
+    def _plan_correction(self, mark: Mark) -> None:
+        if not any(record.shortfall(mark) for record in self._recent):
+            self._balanced = mark.dilutions
+        elif self.unsent is None:
+            values = self._fragment.values
+            self.add(Steps(values, values, 0, self._has_ended))
+
+    def _correct(self, mark: Mark) -> None:
+        """Put the shortfalls into the next change. The newest go first: they may hold older ones."""
         fragment = self._fragment
-        for record in self._recent:
-            change = record.change
-            if not dilution.first <= change.serial <= dilution.last:
-                continue
-            record.kept *= dilution.kept / WHOLE
-            share_of_all = change.entry.weight / max(1, merge.total_weight)
-            owed = min(1.0, share_of_all / record.share) - record.kept - record.repaid
-            if owed > 1 / WHOLE:
-                record.repaid += owed
-                fragment.carry(np.float32(owed) * fragment.unpacked(change.codec, change.payload))
-                if self.unsent is None:
-                    self.add(Steps(fragment.values, fragment.values, 0, self._has_ended))
+        serial = mark.serial + 1
+        expected = mark._replace(serial=serial)
+        for record in reversed(self._recent):
+            if shortfall := record.shortfall(expected):
+                change = record.change
+                differences = fragment.unpacked(change.codec, change.payload)
+                fragment.carry(np.float32(shortfall) * differences)
+                for held in self._recent:
+                    if part := held.copies.get(change.serial):
+                        held.copies[serial] = held.copies.get(serial, 0.0) + shortfall * part
+        self._balanced = mark.dilutions
+        self._trim()
 
     def _trim(self) -> None:
         """Drop the oldest changes. Those from before a loss may keep half of the room."""

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.algorithms.numbered_round import messages as numbered
+from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.messages import Message
 
 NO_SCHEMA = ""
@@ -112,6 +113,7 @@ class Piece:
     - addresses: of other members
     - frozen_digests: of the frozen parameters, by name; only the first piece has them
     - progress_table, history: as JSON
+    - head: that of its fragment in the numbered round; only the fragment's first piece has marks
     """
 
     index: int
@@ -122,6 +124,7 @@ class Piece:
     progress_table: str
     origin: str
     history: str
+    head: Head | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ from typing import Any, assert_never
 
 import numpy as np
 
+from healmpi.algorithms.numbered_round.encoding import decode_head, encode_head
 from healmpi.messages import Message
 from healmpi.peer.options import PROTOCOL_NAME
 from healmpi.peer.protocol import messages, wire_format
@@ -16,6 +17,7 @@ from healmpi.transport.wire import WireError
 TEXT = "text"
 ORIGIN = "origin"
 HISTORY = "history"
+HEAD = "head"
 VERSIONS = "versions"
 """Keys of a frame's texts."""
 
@@ -82,6 +84,8 @@ def _frame_of(header: Header, body: Body) -> Frame:
 
 def _frame_of_piece(header: Header, piece: messages.Piece) -> Frame:
     texts = {TEXT: piece.progress_table, ORIGIN: piece.origin, HISTORY: piece.history}
+    if piece.head is not None:
+        texts[HEAD] = encode_head(piece.head)
     message = Message(
         kind=0,
         source=0,
@@ -141,15 +145,22 @@ def _body_of(frame: Frame) -> Body:
 
 def _piece_of(frame: Frame, message: Message) -> messages.Piece:
     texts = frame.texts
+    try:
+        head = decode_head(texts[HEAD]) if HEAD in texts else None
+    except ValueError:
+        raise WireError("a piece has no valid head") from None
     return messages.Piece(
         index=frame.part,
         values=message.payload,
         carried_bytes=message.number,
         addresses=frame.addresses,
-        frozen_digests={name: texts[name] for name in texts if name not in (TEXT, ORIGIN, HISTORY)},
+        frozen_digests={
+            name: texts[name] for name in texts if name not in (TEXT, ORIGIN, HISTORY, HEAD)
+        },
         progress_table=texts.get(TEXT, ""),
         origin=texts.get(ORIGIN, ""),
         history=texts.get(HISTORY, ""),
+        head=head,
     )
 
 

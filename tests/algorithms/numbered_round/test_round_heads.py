@@ -38,7 +38,17 @@ def test_a_merge_has_the_changes_of_both_sides_and_says_which_it_diluted():
     head, _ = merged(9, after(COMMON, 1, effort=200), after(after(COMMON, 2), 2))
     assert [head.serial_of(author) for author in (1, 2, 3)] == [2, 3, 1]
     assert head.number == 4
-    assert head.merges[-1].dilutions == {1: (2, 2, WHOLE // 2), 2: (2, 3, WHOLE // 2)}
+    kept = [head.mark_of(2).dilution_of(serial).kept / WHOLE for serial in (1, 2, 3, 4)]
+    assert kept == [1, 0.5, 0.5, 0]
+    assert not head.mark_of(3).dilutions
+
+
+def test_a_mark_forgets_its_oldest_dilutions_and_says_so():
+    head = COMMON
+    for _ in range(20):
+        head, _ = merged(9, after(head, 1), after(head, 2))
+    mark = head.mark_of(1)
+    assert (mark.serial, len(mark.dilutions), mark.untracked) == (21, 16, 5)
 
 
 def test_a_head_that_forgets_silent_authors_still_contains_their_heads():

@@ -52,3 +52,22 @@ def test_a_step_of_one_of_two_members_counts_half_after_a_merge(share):
             box.seal("none", 0.5, weight=1, turn=2)
             advance(fragment, box.sealed)
     assert fragment.values.tolist() == [4]
+
+
+def test_a_repayment_is_taken_back_if_a_third_side_still_has_the_whole_change():
+    fragment, box = with_sealed_step(0.25)
+    second, third = fragment_of(0, seed=1), fragment_of(0, seed=2)
+    advance(second, change_of(second, 2, 0))
+    advance(third, box.sealed)
+    advance(fragment, box.sealed)
+    fragment.install(second.state)
+    box.follow_head()
+    box.seal("none", 0.5, weight=1, turn=2)
+    advance(fragment, box.sealed)
+    advance(third, box.sealed, change_of(third, 3, 0))
+    fragment.install(third.state)
+    assert fragment.values.tolist() == [2.5]
+    box.follow_head()
+    box.seal("none", 0.5, weight=1, turn=3)
+    advance(fragment, box.sealed)
+    assert fragment.values.tolist() == [2]

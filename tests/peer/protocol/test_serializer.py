@@ -87,6 +87,16 @@ def test_a_piece_and_a_round_message_follow_their_heads():
         assert deserialize(data).body == body
 
 
+def test_a_piece_has_the_head_of_its_fragment_or_is_rejected():
+    message = Message(0, 0, 0, 0, 0, np.ones(1, np.float32), 0)
+    texts = {"head": "[1,2,3,[[4,[5,6,7,2,0,[[5,8,9]]]]],0]"}
+    envelope = deserialize(framed(short_head(3, [0, [], texts]), message))
+    assert envelope.body.head == (1, 2, 3, {4: (5, 6, 7, 2, 0, ((5, 8, 9),))}, 0)
+    assert deserialize(bytes_of(envelope)).body == envelope.body
+    with pytest.raises(WireError):
+        deserialize(framed(short_head(3, [0, [], {"head": "[1]"}]), message))
+
+
 def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
     payload = np.frombuffer(b"abcd", np.uint8)
     move = numbered.Move(1, 2, 3, 5, (Entry(6, 7, 8),), 9, "none", payload, 10)

@@ -19,7 +19,7 @@ BATCH_BYTES = 2**18
 """A batch ends once it has about so many bytes, so that its receiver can begin to work."""
 
 ENTRY_BYTES = 64
-"""About the most that an entry or a mark takes."""
+"""About the most that an entry, a mark or a dilution takes."""
 
 
 def batches_of(outgoing: Iterable[tuple[int, Message]]) -> Iterator[tuple[int, list[Message]]]:
@@ -57,7 +57,8 @@ def _size_of(message: Message) -> int:
         case Move():
             return len(message.payload) + ENTRY_BYTES * len(message.entries)
         case Pull():
-            return ENTRY_BYTES * len(message.head.marks)
+            marks = message.head.marks.values()
+            return ENTRY_BYTES * sum(1 + len(mark.dilutions) for mark in marks)
         case State():  # its values are used in place, and would keep the whole batch in memory
             return BATCH_BYTES
     return ENTRY_BYTES

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 
+from healmpi import streams
 from healmpi.algorithms.averaging import Counts
 from healmpi.messages import Message
 from healmpi.node import (
@@ -22,13 +24,22 @@ from healmpi.node import (
     CycleStarted,
     EnterGroup,
     Node,
+    Overlay,
+    Setup,
     Step,
     Train,
     Trained,
 )
+from healmpi.node.lineage import Lineage
 from healmpi.node.pace import Pace
 from healmpi.peer.protocol.averaging.groups import Groups
-from healmpi.peer.protocol.averaging.runner import Arrival, Runner, RunnerContext, TeamPosition
+from healmpi.peer.protocol.averaging.runner import (
+    SEED_BITS,
+    Arrival,
+    Runner,
+    RunnerContext,
+    TeamPosition,
+)
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.shared_state import Update
 
@@ -123,6 +134,25 @@ class RuleRunner(Runner):
         self._updated_in = None
         self._next_cycle = now
         self.run(now, ())
+
+    def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
+        plan = self._around.plan
+        layout = self._around.layout
+        node = self._around.node
+        return Setup(
+            node,
+            plan.config.run.nodes,
+            settings,
+            overlay,
+            model,
+            streams.picker(self._around.random_bits(SEED_BITS), "learning"),
+            plan.config.chosen.average.at(node, Counts()),
+            pace=pace,
+            joins=self._joins,
+            buffers=layout.buffers,
+            parameters=layout.parameters,
+            lineage=Lineage(counts_steps=False),
+        )
 
     def part(self, now: int) -> None:
         self.node = None

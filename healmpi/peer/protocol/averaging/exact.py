@@ -9,13 +9,14 @@ from __future__ import annotations
 import collections
 import statistics
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.numbered_round.fragment import NO_MOMENTUM, Fragment, Rules
+from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.algorithms.numbered_round.node import Node
 from healmpi.algorithms.numbered_round.outbox import Steps
 from healmpi.algorithms.numbered_round.planning import Planner
@@ -75,7 +76,9 @@ class ExactRunner(Runner):
             is_current=not self._joins,
             waits=around.shared.waits,
         )
-        self.node = Node(profile, self._fragments(), _planner(around.plan, around.layout), now)
+        self.node = Node(
+            profile, self._fragments(standing.heads), _planner(around.plan, around.layout), now
+        )
         by_samples = self._exact.settings.weighting == BY_SAMPLES
         self._share = Share(around.shared, by_samples, len(self.common), now)
         self._schedule = SyncSchedule(
@@ -95,7 +98,7 @@ class ExactRunner(Runner):
         self._unoffered: set[int] = set()
         self._unaveraged = {*self._indices}  # in the present round
 
-    def _fragments(self) -> list[Fragment]:
+    def _fragments(self, heads: Mapping[int, Head]) -> list[Fragment]:
         around = self._around
         rules = Rules(
             average=around.plan.config.chosen.average.at(around.node, Counts()),
@@ -105,7 +108,14 @@ class ExactRunner(Runner):
         )
         momentum = self.momentum or [NO_MOMENTUM] * len(self.common)
         return [
-            Fragment(index, values, momentum[index], around.layout.trained_in(index), rules)
+            Fragment(
+                index,
+                values,
+                momentum[index],
+                around.layout.trained_in(index),
+                rules,
+                heads.get(index),
+            )
             for index, values in enumerate(self.common)
         ]
 
@@ -128,6 +138,9 @@ class ExactRunner(Runner):
     @property
     def view(self) -> Sequence[int]:
         return self._election.node.view if self._election else self._neighbours
+
+    def head_of(self, index: int) -> Head:
+        return self.node.fragments[index].head
 
     def set_view(self, view: Sequence[int]) -> None:
         self._neighbours = view or self._neighbours

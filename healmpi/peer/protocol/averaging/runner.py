@@ -7,19 +7,16 @@ A peer that is alone makes no rounds: its own model is the common one, until it 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
 from healmpi import streams
-from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.numbered_round import messages as numbered
+from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.clocks import waits
 from healmpi.messages import Message
-from healmpi.node import Overlay, Setup
-from healmpi.node.lineage import Lineage
-from healmpi.node.pace import Pace
 from healmpi.overlay.topology import Start
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
@@ -69,6 +66,7 @@ class TeamPosition(NamedTuple):
     """Where a team stands when a peer enters it. A founder begins in cycle 0.
 
     - epoch: how many teams the peer has entered
+    - heads: of the fragments, by index, as far as they are known
     """
 
     epoch: int
@@ -76,6 +74,7 @@ class TeamPosition(NamedTuple):
     momentum: Sequence[np.ndarray]
     cycle: int
     round: int
+    heads: Mapping[int, Head] = {}
 
 
 class Delivery(NamedTuple):
@@ -145,6 +144,10 @@ class Runner:
     def view(self) -> Sequence[int]:
         """The ids that its node knows."""
         raise NotImplementedError
+
+    def head_of(self, index: int) -> Head | None:
+        """That of a fragment of `common`, if the round has heads."""
+        return None
 
     def set_view(self, view: Sequence[int]) -> None:
         raise NotImplementedError
@@ -268,25 +271,6 @@ class Runner:
     def _start(self, known: Sequence[int]) -> Start:
         rng = streams.picker(self._around.random_bits(SEED_BITS), "overlay")
         return Start(self._around.node, sorted(known), self.cycle + 1, rng)
-
-    def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
-        plan = self._around.plan
-        layout = self._around.layout
-        node = self._around.node
-        return Setup(
-            node,
-            plan.config.run.nodes,
-            settings,
-            overlay,
-            model,
-            streams.picker(self._around.random_bits(SEED_BITS), "learning"),
-            plan.config.chosen.average.at(node, Counts()),
-            pace=pace,
-            joins=self._joins,
-            buffers=layout.buffers,
-            parameters=layout.parameters,
-            lineage=Lineage(counts_steps=False),
-        )
 
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
         self._around.shared.offers[index] = Offer(self._epoch, self._serials[index], values)

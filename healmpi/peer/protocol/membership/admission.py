@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from healmpi.peer.protocol.environment import Environment
-from healmpi.peer.protocol.membership import download, progress_table
-from healmpi.peer.protocol.membership.download import Download
+from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership.download import Download, Upload
 from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
 from healmpi.peer.protocol.membership.precedence import outranks
@@ -162,7 +162,7 @@ class Admission:
                 return False
         self._request = _Request(sender, deadline=now + self._timeout)
         self._source = sender
-        for index in begun.take(piece.index, piece.values, piece.carried_bytes):
+        for index in begun.take(piece.index, piece.values, piece.carried_bytes, piece.head):
             self._send(sender, PieceRequest(index))
         shared = self._environment.shared
         shared.pieces = max(shared.pieces, begun.arrived)
@@ -174,15 +174,14 @@ class Admission:
         except ValueError:  # the sender is faulty
             progress = header.progress
             rows = []
-        vectors, carried = complete.result()
+        fragments, momentum, carried = complete.result()
         model = self._replica.model
-        count = len(model.layout.fragments)
         snapshot = Snapshot(
             schema=model.schema,
             progress=progress,
             round=header.round,
-            fragments=vectors[:count],
-            momentum=vectors[count:],
+            fragments=fragments,
+            momentum=momentum,
             carried=carried,
             digests=self._frozen_digests,
             origin=last.origin,
@@ -190,7 +189,14 @@ class Admission:
         )
         addresses = [header.sender, *last.addresses]
         return Entry(
-            header.team, snapshot, rows, header.sender, addresses, header.age, header.cycle
+            header.team,
+            snapshot,
+            rows,
+            header.sender,
+            addresses,
+            header.age,
+            header.cycle,
+            complete.heads(),
         )
 
     # Entering either one.
@@ -198,6 +204,8 @@ class Admission:
     def prepare_entry(self, entry: Entry) -> None:
         """End the download, tell the user, and keep a training that the new team lacks."""
         self._announce(entry)
+        for contact in self._peer_table.live_or_served():
+            contact.upload = None
         replica = self._replica
         writer = self._environment.writer
         replica.renew_history()
@@ -265,23 +273,21 @@ class Admission:
         replica.renew_history()
         newcomer.is_served = True
         self.served_at = now
-        if newcomer.carried is None:
-            newcomer.carried = replica.carried()
-        carried = newcomer.carried
-        vectors = [*runner.common, *runner.momentum]
-        values = download.piece_of(vectors, carried, index)
+        upload = newcomer.upload or Upload(holds_fragments=not newcomer.is_live)
+        upload.carried = upload.carried or replica.carried()
+        values, head = upload.piece(runner, index)
+        newcomer.upload = upload if upload.is_open else None
         if values is None:
             return
-        if download.is_last(vectors, carried, index) or not carried:
-            newcomer.carried = None
         piece = Piece(
             index=index,
             values=values,
-            carried_bytes=len(carried),
+            carried_bytes=len(upload.carried),
             addresses=self._peer_table.addresses(runner.view),
             frozen_digests=replica.model.frozen_digests() if index == 0 else {},
             progress_table=table,
             origin=replica.origin,
             history=json.dumps(replica.training.history),
+            head=head,
         )
         self._send(newcomer, piece)

@@ -85,7 +85,7 @@ class CarriedRefresh:
         for index in download.take(piece.index, piece.values, piece.carried_bytes):
             self._send(sender, PieceRequest(index))
         if download.is_complete:
-            _, carried = download.result()
+            *_, carried = download.result()
             self._shared.carried = proposals.for_hub(self.final_texts, carried)
             self._download = None
             may_change = carried or self._model.schema.most_carried

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from healmpi.peer.protocol.environment import LARGE, SMALL, Transport, is_reachable
+from healmpi.peer.protocol.membership.download import Upload
 from healmpi.peer.protocol.wire_format import MOST_ADDRESSES
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
@@ -31,7 +32,7 @@ class Contact:
     - state: of the last connection; None: it has not come up
     - is_sought: it was lost or called, and has not entered the view since
     - is_served: it was sent the model over this connection, and so takes this member for live
-    - carried: the carried state that it is downloading, which must be that of one moment
+    - upload: what it is downloading from this member
     - work, has_finished, final_digests: from its last messages (messages.py)
     - has_left: it has said goodbye, and not greeted since
     """
@@ -45,7 +46,7 @@ class Contact:
     state: State | None = None
     is_sought: bool = False
     is_served: bool = False
-    carried: bytes | None = None
+    upload: Upload | None = None
     round_trip: int = 0
     work: int = 0
     has_finished: bool = False
@@ -155,7 +156,7 @@ class PeerTable:
         self._transport.forget(contact.address)
         contact.is_live = False
         contact.is_served = False
-        contact.carried = None
+        contact.upload = None
         contact.opened_at = None
         if contact.state is State.UP:
             contact.state = State.LOST

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.peer import options
 from healmpi.peer.protocol.averaging.exact import ExactRunner
 from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
@@ -28,6 +29,7 @@ class Entry(NamedTuple):
     - through: the member that has sent the last piece; None: this one founds the team
     - addresses: the members to greet first
     - age, cycle: those of the team (messages.py:Header)
+    - heads: of the snapshot's fragments, by index
     """
 
     team: int
@@ -37,6 +39,7 @@ class Entry(NamedTuple):
     addresses: list[str]
     age: int = 0
     cycle: int = 0
+    heads: Mapping[int, Head] = {}
 
 
 class Replica:
@@ -96,7 +99,12 @@ class Replica:
             self._address, self._shared, self.epoch, incarnation, snapshot.progress, entry.rows, now
         )
         position = TeamPosition(
-            self.epoch, snapshot.fragments, snapshot.momentum, entry.cycle, snapshot.round
+            self.epoch,
+            snapshot.fragments,
+            snapshot.momentum,
+            entry.cycle,
+            snapshot.round,
+            entry.heads,
         )
         self.runner = self._new_runner(self._context, position, now)
         return self.runner

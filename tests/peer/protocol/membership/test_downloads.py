@@ -1,12 +1,16 @@
 """A newcomer's download of the model, and a dedicated hub's of the carried state."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
+from marked_teams import MarkedTeam
 from scripted_peers import S, contact
 
+from healmpi.algorithms.numbered_round.heads import Head, Mark
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.membership.carried_refresh import CarriedRefresh
-from healmpi.peer.protocol.membership.download import Download, is_last, largest_envelope, piece_of
+from healmpi.peer.protocol.membership.download import Download, Upload, largest_envelope
 from healmpi.peer.protocol.membership.proposals import proposals_of
 from healmpi.peer.protocol.messages import Piece
 from healmpi.peer.protocol.model_info import ModelInfo
@@ -15,6 +19,15 @@ from healmpi.peer.shared_state import SharedState
 
 PIECE = 2**16
 TWENTY = [np.full(2, number, np.float32) for number in range(20)]
+
+
+def runner_with(vectors, momentum=(), head=None):
+    return SimpleNamespace(common=vectors, momentum=momentum, head_of=lambda index: head)
+
+
+def piece_of(vectors, carried, index):
+    values, _ = Upload(carried).piece(runner_with(vectors), index)
+    return values
 
 
 def answer(download, index, vectors=TWENTY, carried=b""):
@@ -26,15 +39,17 @@ def test_vectors_and_carried_bytes_of_odd_lengths_arrive_whole():
     vectors = [rng.random(length, np.float32) for length in (PIECE + 1, PIECE, 3)]
     carried = rng.bytes(4 * PIECE + 5)
     download = Download(1, [*map(len, vectors)], len(carried))
+    upload = Upload(carried)
     asked = [download.ask(sender=1)]
     for index in asked:
         assert not download.is_complete
-        assert is_last(vectors, carried, index) == (index == 5)
+        upload.piece(runner_with(vectors), index)
+        assert upload.is_open == (index != 5)
         asked += answer(download, index, vectors, carried)
     assert asked == [*range(6)] and download.is_complete
     assert piece_of(vectors, carried, 6) is None
     assert not np.shares_memory(piece_of(vectors, carried, 0), vectors[0])
-    fragments, fetched = download.result()
+    fragments, _, fetched = download.result()
     assert all(map(np.array_equal, fragments, vectors)) and fetched == carried
     assert (download.arrived, download.arrived_bytes) == (6, 4 * (3 * PIECE + 6))
     assert [largest_envelope(values) - 2**22 for values in (1, 10**6)] == [4 * PIECE, 8 * 10**6]
@@ -66,6 +81,70 @@ def test_a_source_is_dropped_if_its_carried_state_is_too_long_or_changes(lengths
         assert download.sender == 1
         answer(download, index, carried=bytes(length))
     assert download.sender is None
+
+
+@pytest.mark.parametrize("wants_values", [True, False])
+@pytest.mark.parametrize("fits", [True, False])
+def test_what_is_carried_is_fetched_only_if_it_fits(caplog, wants_values, fits):
+    model = [np.ones(PIECE + 1, np.float32)] * 2
+    carried = np.random.default_rng(0).bytes(4 * PIECE + 3)
+    room_bytes = len(carried) if fits else len(carried) - 1
+    download = Download(1, [PIECE + 1] * 2, 2**40, wants_values, room_bytes)
+    asked = [download.ask(sender=1)]
+    while asked:
+        number = asked.pop(0)
+        piece = piece_of(model, carried, number)
+        asked += download.take(number, piece, len(carried))
+    assert download.is_complete == (fits or wants_values)
+    assert ("give it more memory" in caplog.text) != fits
+    fragments, _, fetched = download.result()
+    assert fetched == (carried if fits else b"")
+    assert np.array_equal(fragments, model) == wants_values
+
+
+def downloaded_while_training(upload):
+    """Two fragments of four pieces each. The sender makes a round before each piece."""
+    download = Download(1, [PIECE + 1] * 2, 0, has_momentum=True)
+    download.ask(sender=1)
+    for moment in range(8):
+        values = np.full(PIECE + 1, moment, np.float32)
+        head = Head(moment, marks={1: Mark(serial=moment)})
+        values, head = upload.piece(runner_with([values] * 2, [-values] * 2, head), moment)
+        download.take(moment, values, 0, head)
+    assert download.is_complete and not upload.is_open
+    return download
+
+
+def test_a_fragment_and_its_momentum_and_head_are_of_one_moment():
+    download = downloaded_while_training(Upload())
+    fragments, momentum, _ = download.result()
+    assert [{*vector} for vector in (*fragments, *momentum)] == [{0}, {4}, {0}, {-4}]
+    assert download.heads()[1] == Head(4, marks={1: Mark(serial=4)})
+
+
+def test_a_fragment_of_several_moments_has_none_of_their_ids():
+    head = downloaded_while_training(Upload(holds_fragments=False)).heads()[1]
+    assert head.id not in range(8) and head.serial_of(1) == 4
+
+
+def test_an_old_copy_does_not_replace_a_download_whose_source_has_died():
+    team = MarkedTeam()
+    team.start(0)
+    team.start(1, step_s=None)
+    team.run(3)
+    team.frozen.add(1)
+    team.run(12)
+    team.start(2, step_s=None)
+    while team.members[2].runner is None:
+        team.run(0.0005)
+    downloaded = team.members[2].runner.common[0]
+    team.kill(0)
+    team.frozen.clear()
+    team.run(10)
+    team.close_all()
+    team.assert_same_models()
+    assert downloaded.sum() > 100
+    assert np.array_equal(team.models[1], downloaded)
 
 
 class Hub:
