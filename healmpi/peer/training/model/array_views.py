@@ -21,9 +21,13 @@ class _View(NamedTuple):
     address: int
     array: np.ndarray
 
+    def shows(self, tensor: torch.Tensor) -> bool:
+        has_same_memory = self.address == tensor.data_ptr() and len(self.array) == tensor.numel()
+        return self.tensor is tensor and has_same_memory
+
 
 class ArrayViews:
-    """Keeps a view for each name. The tensors of one name must have one size."""
+    """Keeps a view for each name."""
 
     def __init__(self) -> None:
         self._views: dict[str, _View] = {}
@@ -33,7 +37,7 @@ class ArrayViews:
         view = self._views.pop(name, None)
         if tensor.dtype != torch.float32 or not tensor.is_cpu:
             return None
-        if view is None or view.tensor is not tensor or view.address != tensor.data_ptr():
+        if view is None or not view.shows(tensor):
             view = _view_of(tensor)
         if view is None or not tensor.is_contiguous():
             return None

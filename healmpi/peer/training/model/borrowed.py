@@ -275,10 +275,9 @@ class BorrowedModel:
             self._staging.store(block_values, block.of(flat.tensor))
 
     def _store_with_copies(self, values: np.ndarray, part: _Part) -> None:
-        with self._copies.detector.loading(part.name, part.tensor):
-            for block, block_values in part.blocks_with(values):
-                with self._copies.loading(part.name, part.tensor, block):
-                    self._staging.store(block_values, block.of(part.tensor))
+        for block, block_values in part.blocks_with(values):
+            with self._copies.loading(part.name, part.tensor, block):
+                self._staging.store(block_values, block.of(part.tensor))
 
     def load(self, vector: np.ndarray, exactly: bool = False, start: int = 0) -> np.ndarray:
         """Set the values from `start` on, as many as `vector` has.
@@ -300,10 +299,11 @@ class BorrowedModel:
                 if _is_rounding(present, given):
                     is_as_given = is_as_given and np.array_equal(present, given)
                     continue
-            if self._copies.ignores(part.name, part.tensor):
-                self._store(given, part)
-            else:
-                self._store_with_copies(given, part)
+            with self._copies.detector.loading(part.name, part.tensor):
+                if self._copies.ignores(part.name, part.tensor):
+                    self._store(given, part)
+                else:
+                    self._store_with_copies(given, part)
         return vector if is_as_given else self._values(parts, len(vector))
 
     def rebase(self, base: np.ndarray, offer: np.ndarray, start: int) -> bool:
@@ -322,7 +322,8 @@ class BorrowedModel:
                 return False
         for part in parts:
             assert part.array is not None
-            rebased(part.array, base[part.in_span], offer[part.in_span], out=part.array)
+            with self._copies.detector.loading(part.name, part.tensor):
+                rebased(part.array, base[part.in_span], offer[part.in_span], out=part.array)
         increment_version([part.tensor for part in parts])
         return True
 

@@ -90,18 +90,16 @@ class OverwriteDetector:
         """Whether steps have taken loads back again and again."""
         return self._backoff_after_pause >= PERSISTENT_BACKOFF_STEPS
 
-    def observes(self, name: str) -> bool:
-        """Whether a load into this tensor must pass through `loading`."""
-        return name == self.name and not self._backoff_steps
-
-    @contextlib.contextmanager
-    def loading(self, name: str, tensor: torch.Tensor) -> Iterator[None]:
+    def loading(self, name: str, tensor: torch.Tensor) -> contextlib.AbstractContextManager[None]:
         """Surrounds each load into a tensor."""
         if name == self.name and self._trial is not None and self._trial.is_undone:
             self._drop(self._backoff_after(self._trial))
-        if not self.observes(name) or self.is_proven:
-            yield
-            return
+        if name != self.name or self._backoff_steps or self.is_proven:
+            return contextlib.nullcontext()
+        return self._observing(tensor)
+
+    @contextlib.contextmanager
+    def _observing(self, tensor: torch.Tensor) -> Iterator[None]:
         earlier = _sample_of(tensor)
         yield
         written = _sample_of(tensor)
@@ -185,9 +183,8 @@ def _is_torchs_for(optimizer: Optimizer, tensor: torch.Tensor) -> bool:
 
 def _sample_of(tensor: torch.Tensor) -> np.ndarray:
     """Some values of a tensor, made finite. As an array, no search for masters can find them."""
-    stride = (
-        math.ceil(tensor.numel() / SAMPLED_VALUES) | 1
-    )  # an even one meets few columns of a matrix
+    # An even stride would meet few columns of a matrix.
+    stride = math.ceil(tensor.numel() / SAMPLED_VALUES) | 1
     positions = torch.arange(0, tensor.numel(), stride, device=tensor.device)
     sample = tensor.detach().take(positions).float().nan_to_num()
     return sample.cpu().numpy().astype(np.float64)

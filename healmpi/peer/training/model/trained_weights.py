@@ -14,6 +14,7 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
+from healmpi.peer.training.model.array_views import ArrayViews
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.master_weights import is_ordinary
 
@@ -47,6 +48,7 @@ class TrainedWeights:
         places = np.linspace(0, len(names) - 1, min(len(names), SAMPLED_TENSORS))
         self._names = [names[round(place)] for place in places]
         self._count = SAMPLED_VALUES // max(1, len(self._names))
+        self._views = ArrayViews()
         self._steps = deque[_Step](maxlen=RECENT_STEPS)
         self._last = self._sample()
 
@@ -69,15 +71,28 @@ class TrainedWeights:
 
     def _sample(self) -> Sample:
         parameters = self._model.names(self._names).parameters
+        tensors = {name: parameters[name] for name in self._names if name in parameters}
+        views = [self._views.of(name, tensor) for name, tensor in tensors.items()]
+        strided = [self._strided(view) for view in views if view is not None]
+        if strided and len(strided) == len(views):
+            # Each call of torch would hand the interpreter to the background thread.
+            return [torch.from_numpy(np.concatenate(strided)[:, np.newaxis])]
         with torch.no_grad():
-            columns = [self._column(parameters[name]) for name in self._names if name in parameters]
+            columns = map(self._column, tensors.values())
             by_device = itertools.groupby(columns, key=lambda column: column.device)
             return [torch.cat([*group]) for _, group in by_device]
+
+    def _stride(self, size: int) -> int:
+        return (size // self._count) | 1  # an even one meets few columns of a matrix
+
+    def _strided(self, values: np.ndarray) -> np.ndarray:
+        stride = self._stride(len(values))
+        return values[: len(values) // stride * stride : stride]
 
     def _column(self, tensor: torch.Tensor) -> torch.Tensor:
         """A strided view, as a column: master_weights.py could take a flat one for a master."""
         size = tensor.numel()
-        stride = (size // self._count) | 1  # an even one meets few columns of a matrix
+        stride = self._stride(size)
         return tensor.as_strided((size // stride, 1), (stride, 1))
 
 

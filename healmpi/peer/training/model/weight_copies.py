@@ -212,12 +212,12 @@ class WeightCopies:
             self._judge_states()
 
     def ignores(self, name: str, tensor: torch.Tensor) -> bool:
-        """Whether a load into this tensor may skip `loading`, and that of the detector."""
+        """Whether a load into this tensor may skip `loading`."""
         weight = self._by_name.get(name)
         if weight is None:
             return True
         has_no_copies = weight.is_plain and not self._has_state_weights
-        return has_no_copies and weight.tensor is tensor and not self.detector.observes(name)
+        return has_no_copies and weight.tensor is tensor
 
     @contextlib.contextmanager
     def loading(self, name: str, tensor: torch.Tensor, block: Block) -> Iterator[None]:
