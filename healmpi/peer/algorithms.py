@@ -7,6 +7,7 @@ from dataclasses import fields
 from typing import Any, NamedTuple
 
 from healmpi.algorithms.allreduce.rule import AllReduce
+from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
@@ -16,6 +17,9 @@ from healmpi.config.protocol.catalogue import ALGORITHMS, RULES, TOPOLOGIES
 from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.overlay.elevator.topology import Elevator
 from healmpi.settings import UsageError
+
+AUTO = "auto"
+"""The value of `rule.codec` with which a team chooses its precision."""
 
 ALL_REDUCE = AllReduce.name
 """The name of all-reduce, which a Peer runs as the exact round with all peers as equal hubs."""
@@ -118,11 +122,14 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     if averages_exactly:
         own.add("rule.codec")
         if table.get("rule", {}).get("codec") == TOPK:
-            why = "expected 'auto', 'none', 'bf16', 'int8', 'int4' or 'int2' in a Peer"
-            raise UsageError("rule.codec", TOPK, why)
+            raise codec_refusal(TOPK)
     for title in table.keys() & {*COMMON_OPTIONS, *TOPOLOGIES}:
         for name, value in table[title].items():
             _check_option(title, name, value, own, averages_exactly)
+
+
+def codec_refusal(codec: object) -> UsageError:
+    return UsageError("rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))}")
 
 
 def _open_algorithms() -> list[str]:

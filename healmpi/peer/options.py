@@ -28,6 +28,7 @@ from healmpi.messages import Kind
 from healmpi.overlay.roster.topology import RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
+from healmpi.peer.algorithms import AUTO
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -41,8 +42,6 @@ PROTOCOL = "7"
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
 PRECISION_NAME = "the precision of changes"
-AUTO = "auto"
-"""The value of `rule.codec` with which a team chooses that precision."""
 
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
 SINGLE_OPTIONS = (
@@ -183,7 +182,7 @@ def _split_codec(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
     if codec in (AUTO, INT4, INT2):
         return {**table, "rule": {name: rule[name] for name in rule if name != "codec"}}, codec
     if codec not in (*CODECS, TOPK):
-        raise UsageError("rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))}")
+        raise algorithms.codec_refusal(codec)
     return table, codec
 
 

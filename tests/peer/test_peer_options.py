@@ -100,7 +100,7 @@ def test_an_option_that_needs_another_gets_a_warning(caplog):
         ({"clock": {"period_s": 0}}, "period_s"),
         ({"learner": {"batch_size": 8}}, "your own loop has the data"),
         ({"rule": {"codec": "topk"}}, "codec"),
-        (HEAL | {"rule": {"codec": "topk"}}, "codec.*'auto', .*'int4' or 'int2' in a Peer"),
+        (HEAL | {"rule": {"codec": "topk"}}, "codec.*auto, none, bf16, int8, int4, int2"),
         ({"rule": {"merge": "age"}}, "which takes rule.codec, rule.outer, "),
         (HEAL | {"rule": {"hubs_train": False}}, "expected true in a Peer"),
         (HEAL | {"rule": {"fanout": 2, "weighting": "samples"}}, "averages exactly"),
