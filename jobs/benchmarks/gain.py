@@ -23,9 +23,9 @@ exchanges of DDP and PowerSGD overlap with the sleep, but hardly with the comput
 PowerSGD needs more processor time, so its steps, links and clock are all 1.5 times as slow.
 
 In `bandwidth` each method has its best learning rate on the first seed, among at least three that
-differ by factors of two. PowerSGD and DiLoCo then try the settings of gains/settings.py; peers keep
-their defaults. That happens at a 32nd, and for DDP on every link. One process and ideal DDP are
-always tuned. In the last three parts, peers take the mean of these two rates.
+differ by factors of two. That happens at a 32nd, and for DDP on every link. On each link, PowerSGD and
+DiLoCo then try the settings of gains/settings.py; peers keep their defaults. One process and ideal DDP
+are always tuned. In the last three parts, peers take the mean of these two rates.
 """
 
 from __future__ import annotations

@@ -93,9 +93,10 @@ def series_of(study: Study, base: Run, method: str, options: argparse.Namespace)
     run = replace(base, method=method, kills=method != IDEAL)
     if method in PEERS:
         run = replace(run, period=options.local_steps)
-    if options.rate:
-        return study.series(replace(run, rate=options.rate))
-    return study.tuned_around(run, METHODS["torchrun" if method == IDEAL else method].usual_rate)
+    usual_rate = METHODS["torchrun" if method == IDEAL else method].usual_rate
+    if options.rate or options.usual_rate:
+        return study.series(replace(run, rate=options.rate or usual_rate))
+    return study.tuned_around(run, usual_rate)
 
 
 def row(series: Series, by_method: dict[str, Series | None]) -> Row:
@@ -127,6 +128,7 @@ def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
     add("--steps", type=int, default=640, help="of a machine that lives throughout and never waits")
     add("--step-ms", type=int, default=500, help="least time of a step")
     add("--rate", type=float, help="a learning rate for all, instead of a search for each")
+    add("--usual-rate", action="store_true", help="do not search for the best learning rate")
     add("--beta1", type=float, default=0.7, help="the momentum of AdamW")
     add("--local-steps", type=int, default=0, help="between averages of peers; 0: they choose")
     add("--side-by-side", type=int, default=3, help="number of runs at a time")

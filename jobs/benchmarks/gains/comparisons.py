@@ -98,17 +98,16 @@ class Comparisons:
         """Choose the rate and then the settings, on the first seed."""
         # DDP's number of steps, and so its best rate, differs far more from link to link.
         is_tuned_here = self.is_thorough or team.method == DDP
-        trials = variants(on_link(team, divisor if is_tuned_here else TUNING_DIVISOR))
-        searched = replace(self.study, seeds=1).tuned(trials[0])
+        first, *_ = variants(on_link(team, divisor if is_tuned_here else TUNING_DIVISOR))
+        searched = replace(self.study, seeds=1).tuned(first)
         if searched is None:
             return None
-        rate = searched.run.rate
-        outcomes = self.study.results.of([replace(trial, rate=rate) for trial in trials])
+        trials = variants(replace(on_link(team, divisor), rate=searched.run.rate))
+        outcomes = self.study.results.of(trials)
         if not outcomes:
             return None
         losses = [outcome.loss for outcome in outcomes]
-        best = variants(on_link(team, divisor))[losses.index(min(losses))]
-        series = self.study.series(replace(best, rate=rate))
+        series = self.study.series(trials[losses.index(min(losses))])
         return series._replace(rate_text=searched.rate_text) if series else None
 
     def _peers(self, team: Run, divisor: int) -> Iterator[Point]:

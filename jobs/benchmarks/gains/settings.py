@@ -17,6 +17,9 @@ PAYLOAD = 0.9
 MOST_RANK = 8
 """Higher ranks of PowerSGD take more processor time than a step has."""
 
+LEAST_DELAY = 2
+"""An exchange of DiLoCo holds up its step even on a fast link, so not every step shall have one."""
+
 POWERSGD_SLOWDOWN = 1.5
 """Its steps, links and clock are slower by this factor, or four workers would exhaust two cores."""
 
@@ -42,7 +45,7 @@ def on_link(run: Run, divisor: int) -> Run:
 
 
 def variants(run: Run) -> list[Run]:
-    """Return the settings to try. A place in the list has the same meaning on every link."""
+    """Return the settings to try."""
     if run.method == POWERSGD:
         return _powersgd_variants(run)
     if run.method == DILOCO:
@@ -72,7 +75,7 @@ def _powersgd_variants(run: Run) -> list[Run]:
 def _diloco_variants(run: Run) -> list[Run]:
     """A full link behind the steps, with two outer momenta; or waiting for a fifth of the time."""
     transfer_steps = values_of(run) / FRAGMENTS / _values_in_step(run)
-    delay = round(transfer_steps)
+    delay = max(LEAST_DELAY, round(transfer_steps))
     overlapping = replace(run, period=FRAGMENTS * (delay + 1), delay=delay)
     waiting = replace(run, period=FRAGMENTS * math.ceil(4 * transfer_steps))
     return [
