@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+import statistics
+from collections.abc import Collection, Mapping
 
 from healmpi.node import TICKS_IN_S
 
@@ -23,7 +24,7 @@ MOST_EXCESS = 4
 
 
 class LinkMeter:
-    """`round_trip`, which the owner sets, `rate` and `lag` are those of views.py:Speed."""
+    """`round_trip`, `rate` and `lag` are those of views.py:Speed."""
 
     def __init__(self) -> None:
         self.round_trip = 0
@@ -31,6 +32,7 @@ class LinkMeter:
         self._bytes = 0
         self._ticks = 0
         self._lags: dict[int, float] = {}  # by hub
+        self._shortest: dict[int, int] = {}  # round trips, by member
 
     @property
     def lag(self) -> int:
@@ -38,6 +40,15 @@ class LinkMeter:
 
     def lag_to(self, hub: int) -> int:
         return round(self._lags.get(hub, 0))
+
+    def note_round_trips(self, latest: Mapping[int, int]) -> None:
+        """Take those to all connected members. Only the shortest ones have met no queue."""
+        self._shortest = {
+            member: min(duration, self._shortest.get(member, duration))
+            for member, duration in latest.items()
+        }
+        if latest:
+            self.round_trip = statistics.median_low(self._shortest.values())
 
     def note_poll(self, hub: int, duration: int) -> None:
         lag = self._lags.get(hub, duration)

@@ -91,13 +91,13 @@ class Planner:
             for member in trainers
             if all_wait or (member.id in near and member.speed.step_time <= longest_step)
         ]
+        hubs = self._hubs(members, step_time, before.hubs)
         if len(members) == 1:
             pace = Pace(window=self.most_window("none"))
         elif awaited or len(before.members) < 2:
-            pace = self._pace([member.speed for member in awaited], all_wait, before.pace)
+            pace = self._pace(awaited, hubs, all_wait, before.pace)
         else:
             pace = before.pace
-        hubs = self._hubs(members, step_time, before.hubs)
         return View(0, tuple(members), hubs, tuple(member.id for member in awaited), pace)
 
     # Hubs.
@@ -129,11 +129,18 @@ class Planner:
 
     # The pace.
 
-    def _pace(self, speeds: Sequence[Speed], all_wait: bool, before: Pace) -> Pace:
+    def _pace(
+        self, awaited: Sequence[Profile], hubs: Sequence[int], all_wait: bool, before: Pace
+    ) -> Pace:
+        speeds = [member.speed for member in awaited]
         usual = Speed(*map(_usual, zip(*speeds, strict=True)))
         interval = max(self.steps * usual.step_time, self.period)
         codec = self.codec or self._codec(usual, interval, before.codec)
         window = self.window_for(usual, codec)
+        if usual.rate:
+            # One fragment takes its hub's link as long as one for each hub takes all links.
+            training_hubs = sum(member.id in hubs for member in awaited)
+            window = max(window, min(training_hubs, self.most_window(codec)))
         limit: Limit = "link" if window < self.fragments else ""
         round_time = USUAL_AGE_STEPS * usual.step_time * self.fragments / window
         pause = 0

@@ -24,8 +24,6 @@ LARGEST_FRAGMENT = 2**31 - 1
 """The limit for a model that must be one fragment."""
 
 USUAL_COUNT = 32
-GROWTH_VALUES = 2**11
-"""Each fragment has a fixed cost. So there are at most the root of size / GROWTH_VALUES."""
 
 WINDOW_SHARE = 3 / 16
 """The share of the fragments that may be under way as float32."""
@@ -54,7 +52,7 @@ class Layout(NamedTuple):
         """Cut a vector into `count` fragments. By default that follows from the size."""
         if count is None:
             count = max(
-                min(USUAL_COUNT, size // FEWEST_FRAGMENT_VALUES, math.isqrt(size // GROWTH_VALUES)),
+                min(USUAL_COUNT, size // FEWEST_FRAGMENT_VALUES),
                 math.ceil(size / MOST_FRAGMENT_VALUES),
             )
         ends = (size * index // count for index in range(count + 1))

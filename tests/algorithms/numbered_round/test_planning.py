@@ -39,9 +39,14 @@ def test_the_precision_falls_before_the_window_does(figures, codec, window, limi
 
 
 def test_a_given_codec_is_kept_and_a_tiny_model_is_never_packed():
-    pace = view_of(replace(PLANNER, codec="none"), rate=3_000_000).pace
-    assert (pace.codec, pace.window) == ("none", 3)
+    pace = view_of(replace(PLANNER, codec="none"), rate=5_000_000).pace
+    assert (pace.codec, pace.window) == ("none", 5)
     assert view_of(Planner(1, 4096, 2**24), rate=100).pace.codec == "none"
+
+
+@pytest.mark.parametrize("hubs", [1, 2, 4])
+def test_on_a_slow_link_each_hub_has_a_fragment_under_way(hubs):
+    assert view_of(replace(PLANNER, codec="none", most_hubs=hubs), rate=1000).pace.window == hubs
 
 
 def test_a_small_change_of_speed_changes_no_pace():
@@ -109,3 +114,12 @@ def test_a_round_trip_from_a_busy_link_does_not_make_that_link_seem_fast():
     meter.note_change(15_000, 3 * STEP)
     meter.review([])
     assert meter.rate == 150_000
+
+
+def test_a_lasting_queue_does_not_lengthen_the_round_trip_but_a_far_team_does():
+    meter = LinkMeter()
+    for duration in (1000, *[STEP] * 100):
+        meter.note_round_trips({1: duration})
+    assert meter.round_trip == 1000
+    meter.note_round_trips({1: 1000, 2: STEP, 3: STEP})
+    assert meter.round_trip == STEP

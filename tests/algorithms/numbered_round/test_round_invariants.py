@@ -37,7 +37,7 @@ DEFECTS = [
     (3, Outbox.add, "base=base, ", ""),
     (3, Outbox._correct, "np.float32(shortfall)", "np.float32(2 * shortfall)"),
     (3, Outbox.seal, "self._correct(mark)", "self._balanced = mark.dilutions"),
-    (4, Outbox.follow_head, "serial >= self.sealed.serial", "True"),
+    (4, Outbox.follow_head, "mark.serial >= self.sealed.serial", "True"),
     (4, Node.has_delivered, ">= last.number", ">= 0"),
     (5, Fragment.install, "values, part)", "values, part + 1)"),
     (6, Node.seal, "len(sealed) < room", "True"),

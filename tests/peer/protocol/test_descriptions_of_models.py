@@ -59,7 +59,14 @@ def test_a_schema_is_read_only_within_its_limits(field, allowed, refused):
 
 @pytest.mark.parametrize(
     ("size", "count", "window"),
-    [(2**15 - 1, 1, 1), (2**15, 2, 2), (2**23, 32, 16), (2**27, 32, 6), (2**27 + 1, 33, 7)],
+    [
+        (2**15 - 1, 1, 1),
+        (2**15, 2, 2),
+        (2**19, 32, 32),
+        (2**23, 32, 16),
+        (2**27, 32, 6),
+        (2**27 + 1, 33, 7),
+    ],
 )
 def test_a_larger_model_has_more_fragments_and_fewer_of_them_under_way(size, count, window):
     layout = Layout.of(size, 0, {})

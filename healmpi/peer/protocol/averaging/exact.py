@@ -6,8 +6,6 @@ share.py with which share.
 
 from __future__ import annotations
 
-import collections
-import statistics
 import zlib
 from collections.abc import Mapping, Sequence
 
@@ -51,9 +49,6 @@ AUTHOR_BITS = 44
 HISTORY_BYTES = 2**24
 """However small a model is, its recent moves may take so much memory, and so may its changes."""
 
-ROUND_TRIPS = 20
-"""The least of so many round trips counts as that of an idle link."""
-
 SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
 
@@ -86,7 +81,6 @@ class ExactRunner(Runner):
         )
         self._election: HubElection | None = None
         self._neighbours: Sequence[int] = ()
-        self._round_trips = collections.deque[int](maxlen=ROUND_TRIPS)
         self._hop_ticks = self._hop([])
         self._is_closing = False
         self._next_turn = NEVER
@@ -159,11 +153,9 @@ class ExactRunner(Runner):
         return self._share.step_time if self._share.weight else 0
 
     def adapt(self, now: int, live: Sequence[Contact]) -> None:
-        round_trips = [contact.round_trip for contact in live if contact.round_trip]
-        self._hop_ticks = self._hop(round_trips)
-        if round_trips:
-            self._round_trips.append(statistics.median_low(round_trips))
-            self.node.client.meter.round_trip = min(self._round_trips)
+        round_trips = {contact.id: contact.round_trip for contact in live if contact.round_trip}
+        self._hop_ticks = self._hop([*round_trips.values()])
+        self.node.client.meter.note_round_trips(round_trips)
         if self._election is not None:
             self._election.node.set_pace(pace_for(self._hop_ticks))
 
