@@ -55,5 +55,5 @@ WORKLOADS = {
     "transformer": Workload(Transformer, split_shakespeare, usual_rate=0.004),
     "cnn": Workload(cnn, split_digits, usual_rate=0.016),
     "half-million": Workload(lambda: DeepTransformer(2), split_shakespeare, usual_rate=0.002),
-    "million": Workload(lambda: DeepTransformer(4), split_shakespeare, usual_rate=0.002),
+    "million": Workload(lambda: DeepTransformer(4), split_shakespeare, usual_rate=0.001),
 }
