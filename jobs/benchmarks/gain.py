@@ -39,7 +39,7 @@ from pathlib import Path
 
 from costs.common import machine
 from gains import picture
-from gains.comparisons import NAMES, SMALL_BALLAST, Comparisons, Point
+from gains.comparisons import NAMES, Comparisons, Point
 from gains.settings import ddp_mbit
 from learners.runs import ALONE, DDP, DILOCO, IDEAL, Results, Run
 from learners.tables import Study, interval, markdown
@@ -103,7 +103,7 @@ def main() -> None:
 def cores_for(run: Run) -> float:
     if run.method == DDP:  # on a slow link it mostly waits
         return max(0.25, 2 * run.link_mbit / ddp_mbit(run))
-    return 1 if run.method in (ALONE, IDEAL) or run.ballast == SMALL_BALLAST.ballast else 2
+    return 1 if run.method in (ALONE, IDEAL) else 2
 
 
 def report(points: list[Point]) -> str:

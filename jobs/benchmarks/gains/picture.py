@@ -74,7 +74,7 @@ def draw(points: list[Point]) -> Figure:
         handles=list(bar_by_name.values()),
         loc="lower left",
         bbox_to_anchor=(0, 1),
-        ncols=3,
+        ncols=4,
         frameon=False,
         fontsize="small",
     )
