@@ -129,7 +129,9 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
 
 
 def codec_refusal(codec: object) -> UsageError:
-    return UsageError("rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))}")
+    return UsageError(
+        "rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))} in a Peer"
+    )
 
 
 def _open_algorithms() -> list[str]:

@@ -150,7 +150,7 @@ def test_no_message_and_no_step_has_more_than_a_window_of_the_model():
 @pytest.mark.slow
 def test_peers_whose_rounds_have_drifted_apart_send_the_same_fragments_again():
     team = Drifting({"learner": {"local_steps": 1}})
-    usual, _ = team.measure(5)
+    usual, _ = team.measure(20)  # its clock has steps of 0.2 s, half a round
     for pause_s in (0.9, 1.3, 1.7):
         team.step_s[1] = None
         team.run(pause_s)
