@@ -58,7 +58,7 @@ class _Record:
             part * mark.dilution_of(serial).kept / WHOLE for serial, part in self.copies.items()
         )
         total_weight = max(mark.dilution_of(serial).total_weight for serial in self.copies)
-        least = self.change.entry.weight / max(1, total_weight) / self.share
+        least = mark.weight / max(1, total_weight) / self.share
         shortfall = min(1.0, max(least, present)) - present
         return shortfall if abs(shortfall) >= LEAST_CORRECTION else 0.0
 

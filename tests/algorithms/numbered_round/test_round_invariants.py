@@ -26,6 +26,8 @@ HARD_SEEDS = {
     941: "two hubs merge the same fork",
     1615: "three sides share some changes",
     5378: "many waiting loops end one after the other",
+    17796508: "a first step comes before its member knows its weight",
+    836491120: "a first step comes before its member knows its weight",
 }
 
 # The invariant that breaks, a method, a part of its source, and what replaces that.
