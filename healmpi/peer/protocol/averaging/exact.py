@@ -75,7 +75,9 @@ class ExactRunner(Runner):
             profile, self._fragments(standing.heads), _planner(around.plan, around.layout), now
         )
         by_samples = self._exact.settings.weighting == BY_SAMPLES
-        self._share = Share(around.shared, by_samples, len(self.common), now)
+        self._share = Share(
+            around.shared, by_samples, len(self.common), now, is_late=self.round > 0
+        )
         self._schedule = SyncSchedule(
             around.plan.cadence, len(self.common), now, around.shared.steps
         )

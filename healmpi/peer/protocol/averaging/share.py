@@ -53,13 +53,18 @@ class Share:
     """Times are ticks. by_samples: the weight is the mean number of samples in a step, and not 1.
 
     - fragments: their number. Each is sealed at its own time
+    - is_late: the team has averaged before this peer came
     - weight: what the peer reports; 0: it does not train
     - current: its present share; 0: none, or not known yet
     """
 
-    def __init__(self, shared: SharedState, by_samples: bool, fragments: int, now: int):
+    def __init__(
+        self, shared: SharedState, by_samples: bool, fragments: int, now: int, is_late: bool = False
+    ):
         self._shared = shared
         self._by_samples = by_samples
+        # A loop that waits makes no further step, and would hold up its team until the deadline.
+        self._confirming_steps = 0 if is_late and shared.waits else 1
         self.weight = 0
         self._unconfirmed: Unconfirmed | None = None
         self._steps = shared.steps
@@ -139,7 +144,8 @@ class Share:
         self.weight = self._weight_in_training() if trains else 0
         if self.weight and not before:
             deadline = now + CONFIRMING_HOPS * hop
-            self._unconfirmed = Unconfirmed(total + self.weight, self._steps + 1, deadline)
+            steps = self._steps + self._confirming_steps
+            self._unconfirmed = Unconfirmed(total + self.weight, steps, deadline)
         if wanted := self._unconfirmed:
             is_shown = total >= wanted.total and self._steps >= wanted.steps
             self._unconfirmed = None if is_shown or now >= wanted.deadline else wanted

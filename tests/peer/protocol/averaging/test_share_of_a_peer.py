@@ -47,6 +47,15 @@ def test_a_new_weight_needs_the_view_and_a_step_or_three_hops(now, total, steps,
     assert trainer.shared.awaits_step == (expected == 0)
 
 
+@pytest.mark.parametrize(("is_late", "expected"), [(True, 1 / 4), (False, 0)])
+def test_a_waiting_loop_that_joins_late_needs_only_the_view(is_late, expected):
+    trainer = Trainer()
+    trainer.shared.waits = True
+    trainer.share = Share(trainer.shared, False, 1, now=0, is_late=is_late)
+    assert trainer.share_at(50, 3, steps=1) == 0
+    assert trainer.share_at(60, 4) == expected
+
+
 def test_a_peer_without_steps_has_a_weight_only_while_it_owes_a_change():
     trainer = Trainer()
     assert (trainer.share.weight, trainer.share.of_unsealed(0)) == (0, 0)
