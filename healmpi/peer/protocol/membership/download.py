@@ -71,7 +71,7 @@ def _locate(fragments: Sequence[Vectors], number: int) -> tuple[int, int]:
 
 
 class _Held(NamedTuple):
-    index: int
+    fragment: int
     vectors: Vectors
     head: Head | None
 
@@ -97,7 +97,7 @@ class Upload:
         if index == len(fragments):
             return self._carried_piece(place), None
         held = self._held
-        if held is None or held.index != index:
+        if held is None or held.fragment != index:
             held = _Held(index, fragments[index], runner.head_of(index))
         has_more = self._holds_fragments and place + 1 < _count(held.vectors)
         self._held = held if has_more else None
