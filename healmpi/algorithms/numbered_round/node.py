@@ -122,7 +122,7 @@ class Node:
             return []
         room = self.window - sum(box.sealed is not None for box in self.outboxes)
         sealed: list[int] = []
-        for index in self.by_turn():
+        for index in self._sealing_order():
             box = self.outboxes[index]
             if len(sealed) < room and box.unsent and not box.sealed and (share := share_of(index)):
                 codec = self._last_codec if box.unsent.is_last else self.view.pace.codec
@@ -130,6 +130,14 @@ class Node:
                 sealed.append(index)
         self.client.send_changes(sealed, now)
         return sealed
+
+    def _sealing_order(self) -> list[int]:
+        """A slow member sends its oldest steps first. In turn, it might always miss the same ones."""
+        order = self.by_turn()
+        if self._id not in self.view.awaited and not self.leadership.profile.is_leaving:
+            efforts = [box.unsent.effort if box.unsent else 0 for box in self.outboxes]
+            order.sort(key=efforts.__getitem__, reverse=True)
+        return order
 
     def train_alone(self, index: int, steps: Steps, now: int) -> None:
         """Make the only member's values the head. Its steps must have begun at the present one."""

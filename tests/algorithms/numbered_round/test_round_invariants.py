@@ -28,6 +28,7 @@ HARD_SEEDS = {
     5378: "many waiting loops end one after the other",
     17796508: "a first step comes before its member knows its weight",
     836491120: "a first step comes before its member knows its weight",
+    836491933: "a slow member always misses the turn of one fragment",
 }
 
 # The invariant that breaks, a method, a part of its source, and what replaces that.
