@@ -27,7 +27,9 @@ HARD_SEEDS = {
     1615: "three sides share some changes",
     5378: "many waiting loops end one after the other",
     17796508: "a first step comes before its member knows its weight",
-    836491120: "a first step comes before its member knows its weight",
+    17799737: "the same",
+    836491120: "the same",
+    836493412: "the same",
     836491933: "a slow member always misses the turn of one fragment",
 }
 

@@ -71,3 +71,17 @@ def test_a_repayment_is_taken_back_if_a_third_side_still_has_the_whole_change():
     box.seal("none", 0.5, weight=1, turn=3)
     advance(fragment, box.sealed)
     assert fragment.values.tolist() == [2]
+
+
+def test_a_step_from_before_its_weight_was_known_is_repaid_by_that_weight():
+    fragment, box = with_sealed_step(1.0)
+    advance(fragment, box.sealed)
+    advance(fragment, change_of(fragment, 1, 0, weight=3))
+    other = fragment_of(0, seed=1)
+    for _ in range(6):  # it has trained three times as long, so the merge takes half of each
+        advance(other, change_of(other, 2, 0))
+    fragment.install(other.state)
+    box.follow_head()
+    box.seal("none", 0.75, weight=3, turn=2)
+    advance(fragment, box.sealed)
+    assert fragment.values.tolist() == [8 * 3 / 4]
