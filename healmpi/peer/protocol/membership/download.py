@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
@@ -22,9 +22,6 @@ from healmpi.algorithms.numbered_round.fragment import id_of
 from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.wire_format import LONGEST_HEAD
-
-if TYPE_CHECKING:
-    from healmpi.peer.protocol.averaging.runner import Runner
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -70,6 +67,15 @@ def _locate(fragments: Sequence[Vectors], number: int) -> tuple[int, int]:
     return len(fragments), number
 
 
+class ModelSource(Protocol):
+    """The part of a runner (averaging/runner.py) that an upload reads."""
+
+    common: list[np.ndarray]
+    momentum: list[np.ndarray]
+
+    def head_of(self, index: int) -> Head | None: ...
+
+
 class _Held(NamedTuple):
     fragment: int
     vectors: Vectors
@@ -89,7 +95,7 @@ class Upload:
         self.is_open = False
         self._held: _Held | None = None
 
-    def piece(self, runner: Runner, number: int) -> tuple[np.ndarray | None, Head | None]:
+    def piece(self, runner: ModelSource, number: int) -> tuple[np.ndarray | None, Head | None]:
         """The values and the head of a `Piece`. There are no values if there are fewer pieces."""
         columns = [runner.common, runner.momentum] if runner.momentum else [runner.common]
         fragments = [*zip(*columns, strict=True)]
