@@ -3,6 +3,7 @@
 The expected values come from the same loop without a BorrowedModel, whose copies are moved by hand.
 """
 
+import collections
 import contextlib
 import threading
 
@@ -14,7 +15,7 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
 
-from healmpi.peer.training.model import blocks, pending_change
+from healmpi.peer.training.model import blocks, pending_change, step_hook, weight_copies
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 BFLOAT16, FLOAT16, FLOAT32 = torch.bfloat16, torch.float16, torch.float32
@@ -440,8 +441,11 @@ def test_a_last_load_from_another_thread_reaches_the_slow_weights():
     torch.testing.assert_close(slow, values_of(loop.net))
 
 
-def test_the_last_model_that_closes_removes_the_hook():
-    hooks = optimizers._global_optimizer_pre_hooks
+def test_the_last_model_that_closes_removes_the_hook(monkeypatch):
+    """It has hooks of its own, since other tests leave models open until they are collected."""
+    hooks = collections.OrderedDict()
+    monkeypatch.setattr(optimizers, "_global_optimizer_pre_hooks", hooks)
+    monkeypatch.setattr(weight_copies, "STEP_HOOK", step_hook.StepHook())
     with borrowed(nn.Linear(1, 1)) as first:
         first.load(first.read())
         with borrowed(nn.Linear(1, 1)) as second:
