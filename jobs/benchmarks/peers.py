@@ -245,8 +245,15 @@ def _table(about: str, found: dict[str, list[dict[int, tuple[float, float]]]]) -
                 other / mine if name == "bandwidth" else mine / other for other, mine in pairs
             ]
             spread = f"{statistics.median(ratios):.2f} [{min(ratios):.2f}, {max(ratios):.2f}]"
-            lines.append(f"| {size} | {theirs:.2f} | {ours:.2f} | {spread} |")
+            lines.append(f"| {size} | {_rounded(theirs)} | {_rounded(ours)} | {spread} |")
     return "\n".join(lines)
+
+
+def _rounded(figure: float) -> str:
+    """Return a figure with at least three significant digits. On busy cores a bandwidth can fall to
+    0.01 MB/s.
+    """
+    return f"{figure:.2f}" if figure >= 1 else f"{figure:#.3g}"
 
 
 if __name__ == "__main__":

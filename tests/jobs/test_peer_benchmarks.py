@@ -43,6 +43,20 @@ def test_the_output_of_osu_and_intel_benchmarks_is_read():
     assert figures(INTEL, 2) == {0: 0.23, 1048576: 151.07}
 
 
+@pytest.mark.parametrize(
+    ("in_python", "row"),
+    [
+        (0.01068, "| 8 | 6.61 | 0.0107 | 618.91 "),
+        (0.002, "| 8 | 6.61 | 0.00200 | 3305.00 "),
+        (13.22, "| 8 | 6.61 | 13.22 | 0.50 "),
+    ],
+)
+def test_a_small_bandwidth_keeps_three_digits(in_python, row):
+    table = runpy.run_path(str(ROOT / "jobs/benchmarks/peers.py"))["_table"]
+    found = {"latency": [{8: (0.2, 0.4)}], "bandwidth": [{8: (6.61, in_python)}]}
+    assert row in table("MPI", found)
+
+
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_messages_in_c_and_in_python_are_compared(tmp_path):
