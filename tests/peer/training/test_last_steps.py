@@ -3,8 +3,10 @@
 import contextlib
 import logging
 import resource
+import socket
 import subprocess
 import sys
+import threading
 
 import pytest
 import torch
@@ -217,6 +219,25 @@ def test_a_peer_on_its_own_join_list_tells_of_a_wrong_key(team, tmp_path, caplog
     team.add(0)
     team.add(1, [0, 1], key=tmp_path / "other.key")
     team.until(lambda: "in `join` refuses this member: it has another key" in caplog.text)
+
+
+@pytest.mark.slow
+def test_a_peer_goes_on_from_its_checkpoint_if_its_seed_dies_in_the_handshake(
+    team, tmp_path, caplog
+):
+    with team.add(0, checkpoint=tmp_path / "state"):
+        count(team, 12)
+    seed = socket.create_server(("127.0.0.1", 0))
+    address = f"127.0.0.1:{seed.getsockname()[1]}"
+
+    def die_in_the_handshake():
+        with seed, seed.accept()[0] as caller:
+            caller.recv(1)
+
+    threading.Thread(target=die_in_the_handshake, daemon=True).start()
+    peer = team.add(1, join=[address], checkpoint=tmp_path / "state", timeout=15)
+    assert peer.progress == 12
+    assert "another key" not in caplog.text
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.averaging.runner import Runner
@@ -18,8 +17,8 @@ LOG = logging.getLogger("healmpi.peer")
 WARN_ALONE_AFTER_TICKS = 10 * TICKS_IN_S
 """After this time without anybody, a member that has `join` says so."""
 
-REFUSED_REVIEWS = 4
-"""A refusal is told once it has lasted so many. A crowded member may close a single good call."""
+REFUSED_CALLS = 3
+"""So many refusals are told. A member that is crowded, or is dying, may close a single good call."""
 
 
 class Alerts:
@@ -34,7 +33,7 @@ class Alerts:
         self.has_seen_hub = False
         self._has_met = False
         self._has_told_of_loneliness = False
-        self._refusals = Counter[int]()  # by the id of a seed
+        self._refusing_seeds: set[str] = set()
         self._errors: set[tuple[str, str]] = set()
         self._round = 0
         # Counts of the loop's steps:
@@ -57,14 +56,11 @@ class Alerts:
         self._errors = errors
 
     def _warn_of_refusals(self) -> None:
-        for seed in self._peer_table.seeds:
-            if seed.is_live:
-                del self._refusals[seed.id]
-            if seed.state is not State.REFUSED:
-                continue
-            self._refusals[seed.id] += 1
-            if self._refusals[seed.id] == REFUSED_REVIEWS:
-                LOG.warning("%s in `join` refuses this member: %s", seed.address, seed.state.value)
+        seeds = self._peer_table.seeds
+        refusing = {seed.address for seed in seeds if seed.refusals >= REFUSED_CALLS}
+        for address in sorted(refusing - self._refusing_seeds):
+            LOG.warning("%s in `join` refuses this member: %s", address, State.REFUSED.value)
+        self._refusing_seeds = refusing
 
     def warn_if_lonely(self) -> None:
         if self._transport.has_join and not (self._has_met or self._has_told_of_loneliness):

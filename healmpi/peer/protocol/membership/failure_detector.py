@@ -58,9 +58,7 @@ class FailureDetector:
         for address, state in [*self._transport.changes()]:
             contact = table.add(address, now)
             if contact is not None and contact.opened_at is not None:
-                contact.state = state
-                if state is not State.UP:
-                    self._close(contact, now)
+                self._note_state(contact, state, now)
         table.renew_seeds(now)
         for contact in table:
             self._check_deadlines(contact, now)
@@ -73,9 +71,20 @@ class FailureDetector:
             self.lost.pop(address, None)
             LOG.info("the peer at %s has arrived; this one knows %d", address, len(live))
 
+    def _note_state(self, contact: Contact, state: State, now: int) -> None:
+        contact.state = state
+        if state is State.UP:
+            contact.refusals = 0
+            return
+        if state is State.REFUSED:
+            contact.refusals += 1
+        self._close(contact, now)
+
     def _check_deadlines(self, contact: Contact, now: int) -> None:
         if contact.opened_at is not None:
             is_overdue = now > contact.opened_at + CONNECT_TIMEOUT_TICKS
+            if is_overdue and contact.state is State.REFUSED:
+                contact.state = State.LOST  # it has refused an earlier call, and is gone now
             if now > contact.needed_until or (is_overdue and contact.state is not State.UP):
                 self._close(contact, now)
         elif now >= contact.seen_at + CONNECT_TIMEOUT_TICKS:

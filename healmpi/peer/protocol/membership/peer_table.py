@@ -30,6 +30,7 @@ class Contact:
     - opened_at: when the connection to it was opened; None: there is none
     - needed_until: until when that connection is kept
     - state: of the last connection; None: it has not come up
+    - refusals: the calls that it has refused since it last accepted one
     - is_sought: it was lost or called, and has not entered the view since
     - is_served: it was sent the model over this connection, and so takes this member for live
     - upload: what it is downloading from this member
@@ -44,6 +45,7 @@ class Contact:
     opened_at: int | None = None
     needed_until: int = 0
     state: State | None = None
+    refusals: int = 0
     is_sought: bool = False
     is_served: bool = False
     upload: Upload | None = None

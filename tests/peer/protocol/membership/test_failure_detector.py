@@ -8,6 +8,7 @@ import pytest
 from scripted_peers import S
 
 from healmpi.peer.protocol.environment import SMALL
+from healmpi.peer.protocol.membership.alerts import Alerts
 from healmpi.peer.protocol.membership.discovery import Discovery
 from healmpi.peer.protocol.membership.failure_detector import FailureDetector
 from healmpi.peer.protocol.membership.peer_table import PeerTable
@@ -46,6 +47,14 @@ class Observer:
         self.table.send(other, (b"x",), SMALL, self.network.now, needed_s * S)
         self.wait(0)
         return other
+
+    def call_seed(self, *states):
+        """Call the seed, and let the transport report these states of the connection."""
+        [seed] = self.table.seeds
+        self.table.send(seed, (b"x",), SMALL, self.network.now, 60 * S)
+        self.transport.changes = lambda: [(seed.address, state) for state in states]
+        self.wait(0.5)
+        return seed
 
     def wait(self, seconds):
         self.network.run(seconds)
@@ -189,3 +198,24 @@ def test_the_proposals_of_a_finished_peer_outlast_its_digest(own, has_finished, 
     header = Header("1", "", has_finished=has_finished)
     own.detector.hear(Envelope(header, Hello(0, [], {})), other, 0)
     assert other.final_digests == kept
+
+
+def test_a_seed_is_reported_when_it_has_refused_three_calls_in_a_row(own, caplog):
+    alerts = Alerts(own.transport, own.table)
+    refusal = [State.REFUSED, State.LOST] * 2  # on both lanes
+    counts = []
+    for states in [refusal] * 2 + [[State.UP]] + [refusal] * 4:
+        own.call_seed(*states)
+        alerts.review(0, [])
+        counts.append(caplog.text.count("9 in `join` refuses this member: it has another key"))
+    assert counts == [0] * 5 + [1, 1]
+
+
+def test_a_seed_that_dies_in_the_handshake_is_not_taken_for_one_with_another_key(own, caplog):
+    alerts = Alerts(own.transport, own.table)
+    seed = own.call_seed(State.REFUSED)
+    for _ in range(12):
+        own.call_seed()
+        alerts.review(0, [])
+    assert seed.state is State.LOST
+    assert not caplog.text

@@ -176,18 +176,6 @@ def test_after_ten_seconds_alone_a_member_says_once_what_became_of_its_seeds(
     )
 
 
-def test_a_seed_is_reported_when_it_has_refused_for_four_reviews(caplog):
-    alerts, table = alerts_of([1, 2])
-    seed = table.get(2)
-    counts = []
-    for state in [State.REFUSED] * 3 + [State.UP] + [State.REFUSED] * 5:
-        seed.state = state
-        seed.is_live = state is State.UP
-        alerts.review(0, [])
-        counts.append(caplog.text.count("2 in `join` refuses this member: it has another key"))
-    assert counts == [0] * 7 + [1, 1]
-
-
 def test_the_full_disk_of_another_member_is_told_whenever_it_returns(caplog):
     alerts, _ = alerts_of([])
     own = AgedRow(Row("0", 1, flags=HAS_NO_DATA, error="full"), 0)
