@@ -351,8 +351,8 @@ class Loop:
 
     def _enter(self, offers: list[Offer]) -> None:
         if self._has_trained_unseen():
-            text = "the last %d steps are lost: another team has won before they were handed over"
-            LOG.warning(text, self.unsent_steps)
+            lost = "step is" if self.unsent_steps == 1 else f"{self.unsent_steps} steps are"
+            LOG.warning("the last %s lost: another team has won before the hand-over", lost)
         self._seen = [*offers]
         self._shared.taken = [*offers]
         self._team = offers[0].epoch

@@ -195,6 +195,12 @@ def test_a_new_team_replaces_the_model(peer, caplog, change, has_submitted, warn
     assert ("steps are lost" in caplog.text) == warns
 
 
+def test_a_single_step_that_a_new_team_replaces_is_told(peer, caplog):
+    peer.enter(2, [1, 2, 3, 4])
+    peer.step(1)
+    assert "the last step is lost" in caplog.text
+
+
 def test_a_finite_copy_is_submitted_on_top_of_the_last_offer(peer):
     peer.step()
     peer.offer(0, [100, 200], serial=9)
