@@ -25,7 +25,8 @@ PowerSGD needs more processor time, so its steps, links and clock are all 1.5 ti
 In `bandwidth` each method has its best learning rate on the first seed, among at least three that
 differ by factors of two. That happens at a 32nd, and for DDP on every link. On each link, PowerSGD and
 DiLoCo then try the settings of gains/settings.py; peers keep their defaults. One process and ideal DDP
-are always tuned. In the last three parts, peers take the mean of these two rates.
+are always tuned. In the last three parts, peers take the mean of these two rates, unless --thorough
+tunes theirs too.
 """
 
 from __future__ import annotations
