@@ -5,6 +5,7 @@ Rows are buffered, and a thread of its own writes them, so a slow disk delays no
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import numbers
@@ -14,7 +15,7 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -32,6 +33,9 @@ from healmpi.results.peer_events import (
     WENT,
 )
 from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.results.peer_log_writer import LogWriter
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -108,14 +112,7 @@ class EventLog:
     """
 
     def __init__(self, path: Path, address: str):
-        from healmpi.results.peer_log_writer import LogWriter  # only a log needs h5py
-
-        try:
-            self._writer = LogWriter(path)
-        except ResultsError as error:
-            raise UsageError("log", str(path), f"{error}; choose another name") from None
-        except OSError as error:
-            raise UsageError("log", str(path), f"it cannot be written ({error.strerror})") from None
+        self._writer = _writer_of(path)
         self._path = path
         self._life = self._writer.lives + 1
         self._names = {name: number for number, name in enumerate(self._writer.names)}
@@ -206,6 +203,20 @@ class EventLog:
                     self._names[name] = len(self._names)
                     self._waiting.setdefault("names", []).append((name,))
                 self._add("figures", step, self._names[name], value)
+        is_closed = self._closing.is_set() and not self._thread.is_alive()
+        if figures and is_closed and (failure := self._write_after_close()):
+            LOG.warning("%s lacks its last rows (%s)", self._path, failure)
+
+    def _write_after_close(self) -> str:
+        """Open the file for one more write. Returns why that has failed, or ''."""
+        try:
+            self._writer = _writer_of(self._path)
+        except UsageError as error:
+            return str(error)
+        with contextlib.closing(self._writer):
+            if self._writer.lives != self._life:
+                return "it is no longer this peer's log"
+            return self._write()
 
     def close(self) -> None:
         self._closing.set()
@@ -262,6 +273,17 @@ class EventLog:
             for table, written in rows.items():
                 del self._waiting[table][: len(written)]
         return ""
+
+
+def _writer_of(path: Path) -> LogWriter:
+    from healmpi.results.peer_log_writer import LogWriter  # only a log needs h5py
+
+    try:
+        return LogWriter(path)
+    except ResultsError as error:
+        raise UsageError("log", str(path), f"{error}; choose another name") from None
+    except OSError as error:
+        raise UsageError("log", str(path), f"it cannot be written ({error.strerror})") from None
 
 
 def _squared_distance(offered: np.ndarray, sent: np.ndarray) -> float:
