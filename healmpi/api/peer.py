@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Sized
 from typing import TYPE_CHECKING, Any
 
 from healmpi.api import option_tables
@@ -19,13 +19,14 @@ from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow
+from healmpi.peer.training.sampler import TeamSampler
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
     from torch import nn
     from torch.distributed import ProcessGroup
     from torch.optim import Optimizer
-    from torch.utils.data import DataLoader
+    from torch.utils.data import DataLoader, Sampler
 
 
 class Peer:
@@ -173,9 +174,8 @@ class Peer:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
 
         It does not wait for the disk. Without a log, it only checks them. Raises UsageError.
+        After `close` it still takes the last model's figures, and writes them at once.
         """
-        if not self._part.is_open:
-            raise UsageError("this Peer is closed, and so is its log; call `record` before that")
         self._part.record(figures_of(figures))
 
     @property
@@ -186,6 +186,24 @@ class Peer:
         they are submitted. A step of a `process_group` counts once.
         """
         return self._part.status.progress
+
+    @property
+    def seed(self) -> int:
+        """A random number below 2³¹ that is new for each peer and each restart.
+
+        Use it to shuffle your data. The ranks of a `process_group` have the same.
+        """
+        return self._part.status.seed
+
+    def sampler(self, dataset: Sized) -> Sampler[int]:
+        """A sampler for a data set that all peers have: `DataLoader(data, sampler=...)`.
+
+        An epoch has this process's part of the samples, in a new order. The parts follow the peers
+        that come and go, also within an epoch. With `process_group`, all ranks need loaders with
+        the same settings. Raises UsageError.
+        """
+        part = self._part
+        return TeamSampler(dataset, self.seed, lambda: part.place, part.in_site)
 
     def status(self) -> TeamStatus:
         """The team's members and figures, as a dictionary. `print` shows it as a table.

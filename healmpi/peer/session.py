@@ -28,6 +28,7 @@ from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.environment import is_reachable
 from healmpi.peer.protocol.membership.download import largest_envelope
 from healmpi.peer.protocol.membership.member import Member
+from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.initial_state import model_info_of, steps_in
@@ -64,6 +65,9 @@ WAITING_SHARE = 0.25
 SYNC_REQUEST_TIMEOUT_S = 30.0
 """Longest wait of a last fragment for its turn, unless `linger` is shorter. It saves memory."""
 
+SEED_BITS = 31
+"""numpy and Lightning take 32 bits, and users add a rank or an epoch."""
+
 
 class Arguments(NamedTuple):
     """The arguments of `Peer`, as the user has given them."""
@@ -95,6 +99,8 @@ class Status(NamedTuple):
     epsilon: float
     has_budget: bool
     progress: int
+    seed: int
+    place: Place
     shutdowns: int
 
 
@@ -105,6 +111,7 @@ class Session:
 
     - access: how a peer of several ranks reads its model between steps
     - unit: of its privacy
+    - in_site: this process's place among the ranks of its peer
     """
 
     def __init__(
@@ -121,6 +128,8 @@ class Session:
             raise UsageError("spent", given.spent, "it needs privacy.unit = 'sample' or 'node'")
         access = access or ModelAccess(model, model.read)
         self._last_model: np.ndarray | None = None  # the mean of all ranks
+        self._seed = secrets.randbits(SEED_BITS)
+        self.in_site = Place()
         self._process = os.getpid()
         with contextlib.ExitStack() as undo:
             self._set_up(plan, given, timeout, undo)
@@ -218,6 +227,10 @@ class Session:
         return self._member.runner
 
     @property
+    def place(self) -> Place:
+        return self._member.shared.place
+
+    @property
     def status(self) -> Status:
         return Status(
             round=self._runner.round,
@@ -226,6 +239,8 @@ class Session:
             epsilon=self._guard.budget.epsilon if self._guard else math.inf,
             has_budget=self._guard is None or self._guard.budget.left > 0,
             progress=self._loop.progress,
+            seed=self._seed,
+            place=self.place,
             shutdowns=self.shutdowns,
         )
 

@@ -89,6 +89,13 @@ class OtherSteps(NamedTuple):
     steps: int
 
 
+class Place(NamedTuple):
+    """One among `size`, counted from 0."""
+
+    rank: int = 0
+    size: int = 1
+
+
 class SharedState:
     """What the two threads write for each other.
 
@@ -113,6 +120,7 @@ class SharedState:
     - carried: what came with the team's model, see BorrowedModel.carried
     - settled: the records that all peers end with (proposals.py)
     - progress: how far the team is
+    - place: this peer's among those that train
     - failure: why the thread has ended
     - final_warning: None until a peer that has finished may leave; then what its model lacks, or ''
     - has_joined, has_ended: set when the loop may begin, and after `final_warning`; both after a failure
@@ -136,6 +144,7 @@ class SharedState:
         self.carried = b""
         self.settled = b""
         self.progress = OtherSteps(epoch=0, steps=0)
+        self.place = Place()
         self.failure: Exception | None = None
         self.final_warning: str | None = None
         self.has_joined = threading.Event()

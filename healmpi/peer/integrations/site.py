@@ -28,6 +28,7 @@ from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.integrations.sites.store_gather import ShardPublisher, gather
 from healmpi.peer.options import Plan
 from healmpi.peer.session import Arguments, Session, Status
+from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, SAVE_TIMEOUT_S, SHUTDOWN, SHUTDOWN_POLL_S
 from healmpi.peer.status import TeamStatus
 from healmpi.peer.training.last_steps import ModelAccess
@@ -55,6 +56,7 @@ class Site:
         team: Mapping[str, str] | None = None,
     ):
         self._ranks = Ranks(group)
+        self.in_site = Place(self._ranks.rank, self._ranks.count)
         self._commands = CommandChannel(self._ranks)
         self._session: Session | None = None
         self._publisher: ShardPublisher | None = None
@@ -140,7 +142,9 @@ class Site:
 
         status = Status(*self._commands.together(call, with_status, may_wait))
         self.status = status._replace(
-            members=tuple(status.members), progress=status.progress + self._steps
+            members=tuple(status.members),
+            place=Place(*status.place),
+            progress=status.progress + self._steps,
         )
         if status.shutdowns != self.shutdowns:
             self.shutdowns = status.shutdowns
@@ -160,6 +164,10 @@ class Site:
         if self._in_step.acquire(timeout=SAVE_TIMEOUT_S):
             self._in_step.release()
         self._is_shut_down.clear()
+
+    @property
+    def place(self) -> Place:
+        return self.status.place
 
     def team_status(self) -> TeamStatus:
         if self._session is None:

@@ -5,5 +5,6 @@ last_steps.py      submits and saves the last steps after an exception or a sign
 team_statistics.py keeps BatchNorm's statistics those of the whole team when peers have stopped
 initial_state.py   describes the model to the protocol, and fits a checkpoint to it
 samples.py         checks the number of samples that a step reports
+sampler.py         gives each process its part of a data set that all peers have
 model/             reads and loads the user's model as one float32 vector
 """

@@ -179,6 +179,7 @@ class Member:
         runner.has_finished = self._agreement is not None
         self._gossip.write_row(self._now)
         self.progress.review(self._now)
+        self.progress.renew_place(connected=())
         named = (self.peer_table.add(address, self._now) for address in entry.addresses)
         self._greet([*filter(None, named), *known])
 
@@ -331,6 +332,7 @@ class Member:
         live = self.peer_table.live()
         runner.set_live(live, self._now)
         addresses = [self.environment.transport.address, *(contact.address for contact in live)]
+        self.progress.renew_place(addresses)
         self.members = tuple(sorted(addresses))
         self._detector.announce_arrivals()
         if live:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,16 +18,21 @@ from healmpi.peer.protocol.environment import is_reachable
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
+    HAS_NO_DATA,
     SPEED_PERIOD_S,
     STEP_PARTS,
     AgedRow,
     ProgressTable,
+    Row,
 )
-from healmpi.peer.shared_state import OtherSteps, SharedState, Update
+from healmpi.peer.shared_state import OtherSteps, Place, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
 
 SPEED_WINDOW_REVIEWS = 10
 """A member's speed is taken over so many reviews in which it has made steps."""
+
+WATCHING_AFTER_MS = 60_000
+"""A member that has submitted no step in this time gets no part of the data, until it does."""
 
 
 class _Reading(NamedTuple):
@@ -132,9 +138,21 @@ class ProgressTracker:
             self._told_at = now
         return is_due
 
+    def renew_place(self, connected: Iterable[str]) -> None:
+        """Tell the loop its place. connected: members whose rows may not have come yet."""
+        names = {*connected, *(row.name for row, _ in self.present)}
+        idle = {row.name for row, _ in self.present if _draws_no_samples(row)}
+        trainers = sorted((names - idle) | {self._name})
+        self._shared.place = Place(trainers.index(self._name), len(trainers))
+
     def unseen(self) -> list[str]:
         """The members that have not finished, and with which this one can have no connection."""
         if is_reachable(self._name):
             return []
         names = (heard.row.name for heard in self.present if not heard.row.flags & HAS_FINISHED)
         return [name for name in names if name != self._name and not is_reachable(name)]
+
+
+def _draws_no_samples(row: Row) -> bool:
+    only_watches = not row.steps and row.lived_ms > WATCHING_AFTER_MS
+    return only_watches or bool(row.flags & (HAS_NO_DATA | HAS_FINISHED))
