@@ -37,6 +37,9 @@ class Peer:
     - model: its trainable parameters and floating-point buffers are averaged, except those that
       the option `model.local` names. A tied tensor stays local if one of its names matches, and
       names may omit the prefix of a wrapper such as DDP
+    - optimizer: the one that trains `model` or its master weights, or a list of all that do. It may
+      be a wrapper, and each rank of `process_group` names its own. Without it, the peer watches all
+      optimizers through torch's global hook, and may search the process for master weights
     - listen: "HOST:PORT" at which other peers reach this one. With `join` alone, it only dials
       out. With neither, the peers are the ranks of mpirun or srun, which need no `key`
     - advertise: the address under which others reach it, if that is not `listen`
@@ -69,6 +72,7 @@ class Peer:
         self,
         model: nn.Module,
         *,
+        optimizer: Optimizer | Sequence[Optimizer] | None = None,
         listen: str | None = None,
         join: Sequence[str] | str | None = None,
         key: File | None = None,
@@ -85,6 +89,7 @@ class Peer:
         wait: bool = False,
     ):
         given = Arguments(
+            optimizer=optimizer,
             listen=listen,
             join=join,
             key=key,
@@ -266,7 +271,8 @@ def _part_of(
         return Site(model, group, lambda: _plan_of(options), given, team)
     plan = _plan_of(options)
     check_alone(model)
-    return Session(BorrowedModel(model, plan.config.model.local, team), plan, given)
+    borrowed = BorrowedModel(model, plan.config.model.local, team, given.optimizer)
+    return Session(borrowed, plan, given)
 
 
 def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:

@@ -72,6 +72,7 @@ SEED_BITS = 31
 class Arguments(NamedTuple):
     """The arguments of `Peer`, as the user has given them."""
 
+    optimizer: Any
     listen: Any
     join: Any
     key: Any

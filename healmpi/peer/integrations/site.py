@@ -43,8 +43,8 @@ SIGNAL_TIMEOUT_S = 5.0
 class Site:
     """One rank of a site, with the methods of a Session. Raises UsageError.
 
-    Only the first rank's plan and arguments count. `step` and `close` are collective calls, and so
-    is `global_model` while the site is open.
+    Only the first rank's plan and arguments count, except for `optimizer`. `step` and `close` are
+    collective calls, and so is `global_model` while the site is open.
     """
 
     def __init__(
@@ -74,7 +74,9 @@ class Site:
         )
         self.unit: str = settings["unit"]
         self.needs_samples: bool = settings["needs_samples"]
-        self._parallel = parallel_model_of(module, settings["local"], self._ranks, team)
+        self._parallel = parallel_model_of(
+            module, settings["local"], self._ranks, team, given.optimizer
+        )
         self._commands.parallel = self._parallel
         self._model = SiteModel(self._parallel, self._commands)
         try:

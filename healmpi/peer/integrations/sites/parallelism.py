@@ -22,11 +22,15 @@ if TYPE_CHECKING:
 
 
 def parallel_model_of(
-    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None = None
+    module: Any,
+    local: Sequence[str],
+    ranks: Ranks,
+    team: Mapping[str, str] | None = None,
+    optimizer: Any = None,
 ) -> Replicas | Shards:
     """Wrap the model, in a collective call. If one rank refuses its model, all raise UsageError."""
     try:
-        parallel = _of_this_rank(module, local, ranks, team)
+        parallel = _of_this_rank(module, local, ranks, team, optimizer)
     except UsageError as error:
         ranks.exchange({"refusal": str(error)})
         raise
@@ -41,13 +45,13 @@ def parallel_model_of(
 
 
 def _of_this_rank(
-    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None
+    module: Any, local: Sequence[str], ranks: Ranks, team: Mapping[str, str] | None, optimizer: Any
 ) -> Replicas | Shards:
     if isinstance(module, nn.Module) and is_sharded(module):
         from healmpi.peer.integrations.sites.shards import Shards  # its imports take a second
 
-        return Shards(module, local, ranks, team)
-    own = BorrowedModel(module, local, team)
+        return Shards(module, local, ranks, team, optimizer)
+    own = BorrowedModel(module, local, team, optimizer)
     of_ddp = ranks_of_replicas(module)
     if of_ddp and of_ddp != set(ranks.numbers):
         why = f"expected the ranks of the model's DistributedDataParallel, {sorted(of_ddp)}"

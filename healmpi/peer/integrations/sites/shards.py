@@ -7,6 +7,7 @@ Buffers are whole on each rank, and those of the first one count.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
 import numpy as np
 import torch
@@ -38,11 +39,12 @@ class Shards:
         local: Sequence[str],
         ranks: Ranks,
         team: Mapping[str, str] | None = None,
+        optimizer: Any = None,
     ):
         self.module = module
         self._ranks = ranks
         self._local_view = LocalView(module)
-        self.own = BorrowedModel(self._local_view.module, local, team)
+        self.own = BorrowedModel(self._local_view.module, local, team, optimizer)
         self.close = self.own.close
         self.wants_pause = self.own.wants_pause
         self._tensors = PlainNames(module).tensors | self.own.roles.averaged

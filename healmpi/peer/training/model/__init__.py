@@ -16,10 +16,11 @@ carried state      carried_state.py        integer buffers, and frozen parameter
                    serialization.py        such values as bytes, without pickle
                    saved_tensors.py        a `state_dict` from a checkpoint
 optimizers         weight_copies.py        applies each load to copies of the weights too
+                   optimizers.py           those that the user names, with all that they wrap
                    master_weights.py       finds the master weights of mixed precision
                    optimizer_state.py      finds weights in an optimizer's state
                    pending_change.py       keeps loads until the copies are found
                    overwrite_detector.py   notices a loop that undoes loads all the same
                    warmup.py               the warm-up of a newcomer's learning rate
-                   step_hook.py            the global hook on `Optimizer.step`
+                   step_hook.py            the hook on `Optimizer.step`
 """

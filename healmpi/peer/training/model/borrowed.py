@@ -33,6 +33,7 @@ from healmpi.peer.training.model.buffer_roles import roles_of
 from healmpi.peer.training.model.carried_state import CarriedTensors
 from healmpi.peer.training.model.dynamic_state import DynamicState
 from healmpi.peer.training.model.master_weights import is_ordinary
+from healmpi.peer.training.model.optimizers import Optimizers
 from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
 from healmpi.peer.training.model.staging import Staging
 from healmpi.peer.training.model.warmup import Warmup
@@ -90,6 +91,7 @@ class BorrowedModel:
     - local: patterns for the names of tensors that are left out of the vector
     - team: the team's `description`, which says which buffers are averaged; by default their values
       do
+    - optimizer: as for Peer
     - size: length of the vector
     - buffers: number of its last values that are buffers
     - places: for each name of a tensor in the vector: start, stop and shape
@@ -97,7 +99,11 @@ class BorrowedModel:
     """
 
     def __init__(
-        self, module: Any, local: Sequence[str] = (), team: Mapping[str, str] | None = None
+        self,
+        module: Any,
+        local: Sequence[str] = (),
+        team: Mapping[str, str] | None = None,
+        optimizer: Any = None,
     ):
         if not isinstance(module, nn.Module):
             raise UsageError("model", type(module).__name__, "expected a torch.nn.Module")
@@ -131,7 +137,8 @@ class BorrowedModel:
         self._cuts: dict[tuple[int, int], dict[str, _Cut]] = {}  # by span
         self._views = ArrayViews()
         self._staging = Staging()
-        self._copies = WeightCopies(trained)
+        self._optimizers = Optimizers(optimizer, names.parameters.values())
+        self._copies = WeightCopies(trained, self._optimizers)
         self._warmup: Warmup | None = None
         self._frozen = [*frozen]
         self._has_checked_frozen = False  # since the last step
@@ -334,7 +341,7 @@ class BorrowedModel:
     def ease_in(self) -> None:
         """Warm up the learning rate of a fresh Adam, since the model is trained (warmup.py)."""
         if self._warmup is None:
-            self._warmup = Warmup(self._all_placed().values())
+            self._warmup = Warmup(self._all_placed().values(), self._optimizers.hook)
 
     def wants_pause(self) -> bool:
         """Whether loads should wait for a step, which then shows if the loop undoes them."""

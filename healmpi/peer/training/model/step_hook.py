@@ -1,6 +1,6 @@
-"""Tells listeners of each torch optimizer of this process that makes a step.
+"""Tells listeners of the steps of some torch optimizers, or of all in this process.
 
-All listeners share one hook. torch walks its hooks without a lock, so adding or removing a second
+There is only one global hook. torch walks its hooks without a lock, so adding or removing a second
 one would raise in a step that another thread is making.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import threading
 import weakref
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 import torch
@@ -22,12 +23,16 @@ class Listener(Protocol):
 
 
 class StepHook:
-    """A global pre-step hook, registered while it has listeners. It does not keep them alive."""
+    """A pre-step hook, registered while it has listeners. It does not keep them alive.
 
-    def __init__(self) -> None:
+    - optimizers: those that get the hook. By default it is global
+    """
+
+    def __init__(self, optimizers: Sequence[Optimizer] | None = None):
+        self._optimizers = optimizers
         self._lock = threading.Lock()
         self._listeners: tuple[weakref.ref[Listener], ...] = ()
-        self._handle: RemovableHandle | None = None
+        self._handles: list[RemovableHandle] = []
 
     def listeners(self) -> list[Any]:
         alive = (reference() for reference in self._listeners)
@@ -36,16 +41,25 @@ class StepHook:
     def add(self, listener: Listener) -> None:
         with self._lock:
             self._listeners = tuple(map(weakref.ref, [*self.listeners(), listener]))
-            if self._handle is None:
-                self._handle = register_optimizer_step_pre_hook(self._tell)
+            if not self._handles:
+                self._handles = self._register()
+
+    def _register(self) -> list[RemovableHandle]:
+        if self._optimizers is None:
+            return [register_optimizer_step_pre_hook(self._tell)]
+        # A wrapper has no hooks, or shows those of the optimizer inside.
+        return [
+            optimizer.register_step_pre_hook(self._tell)
+            for optimizer in self._optimizers
+            if isinstance(optimizer, Optimizer) and "_optimizer_step_pre_hooks" in vars(optimizer)
+        ]
 
     def remove(self, listener: Listener) -> None:
         with self._lock:
             others = [other for other in self.listeners() if other is not listener]
             self._listeners = tuple(map(weakref.ref, others))
-            if not others and self._handle is not None:
-                self._handle.remove()
-                self._handle = None
+            while self._handles and not others:
+                self._handles.pop().remove()
 
     def _tell(self, optimizer: Optimizer, *_: object) -> None:
         if not torch.compiler.is_compiling():

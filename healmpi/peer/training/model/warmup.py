@@ -17,7 +17,7 @@ from torch import optim
 from torch.utils.hooks import RemovableHandle
 
 from healmpi.peer.training.model.local_shards import whole_of
-from healmpi.peer.training.model.step_hook import STEP_HOOK
+from healmpi.peer.training.model.step_hook import StepHook
 
 WARMUP_STEPS = 20
 """Step n has n / WARMUP_STEPS of the rate. With 10 the loss still rises; 50 delay the learning."""
@@ -47,16 +47,17 @@ class Warmup:
     It depends only on the optimizer's count of steps, so the ranks of a site have the same rates.
     """
 
-    def __init__(self, parameters: Iterable[torch.Tensor]):
+    def __init__(self, parameters: Iterable[torch.Tensor], step_hook: StepHook):
+        self._step_hook = step_hook
         self._parameters = {*map(whole_of, parameters)}
         self._without_optimizer = {*self._parameters}
         self._is_rising = weakref.WeakKeyDictionary[optim.Optimizer, bool]()
         self._lowered: list[_Lowered] = []
         self._hook: RemovableHandle | None = None
-        STEP_HOOK.add(self)
+        self._step_hook.add(self)
 
     def close(self) -> None:
-        STEP_HOOK.remove(self)
+        self._step_hook.remove(self)
         self.after_step()
 
     def before_step(self, optimizer: optim.Optimizer) -> None:

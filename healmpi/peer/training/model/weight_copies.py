@@ -1,7 +1,7 @@
 """Applies each load to the copies of the weights that a loop keeps outside its model.
 
 Otherwise the next step would overwrite the team's average, as from the master weights of mixed
-precision. A Peer is not given the optimizer, so it infers these copies:
+precision. No optimizer declares such copies, so a Peer infers them (optimizers.py says where):
 
     the copies                         recognized by                   the change of a load
     in an optimizer's state            optimizer_state.py              is added to them
@@ -29,18 +29,17 @@ import torch
 from torch.optim import Optimizer
 
 from healmpi.peer.training.model.blocks import Block
-from healmpi.peer.training.model.local_shards import part_of
 from healmpi.peer.training.model.master_weights import (
     MasterSearch,
     Place,
     is_ordinary,
-    living_tensors,
     memory_of,
 )
 from healmpi.peer.training.model.optimizer_state import StateWeights, distance
+from healmpi.peer.training.model.optimizers import Optimizers, parameters_of
 from healmpi.peer.training.model.overwrite_detector import OverwriteDetector
 from healmpi.peer.training.model.pending_change import PendingChange
-from healmpi.peer.training.model.step_hook import STEP_HOOK, stepping_optimizers
+from healmpi.peer.training.model.step_hook import stepping_optimizers
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -58,7 +57,7 @@ IDLE_SCANS = 3
 """A pending change is kept for good once so many scans have seen what may be a copy."""
 
 MOST_SCANS = 8
-"""Largest number of searches among all tensors of the process."""
+"""Largest number of searches among all tensors that could be masters."""
 
 UNDO_TOLERANCE = 0.05
 """A step has undone a load if it takes all of it back, give or take this share."""
@@ -172,7 +171,8 @@ class _Weight:
 class WeightCopies:
     """Finds and updates the copies of one model's parameters, from its first load until `close`."""
 
-    def __init__(self, trained: Tensors):
+    def __init__(self, trained: Tensors, watched: Optimizers):
+        self._watched = watched
         self._weights = [
             _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
         ]
@@ -193,7 +193,7 @@ class WeightCopies:
         self._doubts = 0  # steps that went back to a new tensor: a master, or an interim result
 
     def close(self) -> None:
-        STEP_HOOK.remove(self)
+        self._watched.hook.remove(self)
         self.detector.remove_hooks()
         self._has_started = True
         for weight in self._weights:
@@ -207,7 +207,7 @@ class WeightCopies:
         if not self._has_started:
             self._has_started = True
             self._is_in_first_load = is_exact or self._steps == 0
-            STEP_HOOK.add(self)
+            self._watched.hook.add(self)
         if not self._are_states_judged:
             self._judge_states()
 
@@ -271,7 +271,7 @@ class WeightCopies:
 
     def _catch_up(self, optimizer: Optimizer, state: StateWeights) -> None:
         """Add the pending changes to weights that were in an optimizer's state before the loads."""
-        own_ids = {id(parameter) for parameter in _parameters_of(optimizer)}
+        own_ids = {id(parameter) for parameter in parameters_of(optimizer)}
         behind = [
             (weight.tensor, change)
             for weight in self._weights
@@ -292,7 +292,7 @@ class WeightCopies:
             optimizer = reference()
             if optimizer is None:
                 continue
-            has_own = any(id(parameter) in own_ids for parameter in _parameters_of(optimizer))
+            has_own = any(id(parameter) in own_ids for parameter in parameters_of(optimizer))
             if has_own or thread == threading.get_ident():
                 self._optimizers[optimizer] = state
                 for weight in self._weights:  # a new optimizer may have new masters
@@ -307,7 +307,7 @@ class WeightCopies:
         self._are_states_judged = True
 
     def _optimized(self) -> list[torch.Tensor]:
-        return [tensor for optimizer in self._optimizers for tensor in _parameters_of(optimizer)]
+        return [tensor for optimizer in self._optimizers for tensor in parameters_of(optimizer)]
 
     # Steps
 
@@ -365,21 +365,35 @@ class WeightCopies:
         ]
         if not due:
             return
-        search = _search_among(self._living_tensors())
+        search = self._search_among(self._possible_masters())
         for weight in due:
             if weight.pending is not None and not search.has_room_for(weight.tensor):
                 weight.pending.keep_sample_only()
 
-    def _living_tensors(self) -> list[torch.Tensor]:
+    def _possible_masters(self) -> list[torch.Tensor]:
         padded_size = 2 * sum(weight.tensor.numel() for weight in self._weights)
-        return [*living_tensors(padded_size)]
+        return self._watched.possible_masters(padded_size)
+
+    def _search_among(self, tensors: list[torch.Tensor]) -> MasterSearch:
+        """A search that skips the hook's models, their pending changes, and known masters."""
+        listeners = self._watched.hook.listeners()
+        models = [listener for listener in listeners if isinstance(listener, WeightCopies)]
+        weights = [weight for model in models for weight in model._weights]
+        known = {memory_of(weight.tensor) for weight in weights}
+        for pending in filter(None, [weight.pending for weight in weights]):
+            known.update(map(memory_of, pending.tensors()))
+        candidates = [
+            tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in known
+        ]
+        masters = [weight.master for weight in weights]
+        return MasterSearch(candidates, claimed=filter(None, masters))
 
     def _examine(self, changed: list[_Weight]) -> None:
         """Look for masters. The parameters have the values that the loop has given them."""
         sought = [weight for weight in changed if _is_due(weight.trials)]
         if not sought:
             return
-        search = _search_among(self._optimized())
+        search = self._search_among(self._optimized())
         unexplained = []
         for weight in sought:
             if places := search.places_of(weight.tensor):
@@ -402,15 +416,15 @@ class WeightCopies:
                 weight.is_overwritten = True
 
     def _scan(self, weights: list[_Weight]) -> None:
-        """Search all tensors of the process for masters.
+        """Search for masters beyond the parameters of the optimizers that have stepped.
 
         A master has changed in place between two scans, and has rounded to its parameter in both.
         """
         if not weights or self._scans >= MOST_SCANS:
             return
         self._scans += 1
-        search = _search_among(
-            [tensor for tensor in self._living_tensors() if not _is_narrow(tensor)]
+        search = self._search_among(
+            [tensor for tensor in self._possible_masters() if not _is_narrow(tensor)]
         )
         # Scans are few, so each serves the parameters too whose spans have not been loaded now.
         waiting = [
@@ -472,25 +486,6 @@ class WeightCopies:
         if not self._has_warned:
             self._has_warned = True
             LOG.warning(message, weight.name)
-
-
-def _search_among(tensors: list[torch.Tensor]) -> MasterSearch:
-    """A search that skips this process's models, their pending changes, and known masters."""
-    models = [listener for listener in STEP_HOOK.listeners() if isinstance(listener, WeightCopies)]
-    weights = [weight for model in models for weight in model._weights]
-    known = {memory_of(weight.tensor) for weight in weights}
-    for pending in filter(None, [weight.pending for weight in weights]):
-        known.update(map(memory_of, pending.tensors()))
-    candidates = [
-        tensor for tensor in tensors if is_ordinary(tensor) and memory_of(tensor) not in known
-    ]
-    masters = [weight.master for weight in weights]
-    return MasterSearch(candidates, claimed=filter(None, masters))
-
-
-def _parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
-    groups = getattr(optimizer, "param_groups", ())
-    return [part_of(parameter) for group in groups for parameter in group["params"]]
 
 
 def _is_narrow(tensor: torch.Tensor) -> bool:

@@ -15,7 +15,7 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
 
-from healmpi.peer.training.model import blocks, pending_change, step_hook, weight_copies
+from healmpi.peer.training.model import blocks, pending_change, step_hook
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 BFLOAT16, FLOAT16, FLOAT32 = torch.bfloat16, torch.float16, torch.float32
@@ -53,8 +53,8 @@ def values_of(net):
     return parameters_to_vector(net.parameters()).detach().float()
 
 
-def borrowed(net):
-    return contextlib.closing(BorrowedModel(net))
+def borrowed(net, optimizer=None):
+    return contextlib.closing(BorrowedModel(net, optimizer=optimizer))
 
 
 def changes(net, is_newcomer, steps=24):
@@ -89,7 +89,7 @@ def train_by_hand(loop, changes):
         add_by_hand(loop, change)
 
 
-def distance_from_expected(kind, dtype, is_newcomer):
+def distance_from_expected(kind, dtype, is_newcomer, is_named=False):
     """The mean over the values. The small loads alone move each by about 0.12.
 
     The first step of a master, before it is found, has the weight decay of its old values.
@@ -101,7 +101,7 @@ def distance_from_expected(kind, dtype, is_newcomer):
     wanted = values_of(expected.net)
     del expected
     loop = kind(network(dtype), loss_of)
-    with borrowed(loop.net) as model:
+    with borrowed(loop.net, loop.optimizer if is_named else None) as model:
         train(loop, model, loads)
         loop.step()
         model.after_step()
@@ -123,10 +123,11 @@ def distance_from_expected(kind, dtype, is_newcomer):
         (own_loops.LookaheadOnMasters, BFLOAT16, 1e-3),
     ],
 )
+@pytest.mark.parametrize("is_named", [False, True], ids=["inferred", "named"])
 def test_the_weights_of_an_optimizer_move_with_each_load(
-    kind, dtype, tolerance, is_newcomer, caplog
+    kind, dtype, tolerance, is_newcomer, is_named, caplog
 ):
-    assert distance_from_expected(kind, dtype, is_newcomer) < tolerance
+    assert distance_from_expected(kind, dtype, is_newcomer, is_named) < tolerance
     assert not caplog.records
 
 
@@ -445,7 +446,7 @@ def test_the_last_model_that_closes_removes_the_hook(monkeypatch):
     """It has hooks of its own, since other tests leave models open until they are collected."""
     hooks = collections.OrderedDict()
     monkeypatch.setattr(optimizers, "_global_optimizer_pre_hooks", hooks)
-    monkeypatch.setattr(weight_copies, "STEP_HOOK", step_hook.StepHook())
+    monkeypatch.setattr("healmpi.peer.training.model.optimizers.STEP_HOOK", step_hook.StepHook())
     with borrowed(nn.Linear(1, 1)) as first:
         first.load(first.read())
         with borrowed(nn.Linear(1, 1)) as second:

@@ -1,0 +1,110 @@
+"""The optimizers that train a model: those that the user has named, or else any of the process.
+
+Only the second case needs torch's global hook, and a search through the garbage collector.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+from healmpi.peer.training.model.carried_state import sample_of
+from healmpi.peer.training.model.local_shards import part_of
+from healmpi.peer.training.model.master_weights import is_ordinary, living_tensors, memory_of
+from healmpi.peer.training.model.optimizer_state import WEIGHT_RTOL, distance, states_of
+from healmpi.peer.training.model.step_hook import STEP_HOOK, StepHook
+from healmpi.settings import UsageError
+
+
+class Optimizers:
+    """Where to look for the steps and the master weights of one model. Raises UsageError.
+
+    - given: the argument `optimizer` of Peer
+    - parameters: all that the model has
+    - hook: tells of the steps
+    """
+
+    def __init__(self, given: Any, parameters: Collection[torch.Tensor]):
+        self._named = unwrapped(given)
+        if self._named and not any(_trains(optimizer, parameters) for optimizer in self._named):
+            why = (
+                "it has neither parameters of the model nor master copies of them; expected the "
+                "optimizer that trains this model, made after the model was wrapped or sharded"
+            )
+            raise UsageError("optimizer", type(given).__name__, why)
+        self.hook = StepHook(self._named) if self._named else STEP_HOOK
+
+    def possible_masters(self, most_values: int) -> list[torch.Tensor]:
+        """The tensors up to this size among which the loop may keep copies of the weights."""
+        if not self._named:
+            return [*living_tensors(most_values)]
+        held: list[Any] = []
+        for optimizer in self._named:
+            held += parameters_of(optimizer)
+            held += _attributes_of(optimizer)
+            held += [value for state in states_of(optimizer).values() for value in state.values()]
+        return [value for value in held if is_ordinary(value) and value.numel() <= most_values]
+
+
+def unwrapped(given: Any) -> list[Optimizer]:
+    """The optimizers in the argument `optimizer`, and all that they wrap. Raises UsageError."""
+    if given is None:
+        return []
+    waiting = [*given] if isinstance(given, list | tuple) and given else [given]
+    for value in waiting:
+        if not _is_optimizer(value):
+            why = "expected a torch optimizer, or a list of one or more"
+            raise UsageError("optimizer", type(value).__name__, why)
+    by_id: dict[int, Optimizer] = {}
+    while waiting:
+        optimizer = waiting.pop()
+        if id(optimizer) not in by_id:
+            by_id[id(optimizer)] = optimizer
+            waiting += filter(_is_optimizer, _attributes_of(optimizer))
+    return [*by_id.values()]
+
+
+def parameters_of(optimizer: Optimizer) -> list[torch.Tensor]:
+    groups = getattr(optimizer, "param_groups", ())
+    return [part_of(parameter) for group in groups for parameter in group["params"]]
+
+
+def _is_optimizer(value: Any) -> bool:
+    """Some wrappers have only the interface of torch's class."""
+    if isinstance(value, Optimizer):
+        return True
+    return hasattr(type(value), "step") and hasattr(value, "param_groups")
+
+
+def _attributes_of(optimizer: Optimizer) -> list[Any]:
+    """The values of its attributes, with the items of a list in the list's place."""
+    values: list[Any] = []
+    for value in getattr(optimizer, "__dict__", {}).values():
+        values += value if type(value) in (list, tuple) else [value]
+    return values
+
+
+def _trains(optimizer: Optimizer, parameters: Collection[torch.Tensor]) -> bool:
+    """Whether an optimizer has one of these parameters, or seems to have master weights."""
+    optimized = parameters_of(optimizer)
+    if not optimized:
+        return False
+    if {*map(id, optimized)} & {*map(id, parameters)}:
+        return True
+    if {*map(memory_of, optimized)} & {*map(memory_of, parameters)}:
+        return True
+    # Small tensors, such as those of a norm, begin alike in all models.
+    largest = max(optimized, key=torch.numel)
+    alike = [parameter for parameter in parameters if parameter.numel() == largest.numel()]
+    if alike:
+        return any(_is_near(largest, parameter) for parameter in alike)
+    has_room = any(parameter.numel() < largest.numel() for parameter in parameters)
+    return largest.dim() == 1 and has_room  # a flat buffer
+
+
+def _is_near(master: torch.Tensor, parameter: torch.Tensor) -> bool:
+    sample = sample_of(parameter).float()
+    return distance(sample_of(master), sample) <= WEIGHT_RTOL * float(sample.norm())
