@@ -17,6 +17,8 @@ TIMEOUT = timedelta(seconds=60)
 
 def on_ranks(work, count=2):
     """The results of work(rank). Each thread has its own default group, as in torch's tests."""
+    # If two threads make MKL's first vector call at once, one may get only four right digits.
+    torch.ones(9).sqrt()
     store = distributed.HashStore()
     finished = threading.Barrier(count)
 
