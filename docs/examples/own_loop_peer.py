@@ -10,7 +10,7 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-import healmpi
+from healmpi import Peer
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("data", help="the npz file")
@@ -30,7 +30,7 @@ model = nn.Sequential(nn.Linear(x_train.shape[1], 64), nn.ReLU(), nn.Linear(64, 
 optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs)
 
-with healmpi.Peer(model, listen=args.listen, join=args.join, key="team.key") as peer:
+with Peer(model, optimizer=optimizer, listen=args.listen, join=args.join, key="team.key") as peer:
     for _ in range(args.epochs):
         for x, y in loader:
             optimizer.zero_grad()

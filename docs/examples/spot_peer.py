@@ -28,7 +28,9 @@ with np.load(args.data) as file:
 model = nn.Sequential(nn.Linear(x.shape[1], 64), nn.ReLU(), nn.Linear(64, args.classes))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
 
-with healmpi.Peer(model, join=args.join, key="team.key", checkpoint=args.checkpoint) as peer:
+with healmpi.Peer(
+    model, optimizer=optimizer, join=args.join, key="team.key", checkpoint=args.checkpoint
+) as peer:
     print(f"starting after {peer.progress} of {args.steps} steps")
     # The scheduler's own count would begin at 0 after each restart.
     scheduler = torch.optim.lr_scheduler.LambdaLR(

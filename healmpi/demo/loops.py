@@ -50,7 +50,6 @@ class Loop:
     """
 
     def __init__(self, seed: int, share_done: Callable[[], float], tell: Callable[[Report], None]):
-        self._seed = seed
         self._share_done = share_done
         self._tell = tell
         torch.manual_seed(seed)
@@ -70,6 +69,7 @@ class Loop:
         logging.getLogger("healmpi.peer").addFilter(_is_news)
         peer = Peer(
             self._model,
+            optimizer=self._optimizer,
             listen=listen,
             join=join,
             key=key,
@@ -78,7 +78,7 @@ class Loop:
             linger=PATIENCE_S,
         )
         with peer:
-            torch.manual_seed(self._seed + peer.progress)  # a restart must not repeat its batches
+            torch.manual_seed(peer.seed)
             self._report(peer.progress)
             for step in self._steps(split_shakespeare().training.at(part), RATE_OF_PEERS):
                 peer.step()
