@@ -15,6 +15,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+FINGERPRINT_STEPS = 128
+FINGERPRINT_BITS = 4
+"""The steps in a complete fingerprint, and the bits of each."""
+
 
 class Update(NamedTuple):
     """What the loop has learnt in one fragment. Vectors are float32.
@@ -103,6 +107,7 @@ class SharedState:
 
     - steps, samples: how many it has made and seen
     - updates: in their order
+    - fingerprint: of its first steps (training/fingerprint.py)
     - flushed: an event for the thread to set once the updates so far are delivered and saved
     - waits: whether its steps wait for their averages. It is set before the thread starts
     - taken: by fragment, the last offer that it has continued from. Between an update and the next
@@ -130,6 +135,7 @@ class SharedState:
         self.steps = 0
         self.samples = 0
         self.updates = queue.SimpleQueue[Update]()
+        self.fingerprint = ""
         self.flushed: threading.Event | None = None
         self.taken: list[Offer] = []
         self.offers: list[Offer] = []

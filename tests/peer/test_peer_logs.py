@@ -70,6 +70,22 @@ def test_logs_have_the_rounds_events_and_figures_of_their_peers(team, tmp_path):
     assert secret not in path.read_bytes()
 
 
+def test_figures_after_close_reach_the_log_until_another_life_has_it(team, tmp_path, caplog):
+    path = tmp_path / "a.h5"
+    peer = team.add(0, log=path, linger=0)
+    peer.record(loss=2)
+    peer.close()
+    peer.record(loss=1)
+    peer.record(accuracy=0.5)
+    log = peer_log.read(path)
+    assert log.last_figures() == {"loss": 1, "accuracy": 0.5}
+    assert log.has_left and not caplog.text
+    record(path, [7])
+    peer.record(loss=0)
+    assert peer_log.read(path).figures["value"].tolist() == [2, 1, 0.5, 7]
+    assert "no longer this peer's log" in caplog.text
+
+
 @pytest.mark.parametrize(
     ("figures", "why"),
     [

@@ -6,5 +6,6 @@ team_statistics.py keeps BatchNorm's statistics those of the whole team when pee
 initial_state.py   describes the model to the protocol, and fits a checkpoint to it
 samples.py         checks the number of samples that a step reports
 sampler.py         gives each process its part of a data set that all peers have
+fingerprint.py     sums up the first steps, so that peers with the same batches can be told
 model/             reads and loads the user's model as one float32 vector
 """

@@ -17,6 +17,7 @@ import numpy as np
 from healmpi.learning.privacy.options import NONE, SAMPLE
 from healmpi.peer.member_thread import MemberThread
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, NEXT_STEP_TIMEOUT_S, SAVE_TIMEOUT_S
+from healmpi.peer.training.fingerprint import Fingerprint
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.trained_weights import TrainedWeights
@@ -59,6 +60,7 @@ class LastSteps:
         self._access = access
         self._unit = unit
         self._trained = TrainedWeights(access.own)
+        self._fingerprint = Fingerprint(access.own, self._shared, is_private=unit != NONE)
         self._in_loop = threading.RLock()  # held by the thread that uses the Loop
         self._is_training = False
         self._shutdown: threading.Event | None = None  # set by the step that carries it out
@@ -74,7 +76,7 @@ class LastSteps:
         return self._is_training
 
     def step(self, samples: int) -> None:
-        with self._in_loop:
+        with self._in_loop, self._fingerprint.averaging():
             loads = self._loop.loads
             self._loop.step(samples, self._trained.note_step)
             if self._loop.is_waiting:

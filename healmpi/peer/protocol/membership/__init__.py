@@ -12,6 +12,7 @@ joining         admission.py             founds or joins a team; precedence.py s
 progress        progress_table.py        the steps of all; gossip.py spreads it
                 progress_tracker.py      counts the member's own
                 freshness_alert.py       warns if averages are too rare or too late to pay
+                same_batches_alert.py    warns if another peer makes the same changes
 leaving         final_agreement.py       all end with one model, and the values of proposals.py
                 flush.py                 delivers the last steps after a signal or an exception
                 replica_versions.py      asks whether others have them

@@ -33,6 +33,7 @@ from healmpi.peer.protocol.membership.gossip import Gossip
 from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
 from healmpi.peer.protocol.membership.replica import Entry, Replica
+from healmpi.peer.protocol.membership.same_batches_alert import SameBatchesAlert
 from healmpi.peer.protocol.membership.states import Event, MemberState, next_state
 from healmpi.peer.protocol.messages import Body, Envelope, Header
 from healmpi.peer.protocol.model_info import ModelInfo
@@ -86,6 +87,7 @@ class Member:
         self.replica = Replica(model, start, self._runner_context(model), environment)
         self.alerts = Alerts(transport, self.peer_table)
         self._freshness_alert = FreshnessAlert(plan, self.shared)
+        self._same_batches_alert = SameBatchesAlert(transport.address, self.shared)
         self._endpoint = Endpoint(environment, self.peer_table)
         self._detector = FailureDetector(transport, self.peer_table)
         self._discovery = Discovery(self.peer_table, environment.rng)
@@ -310,6 +312,7 @@ class Member:
         self._checkpoints.review(now)
         self.alerts.review(now, self.progress.present)
         self._freshness_alert.review(now, runner.round, self.progress.has_learnt)
+        self._same_batches_alert.review(self.progress.present)
         if self.environment.event_log:
             self.environment.event_log.measured(self.shared.freshness)
         if self._flush is None:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.messages import LARGEST
+from healmpi.peer.shared_state import FINGERPRINT_STEPS
 
 ROW_LIFETIME_MS = 30_000
 """Older rows are only remembered, in case their members return."""
@@ -31,7 +32,7 @@ LONGEST_TEXT = 2**20
 
 GOSSIP_INTERVAL_MS = 500
 GOSSIP_INTERVAL_PER_ROW_MS = 40
-"""A long table is gossiped less often, so that each member sends about 10 kB/s."""
+"""A long table is gossiped less often, so that each member sends about 20 kB/s."""
 
 SPEED_PERIOD_S = 1000
 """A speed counts the steps in this time, so that a whole number does for a slow member too."""
@@ -55,6 +56,7 @@ class Row(NamedTuple):
     - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
     - interval, age, codec, limit: its Freshness (peer/shared_state.py), with steps in STEP_PARTS
     - error: why it cannot save at present, or ''
+    - fingerprint: of its loop's first steps (training/fingerprint.py)
     """
 
     name: str
@@ -74,6 +76,7 @@ class Row(NamedTuple):
     codec: str = ""
     limit: str = ""
     error: str = ""
+    fingerprint: str = ""
 
 
 class AgedRow(NamedTuple):
@@ -180,7 +183,9 @@ def parse(text: str) -> tuple[int, list[AgedRow]]:
 def _is_row(fields: Any) -> bool:
     if type(fields) is not list or len(fields) != len(Row._fields) + 1:
         return False
-    name, *counts, codec, limit, error, age_ms = fields
+    name, *counts, codec, limit, error, fingerprint, age_ms = fields
+    if not _is_text(fingerprint, FINGERPRINT_STEPS) or re.search("[^0-9a-f]", fingerprint):
+        return False
     has_texts = _is_text(name, LONGEST_NAME) and _is_text(error, LONGEST_ERROR)
     has_words = _is_text(codec, LONGEST_WORD) and _is_text(limit, LONGEST_WORD)
     return has_texts and has_words and all(map(_is_count, (*counts, age_ms)))

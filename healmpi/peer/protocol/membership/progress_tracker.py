@@ -111,6 +111,7 @@ class ProgressTracker:
             age=round(STEP_PARTS * freshness.age),
             codec=freshness.codec,
             limit=freshness.limit,
+            fingerprint=self._shared.fingerprint,
             **figures,
         )
 

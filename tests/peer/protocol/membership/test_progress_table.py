@@ -93,6 +93,8 @@ def test_members_are_present_for_six_seconds_with_their_last_incarnation():
         ("error", "", "\n"),
         ("codec", "a" * 16, "a" * 17),
         ("limit", "link", "\x1b"),
+        ("fingerprint", "f" * 128, "f" * 129),
+        ("fingerprint", "09af", "09ag"),
         ("age", 150, 1.5),
         ("steps", 0, -1),
         ("steps", 1, True),

@@ -1,0 +1,101 @@
+"""Peers are warned if they have the same batches, and only then."""
+
+import pytest
+import torch
+from peers import QUICK, Tally, Team
+from torch import nn
+
+from healmpi.peer.protocol.membership.same_batches_alert import are_alike
+from healmpi.peer.shared_state import FINGERPRINT_STEPS, SharedState
+from healmpi.peer.training import fingerprint
+from healmpi.peer.training.fingerprint import Fingerprint
+from healmpi.peer.training.model.borrowed import BorrowedModel
+
+STEPS = FINGERPRINT_STEPS + 3
+
+
+class Learner:
+    """Fits noisy values. All begin with the same weights."""
+
+    def __init__(self, seed, kind=torch.optim.Adam, batch=8):
+        torch.manual_seed(0)
+        self.model = nn.Sequential(nn.Linear(8, 16), nn.Tanh(), nn.Linear(16, 2))
+        self.optimizer = kind(self.model.parameters(), lr=0.003)
+        self._generator = torch.Generator().manual_seed(seed)
+        self._batch = batch
+
+    def step(self):
+        x, noise = torch.randn(2, self._batch, 8, generator=self._generator)
+        self.optimizer.zero_grad()
+        nn.functional.mse_loss(self.model(x), (x + noise)[:, :2]).backward()
+        self.optimizer.step()
+
+
+def fingerprint_of(model, step, average=lambda: None, calls=1):
+    shared = SharedState()
+    borrowed = BorrowedModel(model)
+    borrowed.close()
+    recorder = Fingerprint(borrowed, shared, is_private=False)
+    for _ in range(STEPS):
+        step()
+        for _ in range(calls):
+            with recorder.averaging():
+                average()
+    assert len(shared.fingerprint) == FINGERPRINT_STEPS
+    return shared.fingerprint
+
+
+@pytest.mark.parametrize("kind", [torch.optim.Adam, torch.optim.SGD])
+def test_a_late_peer_that_replays_the_batches_is_recognised(kind):
+    first, late = Learner(1, kind), Learner(1, kind)
+    of_first = fingerprint_of(first.model, first.step)
+    late.model.load_state_dict(first.model.state_dict())
+    assert are_alike(of_first, fingerprint_of(late.model, late.step))
+
+
+@pytest.mark.parametrize(("batch", "calls"), [(1, 1), (2048, 1), (8, 3)])
+def test_other_batches_are_never_alike_even_if_their_gradients_nearly_are(batch, calls):
+    learners = (Learner(seed, batch=batch) for seed in (1, 2))
+    one, other = (fingerprint_of(each.model, each.step, calls=calls) for each in learners)
+    assert not any(are_alike(one[:steps], other) for steps in range(STEPS))
+
+
+def test_a_common_trend_or_oscillation_is_no_sign():
+    for pattern in "0", "5a", "00003c3":
+        assert not are_alike((pattern * 128)[:128], (pattern * 128)[:128])
+
+
+def test_averages_are_no_part_of_a_fingerprint():
+    model = Tally()
+    counts = model.counts.data
+    digits = fingerprint_of(model, lambda: counts.add_(0.1), counts.normal_)
+    assert digits == "0" * FINGERPRINT_STEPS
+
+
+def test_a_private_peer_has_none(tmp_path, monkeypatch):
+    monkeypatch.delattr(fingerprint, "sample_of")
+    with Team(tmp_path, QUICK | {"privacy.unit": "node", "privacy.noise": 1.0}) as team:
+        peer = team.add(0)
+        team.until(lambda: peer.progress > 5)
+        assert not peer._part._member.shared.fingerprint
+
+
+@pytest.mark.slow
+def test_of_three_peers_the_two_with_one_seed_are_told_the_cure_once(tmp_path, caplog):
+    learners = [Learner(seed) for seed in (42, 7, 42)]
+
+    def warnings():
+        return [text for text in caplog.messages if "same batches" in text]
+
+    with Team(tmp_path) as team:
+        for number, learner in enumerate(learners):
+            team.add(number, [0][:number], learner.model, optimizer=learner.optimizer)
+        for _ in range(STEPS):
+            for number, learner in enumerate(learners):
+                learner.step()
+                team.peers[number].step()
+        team.until(lambda: len(warnings()) >= 2)
+        team.finish()
+    named = sorted(text.split()[3] for text in warnings())
+    assert named == sorted([team.addresses[0], team.addresses[2]])
+    assert "peer.sampler(dataset)" in warnings()[0] and "peer.seed" in warnings()[0]
