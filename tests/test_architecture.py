@@ -55,7 +55,7 @@ ALLOWED_IMPORTERS = {
     "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
     "torch": (
         "learning/", "datasets/", "demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
-        "peer/simulation/team.py", "api/result.py", "api/peer.py", "bench/buffers.py",
+        "peer/simulation/team.py", "api/result.py", "api/peer.py", "bench/buffers.py", "peer/integrations/trainers/",
     ),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "datasets/other_formats/advice.py"),

@@ -6,4 +6,5 @@ site.py           a site's counterpart of session.py
 sites/            reads and loads a site's replicated or sharded model as one vector
 lightning.py      the callback for Lightning
 transformers.py   the callback for the Hugging Face Trainer
+trainers/         the parts of these two: seeds, schedules and reports
 """

@@ -1,0 +1,38 @@
+"""What the callbacks report: a trainer's figures, and the cost of an early stop."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from healmpi.api.peer import Peer
+from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+def record_figures(peer: Peer, figures: Mapping[Any, Any]) -> None:
+    """Record those that the log takes. Trainers also log texts, tables and long names."""
+    for name, value in figures.items():
+        with contextlib.suppress(UsageError):
+            peer.record(**{str(name): value})
+
+
+@contextlib.contextmanager
+def stopping_early() -> Iterator[None]:
+    """Name the early stop in the warning of `close`, which alone knows whether the models agree."""
+    thread = threading.get_ident()
+
+    def add_cause(record: logging.LogRecord) -> bool:
+        if threading.get_ident() == thread and "may not be the team's" in record.msg:
+            record.msg = f"early stopping ends only this site's training, and {record.msg}"
+        return True
+
+    LOG.addFilter(add_cause)
+    try:
+        yield
+    finally:
+        LOG.removeFilter(add_cause)
