@@ -71,6 +71,9 @@ class PeerCallback(Callback):
     def on_train_start(self, trainer: Trainer, module: LightningModule) -> None:
         """Join the team. The trainer has loaded its checkpoint by now."""
         defaults = {"process_group": default_group(module)}
+        # Lightning has a placeholder if `configure_optimizers` returns nothing.
+        if any(optimizer.param_groups for optimizer in trainer.optimizers):
+            defaults["optimizer"] = trainer.optimizers
         if trainer.global_step:
             # A checkpoint that was written without this callback has only the trainer's count.
             defaults["progress"] = self._progress or trainer.global_step

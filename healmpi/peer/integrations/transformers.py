@@ -9,6 +9,7 @@ from typing import Any
 
 from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer_callback import CallbackHandler, DefaultFlowCallback
+from transformers.trainer_pt_utils import LayerWiseDummyScheduler
 
 from healmpi.api.peer import Peer
 from healmpi.peer.integrations.sites.process_group import default_group
@@ -18,6 +19,7 @@ from healmpi.peer.integrations.trainers.schedule import (
     Phases,
     check_follow_team,
     warn_of_finished_team,
+    warn_of_own_schedule,
 )
 from healmpi.peer.integrations.trainers.transformers_schedule import TrainerSchedule
 
@@ -63,9 +65,14 @@ class PeerCallback(TrainerCallback):
             self._replaced_methods.close()
         model = objects["model"]
         defaults = {"process_group": default_group(model)}
+        # With layer-wise GaLore or APOLLO, the Trainer's optimizer and scheduler are placeholders.
+        is_layerwise = isinstance(objects["lr_scheduler"], LayerWiseDummyScheduler)
+        if not is_layerwise:
+            defaults["optimizer"] = objects["optimizer"]
         if state.global_step:
             defaults["progress"] = self._phases.start + state.global_step
         self.peer = Peer(model, **defaults | self.arguments)
+        self._schedule = None
         self._is_training = True
         self._has_saved_last_average = False
 
@@ -73,7 +80,9 @@ class PeerCallback(TrainerCallback):
             self._surround_others(handler)
         if (trainer := _caller(Trainer)) is not None:
             self._reseed(trainer, objects["train_dataloader"], self.peer.seed)
-            if self.follow_team:
+            if self.follow_team and is_layerwise:
+                warn_of_own_schedule("a layer-wise optimizer hides its schedulers")
+            elif self.follow_team:
                 self._follow(trainer, objects["train_dataloader"], control)
 
     def _surround_others(self, handler: CallbackHandler) -> None:

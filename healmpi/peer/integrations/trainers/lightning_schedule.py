@@ -7,7 +7,6 @@ the last step do they jump to the end, so that what is due there happens.
 
 from __future__ import annotations
 
-import logging
 import math
 import sys
 from dataclasses import replace
@@ -15,9 +14,11 @@ from typing import Any
 
 from lightning.pytorch.callbacks import StochasticWeightAveraging
 
-from healmpi.peer.integrations.trainers.schedule import before_first_step, warn_of_finished_team
-
-LOG = logging.getLogger("healmpi.peer")
+from healmpi.peer.integrations.trainers.schedule import (
+    before_first_step,
+    warn_of_finished_team,
+    warn_of_own_schedule,
+)
 
 NEVER = sys.maxsize
 """The `frequency` of a scheduler that Lightning shall not step."""
@@ -51,10 +52,12 @@ class LightningSchedule:
 
     def _follow(self, team_step: int) -> None:
         if self.followed_step is None and team_step > self._trainer.global_step:
-            if obstacle := self._obstacle():
-                self._warn_once(obstacle)
-            else:
+            obstacle = self._obstacle()
+            if not obstacle:
                 self._take_over(self._trainer.global_step)
+            elif not self._has_warned:
+                self._has_warned = True
+                warn_of_own_schedule(obstacle)
         if self.followed_step is not None:
             goal = min(team_step, self._end)
             while self.followed_step < goal:
@@ -100,15 +103,6 @@ class LightningSchedule:
         if (ends_by_epoch or steps_by_epoch) and math.isinf(self._epoch_steps):
             return "it counts epochs, and its loader has no length"
         return ""
-
-    def _warn_once(self, obstacle: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            LOG.warning(
-                "this trainer keeps its own schedule and end, and not the team's, since %s. If "
-                "you want that, give PeerCallback follow_team=False",
-                obstacle,
-            )
 
     def _timed_configs(self) -> list[Any]:
         """The schedulers that follow steps or epochs, and no metric."""

@@ -59,3 +59,11 @@ def warn_of_finished_team(steps: int, end: int) -> None:
         steps,
         end,
     )
+
+
+def warn_of_own_schedule(reason: str) -> None:
+    LOG.warning(
+        "this trainer keeps its own schedule and end, and not the team's, since %s. If you want "
+        "that, give PeerCallback follow_team=False",
+        reason,
+    )
