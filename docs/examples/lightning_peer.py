@@ -21,7 +21,9 @@ class Classifier(lightning.LightningModule):
 
     def training_step(self, batch):
         x, y = batch
-        return nn.functional.cross_entropy(self.layers(x), y)
+        loss = nn.functional.cross_entropy(self.layers(x), y)
+        self.log("loss", loss)
+        return loss
 
     def configure_optimizers(self):
         return torch.optim.SGD(self.parameters(), lr=0.05, momentum=0.9)
@@ -32,20 +34,25 @@ def main():
     parser.add_argument("data", help="the npz file")
     parser.add_argument("output", help="the file for the checkpoint")
     parser.add_argument("--classes", type=int, default=10)
-    parser.add_argument("--epochs", type=int, default=100)
+    parser.add_argument("--epochs", type=int, default=100, help="of all peers together")
     parser.add_argument("--devices", type=int, default=1, help="processes at this site")
     parser.add_argument("--listen", help="HOST:PORT of this peer")
     parser.add_argument("--join", nargs="+", help="HOST:PORT of running peers")
+    parser.add_argument("--checkpoint", help="a folder for the team's state, to continue from")
+    parser.add_argument("--log", help="an HDF5 file for the peer's rounds and the loss")
     args = parser.parse_args()
 
     with np.load(args.data) as file:
         x = torch.tensor(file["x"]).float().flatten(1)
         y = torch.tensor(file["y"]).long()
+    callback = PeerCallback(
+        listen=args.listen, join=args.join, key="team.key", checkpoint=args.checkpoint, log=args.log
+    )
     trainer = lightning.Trainer(
         devices=args.devices,
         max_epochs=args.epochs,
         enable_checkpointing=False,
-        callbacks=[PeerCallback(listen=args.listen, join=args.join, key="team.key")],
+        callbacks=[callback],
     )
     loader = DataLoader(TensorDataset(x, y), batch_size=32, shuffle=True)
     trainer.fit(Classifier(x.shape[1], args.classes), loader)

@@ -5,6 +5,7 @@
 #   sbatch jobs/slurm/team.sh docs/examples/spot_peer.py data.npz model.pt --join HUB:7460
 #   sbatch --gpus-per-node=4 --cpus-per-task=16 jobs/slurm/team.sh \
 #       -m torch.distributed.run --nproc-per-node 4 site.py
+# With a PeerCallback, each job of a Trainer or of Lightning continues the team's schedule.
 # The arguments are those of Python. Results: what your program writes, and the hub's checkpoint.
 # Before the time limit the program gets SIGTERM, and the job is requeued. If the program ends by
 # itself, with or without an error, so does the job.
@@ -43,8 +44,9 @@ export OMP_NUM_THREADS=$((cpus < ranks ? 1 : cpus / ranks))
 # By default torchrun kills its ranks 30 s after SIGTERM, but a site may need a minute to save.
 export TORCH_ELASTIC_SHUTDOWN_TIMEOUT="${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-90}"
 
-# SIGTERM ends Python without emptying its buffers.
-PYTHONUNBUFFERED=1 "$python" "$@" &
+# SIGTERM ends Python without emptying its buffers. With SLURM_NTASKS, Lightning would expect srun
+# to start its ranks, and train on only one of its devices.
+env -u SLURM_NTASKS PYTHONUNBUFFERED=1 "$python" "$@" &
 program=$!
 signalled=""
 trap 'signalled=1; kill -TERM "$program" 2> /dev/null || true' USR1

@@ -14,7 +14,7 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import PREFIXES, ROOT, finish, healmpi, python, sets, start, start_forked
+from launch import PREFIXES, ROOT, SUPPORT, finish, healmpi, python, sets, start, start_forked
 from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
@@ -720,6 +720,26 @@ def test_two_sites_whose_jobs_never_overlap_train_one_model_and_lose_no_step(slu
     assert [len(models) - 1 for models in shifts] == [20, 20, 20]
     for earlier, later in itertools.pairwise(shifts):
         np.testing.assert_allclose(later[0], earlier[-1], atol=1e-5)
+
+
+@on_slurm
+@pytest.mark.parametrize(
+    ("library", "devices"), [("transformers", 1), ("lightning", 1), ("lightning", 2)]
+)
+def test_a_trainer_finishes_its_schedule_in_the_next_job(slurm, tmp_path, hub, library, devices):
+    pytest.importorskip(library)
+    folder = checkout(tmp_path, "openmpi", f"python={python()}", "export GLOO_SOCKET_IFNAME=lo")
+    program = [SUPPORT / "trainer_runs.py", library, "job", json.dumps({"join": hub})]
+    number = slurm.submit(folder, "team.sh", *program, "--pause-at=12", f"--devices={devices}")
+    slurm.until("12 steps", lambda: (folder / "waiting").exists() or "Error" in log(folder), 280)
+    assert "Error" not in log(folder)
+    slurm.tool("scancel", "--batch", "--signal=USR1", number)
+    (job,) = slurm.ended(number)
+    assert (job.state, job.code, job.restarts) == ("COMPLETED", 0, 1), log(folder)
+    for rank in range(devices):
+        lines = (folder / f"job-{rank}.steps").read_text().splitlines()
+        rates = [json.loads(line)["rate"] for line in lines]
+        assert rates == pytest.approx(np.linspace(0.1, 0, 20, endpoint=False)), log(folder)
 
 
 @on_slurm

@@ -1,12 +1,13 @@
 """The hooks of the two callbacks, called in the order of their trainers, on a peer that is alone."""
 
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 import torch
 from peers import Tally, free_address
 
-from healmpi import Peer, UsageError
+from healmpi import Peer
 from healmpi.transport.tcp.key import write_key
 
 pytestmark = pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")
@@ -34,11 +35,7 @@ def reported(monkeypatch):
 
 
 def is_open(peer):
-    try:
-        peer.record()
-    except UsageError:
-        return False
-    return True
+    return peer._part.is_open
 
 
 def test_lightning_steps_with_its_optimizer_and_closes_before_the_epoch_of_swa(arguments, reported):
@@ -49,7 +46,8 @@ def test_lightning_steps_with_its_optimizer_and_closes_before_the_epoch_of_swa(a
     assert callback.state_dict() == {"progress": 0}
     swa = callbacks.StochasticWeightAveraging(0.1)
     swa._max_epochs = 1  # as at the start of `fit`
-    trainer = SimpleNamespace(global_step=0, callbacks=[swa, callback])
+    trainer = MagicMock(global_step=0, max_steps=-1, max_epochs=2, log_every_n_steps=50)
+    trainer.callbacks = [swa, callback]
     callback.on_train_start(trainer, Tally())
     assert trainer.callbacks == [callback, swa]
     for epoch in range(2):

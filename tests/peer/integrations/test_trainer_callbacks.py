@@ -90,9 +90,9 @@ class Partner:
 
         monkeypatch.setattr(healmpi.Peer, "step", counting)
 
-    def callback(self, made):
+    def callback(self, made, **arguments):
         addresses = {"listen": free_address(), "join": [self._team.addresses[0]]}
-        return made(**addresses, key=self._team.key, options=QUICK, linger=DEADLINE_S)
+        return made(**addresses, key=self._team.key, options=QUICK, linger=DEADLINE_S, **arguments)
 
     def step_or_close(self, has_mixed):
         assert time.monotonic() < self._deadline, "the peers did not mix"
@@ -199,8 +199,9 @@ def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch, r
     )
     with Team(tmp_path) as team:
         partner = Partner(team, other, monkeypatch)
-        callback, texts = partner.callback(trainer_callback(recipe)), [tokens] * 8
-        data = [{"input_ids": one, "labels": one} for one in texts]
+        own_steps = {"follow_team": False} if recipe == "imported" else {}
+        callback = partner.callback(trainer_callback(recipe), **own_steps)
+        data = [{"input_ids": tokens, "labels": tokens}] * 8
         trainer = transformers.Trainer(
             model, arguments, train_dataset=data, callbacks=[callback, Stop()]
         )
