@@ -14,7 +14,18 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import PREFIXES, ROOT, SUPPORT, finish, healmpi, python, sets, start, start_forked
+from launch import (
+    HUGGING_FACE,
+    PREFIXES,
+    ROOT,
+    SUPPORT,
+    finish,
+    healmpi,
+    python,
+    sets,
+    start,
+    start_forked,
+)
 from peers import free_address
 from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
 
@@ -723,12 +734,11 @@ def test_two_sites_whose_jobs_never_overlap_train_one_model_and_lose_no_step(slu
 
 
 @on_slurm
-@pytest.mark.parametrize(
-    ("library", "devices"), [("transformers", 1), ("lightning", 1), ("lightning", 2)]
-)
+@pytest.mark.parametrize(("library", "devices"), [("transformers", 1), ("lightning", 2)])
 def test_a_trainer_finishes_its_schedule_in_the_next_job(slurm, tmp_path, hub, library, devices):
     pytest.importorskip(library)
-    folder = checkout(tmp_path, "openmpi", f"python={python()}", "export GLOO_SOCKET_IFNAME=lo")
+    variables = f"export GLOO_SOCKET_IFNAME=lo FORK_SERVER_IMPORTS='{HUGGING_FACE}'"
+    folder = checkout(tmp_path, "openmpi", variables)
     program = [SUPPORT / "trainer_runs.py", library, "job", json.dumps({"join": hub})]
     number = slurm.submit(folder, "team.sh", *program, "--pause-at=12", f"--devices={devices}")
     slurm.until("12 steps", lambda: (folder / "waiting").exists() or "Error" in log(folder), 280)

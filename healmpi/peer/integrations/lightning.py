@@ -104,7 +104,7 @@ class PeerCallback(Callback):
     def _team_step(self) -> int:
         return self._progress - self._phases.start
 
-    def on_train_epoch_start(self, trainer: Trainer, module: LightningModule) -> None:
+    def on_train_epoch_start(self, trainer: Any, module: LightningModule) -> None:
         assert self.peer is not None
         self._record(trainer)
         if trainer.reload_dataloaders_every_n_epochs:

@@ -15,7 +15,7 @@ import pytest
 import torch
 from peers import DEADLINE_S, QUICK, Team, free_address
 from torch.optim import lr_scheduler
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, IterableDataset
 from trainer_runs import Run, Samples, falling, peer_callback
 
 from healmpi import UsageError
@@ -247,6 +247,19 @@ def test_lightning_fits_again_with_more_epochs(run_of, callback_of):
     run = run_of(callback_of(progress=13), scheduler=chained, **epochs("lightning", 2)).train()
     run.trainer.fit_loop.max_epochs = 3
     assert len(run.train().steps) == 30 - 13
+
+
+@only_transformers
+def test_a_trainer_follows_on_a_stream_and_trains_again(run_of, callback_of, tmp_path):
+    class Stream(IterableDataset):
+        def __iter__(self):
+            return (Samples()[index] for index in range(400))
+
+    callback = callback_of(progress=17, checkpoint=tmp_path / "state")
+    run = run_of(callback, scheduler=lambda _: None)  # the Trainer's own is linear
+    run.trainer.train_dataset = Stream()
+    assert np.ravel(run.train().each("samples")).tolist() == [*range(12)]
+    assert run.train().each("rate") == pytest.approx([*FALLING[17:], *FALLING])
 
 
 def test_without_follow_team_a_site_makes_its_own_steps(run_of, callback_of):
