@@ -104,7 +104,6 @@ class Run:
             per_device_train_batch_size=4,
             per_device_eval_batch_size=40,
             dataloader_num_workers=workers,
-            dataloader_persistent_workers=workers > 0,
             max_grad_norm=0,
             use_cpu=True,
             report_to="none",

@@ -162,7 +162,7 @@ class PeerCallback(Callback):
                 for name, value in metrics.items()
                 if _address_of(value) != _address_of(self._recorded.get(name))
             }
-            record_figures(self.peer, new)
+            record_figures(self.peer.record, new)
             self._recorded = metrics
 
     def _close(self) -> None:

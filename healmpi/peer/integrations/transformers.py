@@ -153,7 +153,7 @@ class PeerCallback(TrainerCallback):
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
     ) -> None:
         if self.peer is not None:
-            record_figures(self.peer, objects["logs"])
+            record_figures(self.peer.record, objects["logs"])
 
     def on_save(self, *_: Any, **__: Any) -> None:
         self._has_saved_last_average = not self._is_training

@@ -5,20 +5,19 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from healmpi.api.peer import Peer
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
 
-def record_figures(peer: Peer, figures: Mapping[Any, Any]) -> None:
-    """Record those that the log takes. Trainers also log texts, tables and long names."""
+def record_figures(record: Callable[..., None], figures: Mapping[Any, Any]) -> None:
+    """Give `Peer.record` those that it takes. Trainers also log texts, tables and long names."""
     for name, value in figures.items():
         with contextlib.suppress(UsageError):
-            peer.record(**{str(name): value})
+            record(**{str(name): value})
 
 
 @contextlib.contextmanager
