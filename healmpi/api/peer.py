@@ -160,6 +160,9 @@ class Peer:
         changes the parameters in place, and keeps what they have learnt in the meantime.
         With `privacy`, it raises UsageError for a step that the guarantee does not cover.
 
+        If `optimizer` is one that accelerate has prepared, the calls for the micro-batches of an
+        update count as one step, and their samples are added.
+
         With `wait=True`, it returns once it has loaded the average of what it has sent. A dead
         member holds it up until that is suspected. A signal such as SIGTERM ends the wait, and so do
         600 s in which no part of the average comes, with a warning. Neither loses a step.

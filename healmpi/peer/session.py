@@ -31,6 +31,7 @@ from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
+from healmpi.peer.training.accumulation import Accumulation
 from healmpi.peer.training.initial_state import model_info_of, steps_in
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
@@ -123,6 +124,7 @@ class Session:
         timeout = _seconds("timeout", given.timeout, usual_timeout)
         self._linger = _seconds("linger", given.linger, usual_linger)
         self.needs_samples = needs_samples(plan.config)
+        self._accumulation = Accumulation(given.optimizer)
         self._model = model
         self.unit = plan.config.privacy.unit
         if given.spent is not None and self.unit == NONE:
@@ -202,7 +204,9 @@ class Session:
         return self._guard.make_private(optimizer, loader, loss_reduction)
 
     def step(self, samples: Any) -> None:
-        self._steps.step(count_of(samples, self.needs_samples))
+        total = self._accumulation.add(count_of(samples, self.needs_samples))
+        if total is not None:
+            self._steps.step(count_of(total, self.needs_samples))
 
     @property
     def shutdowns(self) -> int:

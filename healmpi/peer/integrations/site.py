@@ -31,6 +31,7 @@ from healmpi.peer.session import Arguments, Session, Status
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, SAVE_TIMEOUT_S, SHUTDOWN, SHUTDOWN_POLL_S
 from healmpi.peer.status import TeamStatus
+from healmpi.peer.training.accumulation import Accumulation
 from healmpi.peer.training.last_steps import ModelAccess
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of, needs_samples
@@ -77,6 +78,7 @@ class Site:
         self._parallel = parallel_model_of(
             module, settings["local"], self._ranks, team, given.optimizer
         )
+        self._accumulation = Accumulation(given.optimizer)
         self._commands.parallel = self._parallel
         self._model = SiteModel(self._parallel, self._commands)
         try:
@@ -128,6 +130,7 @@ class Site:
         access = ModelAccess(
             parallel.own, read, is_site=True, has_lost_rank=lambda: self._commands.has_lost_rank
         )
+        given = given._replace(optimizer=None)  # `step` passes on only whole updates
         self._session = Session(cast(BorrowedModel, self._model), self._plan, given, access)
 
     @property
@@ -177,7 +180,10 @@ class Site:
         return self._session.team_status()
 
     def step(self, samples: Any) -> None:
-        total = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
+        count = self._sum_of(samples) if self.needs_samples else count_of(samples, is_needed=False)
+        total = self._accumulation.add(count)
+        if total is None:
+            return
         self._steps += 1
         with (
             self._in_step,

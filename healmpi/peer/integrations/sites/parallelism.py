@@ -14,6 +14,7 @@ from torch import nn
 
 from healmpi.peer.integrations.sites.process_group import Ranks, is_sharded, ranks_of_replicas
 from healmpi.peer.integrations.sites.replicas import Replicas
+from healmpi.peer.training.accumulation import Accumulation
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError
 
@@ -37,6 +38,7 @@ def parallel_model_of(
     own = parallel.description() | {
         "the kind of the model": type(parallel).__name__.lower(),
         "the order of the tensors": ", ".join(parallel.places),
+        "the optimizer's gradient accumulation": str(Accumulation(optimizer).batches_per_update),
     }
     _check_agreement(ranks.exchange({"description": own}))
     if not isinstance(parallel, Replicas):
