@@ -56,7 +56,7 @@ class Site:
         given: Arguments,
         team: Mapping[str, str] | None = None,
     ):
-        self._ranks = Ranks(group)
+        self._ranks = Ranks(group, module)
         self.in_site = Place(self._ranks.rank, self._ranks.count)
         self._commands = CommandChannel(self._ranks)
         self._session: Session | None = None

@@ -54,15 +54,17 @@ def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
         fragments=len(layout.fragments),
     )
     own = ModelInfo(layout, schema, plan.has_momentum)
+    captured = model.captured
+    captured.renew(model)
     if plan.config.privacy.unit == NONE:
         return own._replace(
-            frozen_digests=model.frozen_digests,
-            carried=model.carried,
-            carried_digests=model.carried_digests,
+            frozen_digests=captured.frozen_digests,
+            carried=captured.carried,
+            carried_digests=captured.carried_digests,
         )
     # What the loop changes later has no noise, and named records may hold ranges of the data.
-    digests = model.frozen_digests()
-    _, numbered = records.split(model.carried())
+    digests = captured.frozen_digests()
+    _, numbered = records.split(captured.carried())
     return own._replace(
         frozen_digests=lambda: digests,
         carried=lambda: numbered,
@@ -72,7 +74,7 @@ def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
 
 def _withhold_digests(model: BorrowedModel) -> dict[str, str]:
     """A private peer's digests of its carried state: none. Warns of what the team lacks."""
-    named, _ = records.split(model.carried())
+    named, _ = records.split(model.captured.carried())
     if changed := [name for name, record in named.items() if record.kind == records.CHANGED]:
         LOG.warning(
             "not shared with the team or its checkpoints: %s, since the changes have no noise. "

@@ -6,6 +6,7 @@ At any other moment the model is read only if it has not moved far since (model/
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 import time
@@ -26,6 +27,9 @@ from healmpi.settings import UsageError
 LOG = logging.getLogger("healmpi.peer")
 
 EVENT_POLL_S = 0.05
+
+GPU_STEP_TIMEOUT_S = 5.0
+"""Longest wait for a step before another thread reads a GPU. Docker kills 10 s after its signal."""
 
 OTHER_WEIGHTS = "the model has other weights than in the last peer.step(), such as a moving average"
 INTERRUPTED = "the peer was interrupted while it handed them over"
@@ -61,6 +65,7 @@ class LastSteps:
         self._unit = unit
         self._trained = TrainedWeights(access.own)
         self._fingerprint = Fingerprint(access.own, self._shared, is_private=unit != NONE)
+        self._is_on_gpu = not all(tensor.is_cpu for tensor in access.own.module.parameters())
         self._in_loop = threading.RLock()  # held by the thread that uses the Loop
         self._is_training = False
         self._shutdown: threading.Event | None = None  # set by the step that carries it out
@@ -145,18 +150,23 @@ class LastSteps:
             self._in_loop.release()
 
     def _await_step(self, shutdown: threading.Event) -> None:
-        if not self._is_training or shutdown.wait(NEXT_STEP_TIMEOUT_S) or not self._needs_step():
+        if not self._is_training or shutdown.wait(NEXT_STEP_TIMEOUT_S):
+            return
+        signalled_at = time.monotonic() - NEXT_STEP_TIMEOUT_S
+        if not self._needs_step(signalled_at):
             return
         self._thread.save_soon()  # a kill may come before the step
-        deadline = time.monotonic() + NEEDED_STEP_TIMEOUT_S - NEXT_STEP_TIMEOUT_S
-        while self._needs_step() and time.monotonic() < deadline:
+        deadline = signalled_at + NEEDED_STEP_TIMEOUT_S
+        while self._needs_step(signalled_at) and time.monotonic() < deadline:
             if shutdown.wait(EVENT_POLL_S):
                 return
 
-    def _needs_step(self) -> bool:
+    def _needs_step(self, signalled_at: float) -> bool:
         if not self._is_training:
             return False
         if self._access.is_site:  # its ranks shall get the signal in the same step
+            return True
+        if self._is_on_gpu and time.monotonic() < signalled_at + GPU_STEP_TIMEOUT_S:
             return True
         return self._loop.unsent_steps > 0 and not self._trained.are_present()
 
@@ -165,6 +175,8 @@ class LastSteps:
     def _submit(self) -> str:
         """Submit the unsent steps outside `peer.step()`. Returns why that has failed, or ''."""
         if not self._loop.unsent_steps:
+            with contextlib.suppress(RuntimeError, MemoryError):  # the earlier capture is saved
+                self._loop.capture_skipped()
             return ""
         if self._shared.failure is not None:
             return "the peer has failed"

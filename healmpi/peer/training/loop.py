@@ -157,6 +157,8 @@ class Loop:
                 self._last_taken = index
             for index in due:
                 self._submit(index, offers.get(index), is_awaited=waits)
+            if len(self._layout.fragments) - 1 in due:
+                self._model.captured.renew_if_due(self._model)
         if waits:
             self._awaited = set(due)
 
@@ -218,6 +220,7 @@ class Loop:
 
     def flush(self) -> None:
         """Submit all fragments without waiting for a sync request."""
+        self._model.captured.renew(self._model)
         self.is_interrupted = True
         for index in range(len(self._layout.fragments)):
             self._submit(index, self._new_offers().get(index))
@@ -233,9 +236,15 @@ class Loop:
         with np.errstate(over="ignore", invalid="ignore"):
             if not is_finite(vector):
                 return False
+        self._model.captured.renew(self._model)
         for index, (start, stop) in enumerate(self._layout.fragments):
             self._put_unloaded(index, vector[start:stop], self._shared.steps, linger=None)
         return True
+
+    def capture_skipped(self) -> None:
+        """Capture the carried state, if the last round has gone without that."""
+        if self._model.captured.is_behind:
+            self._model.captured.renew(self._model)
 
     def end_without_model(self, linger_s: float) -> None:
         """End the loop like `submit_last`, but only with the steps submitted so far."""
@@ -354,7 +363,6 @@ class Loop:
             lost = "step is" if self.unsent_steps == 1 else f"{self.unsent_steps} steps are"
             LOG.warning("the last %s lost: another team has won before the hand-over", lost)
         self._seen = [*offers]
-        self._shared.taken = [*offers]
         self._team = offers[0].epoch
         self._serial = 0
         self._serials = [0] * len(offers)
@@ -365,6 +373,8 @@ class Loop:
             self._bases[index] = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
             self._model.load_carried(self._shared.carried)
+        self._model.captured.renew(self._model)
+        self._shared.taken = [*offers]  # from now on the background thread serves that capture
         if not self._shared.steps and self.progress >= WARMUP_AFTER_STEPS:
             self._model.ease_in()
 
@@ -437,6 +447,8 @@ class Loop:
         is_awaited: bool = False,
     ) -> None:
         """Make an Update for the background thread."""
+        if linger is not None:
+            self._model.captured.renew_last(self._model)
         self._serial += 1
         update = Update(
             epoch=self._team,

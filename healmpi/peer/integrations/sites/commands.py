@@ -131,6 +131,7 @@ class CommandChannel:
 
         def repeat() -> None:
             with contextlib.suppress(RuntimeError):  # the user's next command raises
+                self.ranks.select_device()
                 while not is_over.wait(HEARTBEAT_INTERVAL_S):
                     with self.command(Command(Kind.HEARTBEAT)):
                         pass
@@ -199,6 +200,8 @@ class SiteModel:
         self.frozen_digests = parallel.frozen_digests
         self.carried = parallel.carried
         self.carried_digests = parallel.carried_digests
+        self.captured = parallel.own.captured
+        self.needs_pause = parallel.own.needs_pause
         self.wants_pause = parallel.wants_pause
         self.close = parallel.close
 

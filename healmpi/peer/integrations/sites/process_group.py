@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import numpy as np
@@ -28,11 +28,12 @@ WITH_GROUP = "process_group=torch.distributed.group.WORLD, or the group that tra
 class Ranks:
     """A process group. Arrays are flat, and lie in host memory. Raises UsageError.
 
+    - model: its device carries the arrays, if the group cannot send from host memory
     - rank, count: this process's number in the group, and the size of the group
     - numbers: the global ranks of the group's members
     """
 
-    def __init__(self, group: Any):
+    def __init__(self, group: Any, model: Any = None):
         if not (distributed.is_available() and isinstance(group, distributed.ProcessGroup)):
             raise UsageError(
                 "process_group",
@@ -48,7 +49,11 @@ class Ranks:
         self.rank = group.rank()
         self.count = group.size()
         self._last_work: Any = None
-        self._device = device_for(distributed.get_backend_config(group))
+        self._device = device_for(distributed.get_backend_config(group), _devices_of(model))
+
+    def select_device(self) -> None:
+        """Call this in a new thread before its collectives. It would use the first GPU."""
+        torch.get_device_module(self._device.type).set_device(self._device)
 
     @property
     def is_first(self) -> bool:
@@ -125,11 +130,20 @@ def _store(tensor: torch.Tensor, piece: np.ndarray) -> None:
         torch.from_numpy(piece).copy_(tensor)
 
 
-def device_for(backends: str) -> torch.device:
+def _devices_of(model: Any) -> list[torch.device]:
+    parameters = model.parameters() if isinstance(model, nn.Module) else ()
+    return [parameter.device for parameter in parameters]
+
+
+def device_for(backends: str, of_model: Iterable[torch.device] = ()) -> torch.device:
     """Where a group needs its tensors. backends: such as "cpu:gloo,cuda:nccl"."""
     kinds = [pair.partition(":")[0] for pair in backends.split(",")]
     if "cpu" in kinds:
         return torch.device("cpu")
+    for device in of_model:
+        if device.type in kinds:
+            return device
+    # The parameters are offloaded to the host.
     return torch.device(kinds[0], torch.get_device_module(kinds[0]).current_device())
 
 

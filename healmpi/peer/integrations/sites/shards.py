@@ -128,7 +128,8 @@ class Shards:
         for name in self._frozen_stripes:
             tensor = self._tensors[name].detach()
             assert isinstance(tensor, DTensor)
-            yield {name: tensor.to(tensor.device_mesh.device_type).full_tensor()}  # type: ignore[attr-defined]
+            device = tensor.device_mesh.device_type if tensor.is_cpu else tensor.device
+            yield {name: tensor.to(device).full_tensor()}  # type: ignore[attr-defined]
 
     def read(self, span: Span) -> np.ndarray | None:
         """On the first rank, a read-only copy of the values of a span."""

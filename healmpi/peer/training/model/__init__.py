@@ -13,6 +13,7 @@ the vector         borrowed.py             reads and loads it in place
                    own_statistics.py       what BatchNorm would have without the loads
 carried state      carried_state.py        integer buffers, and frozen parameters that change
                    dynamic_state.py        extra states, and buffers that are resized or not finite
+                   captured_state.py       the copy of both that the background thread reads
                    serialization.py        such values as bytes, without pickle
                    saved_tensors.py        a `state_dict` from a checkpoint
 optimizers         weight_copies.py        applies each load to copies of the weights too

@@ -30,6 +30,7 @@ from healmpi.peer.protocol import records
 from healmpi.peer.training.model.array_views import ArrayViews
 from healmpi.peer.training.model.blocks import Block, blocks
 from healmpi.peer.training.model.buffer_roles import roles_of
+from healmpi.peer.training.model.captured_state import CapturedState
 from healmpi.peer.training.model.carried_state import CarriedTensors
 from healmpi.peer.training.model.dynamic_state import DynamicState
 from healmpi.peer.training.model.master_weights import is_ordinary
@@ -85,8 +86,7 @@ class _Part(NamedTuple):
 class BorrowedModel:
     """Reads and loads the values of the user's module in place. Raises UsageError.
 
-    Only `description`, `frozen_digests`, `carried` and `carried_digests` may be called by another
-    thread while the loop runs.
+    While the loop runs, another thread may use only `description` and `captured`.
 
     - local: patterns for the names of tensors that are left out of the vector
     - team: the team's `description`, which says which buffers are averaged; by default their values
@@ -124,6 +124,7 @@ class BorrowedModel:
         averaged = self.roles.averaged
         extra_states = [name for name in names.extra_states if not names.matches(name, self._local)]
         self.dynamic_state = DynamicState(names, [*saved, *extra_states], self.roles)
+        self.captured = CapturedState(self.dynamic_state)
 
         self.places: dict[str, tuple[int, int, tuple[int, ...]]] = {}
         self.size = 0
@@ -138,7 +139,7 @@ class BorrowedModel:
         self._views = ArrayViews()
         self._staging = Staging()
         self._optimizers = Optimizers(optimizer, names.parameters.values())
-        self._copies = WeightCopies(trained, self._optimizers)
+        self._copies = WeightCopies(trained, self._optimizers, self._staging)
         self._warmup: Warmup | None = None
         self._frozen = [*frozen]
         self._has_checked_frozen = False  # since the last step
@@ -217,13 +218,16 @@ class BorrowedModel:
         }
         return shapes | self._carried.description()
 
+    def _carried_tensors(self) -> Mapping[str, torch.Tensor]:
+        return self.names([*self.roles.counters, *self._frozen]).tensors
+
     def frozen_digests(self) -> dict[str, str]:
         """Hashes by name of the frozen parameters that have not changed since the start."""
-        return self._carried.frozen_digests(PlainNames(self.module).tensors)
+        return self._carried.frozen_digests(self._carried_tensors())
 
     def carried(self) -> bytes:
         """The carried state as bytes: the records of dynamic_state.py and carried_state.py."""
-        return self.dynamic_state.pack() + self._carried.pack(PlainNames(self.module).tensors)
+        return self.dynamic_state.pack() + self._carried.pack(self._carried_tensors())
 
     def load_carried(self, data: bytes) -> None:
         """Take what `carried` has returned. Raises ValueError, and has changed nothing then."""
@@ -235,7 +239,7 @@ class BorrowedModel:
 
     def carried_digests(self) -> dict[str, str]:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
-        return self._carried.digests(PlainNames(self.module).tensors) | self.dynamic_state.digests()
+        return self._carried.digests(self._carried_tensors()) | self.dynamic_state.digests()
 
     def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
         """A read-only float32 copy of the values, or of those from span's start to its stop.
@@ -468,13 +472,16 @@ class ChangeDetector:
         return distinct(trained | names.buffers, but=set())
 
     def note(self) -> None:
-        """Accept the present values."""
-        self._seen = {name: tensor.detach().clone() for name, tensor in self._tensors().items()}
+        """Accept the present values. Their copy is in host memory."""
+        self._seen = {
+            name: tensor.detach().to("cpu", copy=True) for name, tensor in self._tensors().items()
+        }
 
     def check(self) -> None:
         """Raise if a value has changed since `note`, and ever after."""
         for name, tensor in self._tensors().items():
-            if name not in self._seen or not _is_same(tensor.detach(), self._seen[name].to(tensor)):
+            present = tensor.detach().cpu()
+            if name not in self._seen or not _is_same(present, self._seen[name].to(present)):
                 allowed = (
                     "only the optimizer that make_private returns may change the model"
                     if self._everything
@@ -493,7 +500,7 @@ class ChangeDetector:
         for name, tensor in self._seen.items():
             if name in self._model.places:
                 start, stop, _ = self._model.places[name]
-                vector[start:stop] = tensor.to("cpu", torch.float32).flatten().numpy()
+                vector[start:stop] = tensor.float().flatten().numpy()
         vector.flags.writeable = False
         return vector
 

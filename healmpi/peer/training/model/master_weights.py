@@ -12,6 +12,8 @@ from dataclasses import dataclass
 import torch
 from torch import nn
 
+from healmpi.peer.training.model import blocks
+
 PROBED_VALUES = 32
 """So many values narrow down the places in a flat buffer before any is compared in full."""
 
@@ -96,10 +98,20 @@ def _starts(wanted: torch.Tensor, candidate: torch.Tensor) -> list[int]:
         return []
     values = wanted.reshape(-1).to(candidate.device)
     rarest = int(values.abs().argmax())
-    firsts = candidate[rarest : rarest + spare + 1].to(values.dtype)
-    starts = (firsts == values[rarest]).nonzero().view(-1)
+    starts: list[int] = []
+    # In pieces, since the candidate may be as large as the model.
+    for first in range(0, spare + 1, blocks.MOST_VALUES):
+        stop = min(first + blocks.MOST_VALUES, spare + 1)
+        rounded = candidate[rarest + first : rarest + stop].to(values.dtype)
+        matches = (rounded == values[rarest]).nonzero().view(-1) + first
+        starts += _probed(matches, values, candidate)
+    return starts[:MOST_PLACES]
+
+
+def _probed(starts: torch.Tensor, values: torch.Tensor, candidate: torch.Tensor) -> list[int]:
+    """The first of these starts at which the candidate has a sample of the values."""
     for index in range(0, len(values), max(1, len(values) // PROBED_VALUES)):
-        if len(starts) > 1:
+        if len(starts):
             starts = starts[candidate[starts + index].to(values.dtype) == values[index]]
     return starts[:MOST_PLACES].tolist()
 

@@ -82,7 +82,7 @@ def states_of(optimizer: Optimizer) -> dict[torch.Tensor, dict[Any, Any]]:
 
 def distance(first: torch.Tensor, second: torch.Tensor) -> float:
     """The Euclidean distance of two tensors of one size, whatever their types and devices."""
-    difference = first.detach().float().reshape(second.shape) - second.detach().to(first.device)
+    difference = first.detach().cpu().float().reshape(second.shape) - second.detach().cpu()
     return float(difference.norm())
 
 
@@ -103,7 +103,8 @@ def _is_near(
         parameter = part_of(whole)
         kept = part_of(state.get(key))
         if _is_like(kept, parameter):
-            present = parameter.detach().float()
+            kept = kept.detach().cpu()
+            present = parameter.detach().cpu().float()
             earlier = present - pending.get(id(parameter), 0.0)
             count += parameter.numel()
             squared_distance += min(distance(kept, present), distance(kept, earlier)) ** 2

@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 import torch
 from torch.optim import Optimizer
 
-from healmpi.peer.training.model.blocks import Block
+from healmpi.peer.training.model.blocks import Block, blocks
 from healmpi.peer.training.model.master_weights import (
     MasterSearch,
     Place,
@@ -39,6 +39,7 @@ from healmpi.peer.training.model.optimizer_state import StateWeights, distance
 from healmpi.peer.training.model.optimizers import Optimizers, parameters_of
 from healmpi.peer.training.model.overwrite_detector import OverwriteDetector
 from healmpi.peer.training.model.pending_change import PendingChange
+from healmpi.peer.training.model.staging import Staging
 from healmpi.peer.training.model.step_hook import stepping_optimizers
 
 LOG = logging.getLogger("healmpi.peer")
@@ -107,7 +108,8 @@ class _Candidate:
 
     @staticmethod
     def of(place: Place) -> _Candidate:
-        return _Candidate(weakref.ref(place.owner), place.start, float(place.values.double().sum()))
+        total = float(place.values.cpu().double().sum())
+        return _Candidate(weakref.ref(place.owner), place.start, total)
 
     def is_at(self, place: Place) -> bool:
         """Whether a place has this tensor and this start.
@@ -171,7 +173,8 @@ class _Weight:
 class WeightCopies:
     """Finds and updates the copies of one model's parameters, from its first load until `close`."""
 
-    def __init__(self, trained: Tensors, watched: Optimizers):
+    def __init__(self, trained: Tensors, watched: Optimizers, staging: Staging):
+        self._staging = staging
         self._watched = watched
         self._weights = [
             _Weight(name, tensor) for name, tensor in trained.items() if tensor.numel()
@@ -240,7 +243,7 @@ class WeightCopies:
                 _move(block.of(kept), change, instead=block.of(weight.tensor))
             return
         if weight.pending is None:
-            weight.pending = PendingChange(weight.tensor)
+            weight.pending = PendingChange(weight.tensor, self._staging)
         change.nan_to_num_(nan=0.0, posinf=0.0, neginf=0.0)
         weight.pending.add(weight.tensor, block, change)
         if self._is_in_first_load:
@@ -282,7 +285,7 @@ class WeightCopies:
         state.judge(optimizer, {id(tensor): pending for tensor, pending in behind})
         for tensor, pending in behind:
             for kept in state.of(optimizer, tensor):
-                if distance(kept, tensor.detach() - pending) < distance(kept, tensor):
+                if distance(kept, tensor.detach().cpu() - pending) < distance(kept, tensor):
                     _move(Place(tensor, 0, tensor.shape).within(kept), pending, instead=tensor)
 
     def _admit_optimizers(self) -> None:
@@ -473,7 +476,7 @@ class WeightCopies:
             weight.is_overwritten = False
             weight.forget_loads()
         elif weight.is_overwritten and weight.has_gone_back():
-            parameter.copy_(parameter + pending.change)
+            _move(parameter, pending.change, instead=parameter)
             pending.written = pending.sample_of(parameter)
         elif weight.is_overwritten or weight.trials < SEARCH_STEPS:
             weight.forget_loads()
@@ -508,8 +511,9 @@ def _is_due(trials: int) -> bool:
 
 def _move(values: torch.Tensor, change: torch.Tensor, instead: torch.Tensor) -> None:
     """Add the change. What is not finite then takes the model's values, so a peer can recover."""
-    moved = values + change.to(values.device)
-    values.copy_(torch.where(moved.isfinite(), moved, instead.detach().to(moved)))
+    for block in blocks(values.shape, 0, values.numel()):
+        moved = block.of(values) + block.of(change).to(values.device)
+        block.of(values).copy_(torch.where(moved.isfinite(), moved, block.of(instead).to(moved)))
 
 
 def _have_undone(weights: list[_Weight]) -> bool:
