@@ -71,7 +71,7 @@ class FlatMasters(Masters):
 
     def flattened(self, tensors):
         first, *others = map(torch.flatten, tensors)
-        return torch.cat([*others, first, torch.zeros(3)])
+        return torch.cat([*others, first, first.new_zeros(3)])
 
     def step(self):
         self.flat.grad = self.flattened(self.gradients())

@@ -33,8 +33,8 @@ def making(peer, model, **arguments):
 
 
 def noting(method):
-    def call(peer, *arguments):
-        method(peer, *arguments)
+    def call(peer, *arguments, **named):
+        method(peer, *arguments, **named)
         note(peer)
 
     return call

@@ -34,6 +34,10 @@ OFFER_TIMEOUT_S = 600.0
 CANCEL_POLL_S = 0.05
 """How often a step that waits looks for a reason to stop. An offer wakes it at once."""
 
+FIRST_CAPTURED_STEPS = 2
+"""These steps show which frozen parameters the loop changes, before or after it calls its peer.
+A newcomer that differs in those must not be refused, even if no round has begun."""
+
 WARMUP_AFTER_STEPS = 100
 """A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
 
@@ -136,6 +140,8 @@ class Loop:
             self._guard.step(self._bases[0])
         shared.samples += samples
         shared.steps += 1
+        if shared.steps <= FIRST_CAPTURED_STEPS:
+            self._model.captured.renew(self._model)
         if shared.awaits_step:
             self._wake()
         sync_request = shared.sync_request  # first, or it could be newer than the offers

@@ -256,8 +256,9 @@ def test_ddp_with_a_single_rank_gets_no_warning(sites):
 def test_a_sharded_newcomer_gets_a_frozen_parameter_that_has_changed(sites, tmp_path):
     model = programs.with_teacher()
     teacher = torch.arange(15.0).view(5, 3)
-    with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key", linger=0):
+    with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key", linger=0) as peer:
         model.teacher.copy_(teacher)
+        peer.step()
         sites.start(programs.take_teacher, 3)
         assert sites.results(1) == [teacher.tolist()] * 3
 

@@ -477,3 +477,22 @@ def test_a_group_must_have_all_ranks_of_the_model():
     on_ranks(work)
     with pytest.raises(UsageError, match="expected a torch process group"):
         Ranks("world")
+
+
+@pytest.mark.slow
+def test_a_site_that_waits_loads_its_averages(tmp_path):
+    def count(model, **arguments):
+        with Peer(model, key=tmp_path / "key", wait=True, linger=60, **arguments) as peer:
+            joined.wait(60)
+            while peer.round < 3:
+                model.shift(1)
+                peer.step()
+        return model.values()
+
+    write_key(tmp_path / "key")
+    address = free_address()
+    joined = threading.Barrier(3)
+    with ThreadPoolExecutor() as pool:
+        founder = pool.submit(count, Net(), listen=address)
+        site = on_ranks(lambda _: count(Net(), join=address, process_group=distributed.group.WORLD))
+    assert site == [founder.result()] * 2

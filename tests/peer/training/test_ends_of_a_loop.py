@@ -127,6 +127,21 @@ def test_the_shutdown_of_a_site_or_with_other_weights_waits_for_a_step(peer, is_
     assert (peer.saves, steps.shutdowns, peer.loop.is_interrupted) == (1, 1, False)
 
 
+@pytest.mark.gpu
+@pytest.mark.parametrize("has_step", [True, False])
+def test_the_shutdown_leaves_a_gpu_to_the_loop_unless_no_step_comes(peer, monkeypatch, has_step):
+    monkeypatch.setattr(last_steps, "GPU_STEP_TIMEOUT_S", 60 if has_step else 0)
+    peer.module.cuda()
+    steps = after_two_steps(peer)
+    with ThreadPoolExecutor() as pool:
+        shutdown = pool.submit(steps.shut_down)
+        if has_step:
+            wait_until(lambda: peer.hurried_saves, 60, "the save before the step")
+            steps.step(1)
+        shutdown.result()
+    assert (peer.submitted(), peer.saves, steps.shutdowns) == (TRAINED, 1, has_step)
+
+
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_a_slow_disk_is_reported_unless_the_thread_has_ended(peer, monkeypatch, caplog, has_ended):
     monkeypatch.setattr(last_steps, "SAVE_TIMEOUT_S", 0)

@@ -185,6 +185,7 @@ def test_a_peer_restarts_from_its_checkpoint_and_gets_the_moving_average_of_the_
     founder = with_average()
     team.add(0, model=founder)
     founder["average"].weight.data += 1
+    team.peers[0].step()
     restarted = with_average()
     restarted["average"].weight.data += 2
     team.add(1, through=[0], model=restarted)

@@ -44,11 +44,8 @@ class PendingChange:
         return None if values is None else torch.from_numpy(values).view(self._shape)
 
     def sample_of(self, parameter: torch.Tensor) -> torch.Tensor:
-        values = parameter.detach()
-        if values.is_contiguous():
-            values = values.view(-1)
-        indices = map(torch.from_numpy, np.unravel_index(self._positions, values.shape))
-        return self._on_host(values[tuple(indices)])
+        positions = torch.as_tensor(self._positions, device=parameter.device)
+        return self._on_host(parameter.detach().take(positions))
 
     def _on_host(self, tensor: torch.Tensor) -> torch.Tensor:
         """The values as a flat float32 tensor."""

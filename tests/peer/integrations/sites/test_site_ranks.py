@@ -20,5 +20,11 @@ def test_a_group_gets_its_tensors_on_the_host_unless_it_has_only_nccl(monkeypatc
     assert device_for("cuda:nccl,cpu:gloo") == torch.device("cpu")
 
 
+def test_nccl_uses_the_gpu_of_the_model_whichever_is_current(monkeypatch):
+    monkeypatch.setattr(torch.cuda, "current_device", lambda: 0)
+    of_model = [torch.device("cpu"), torch.device("cuda:2")]
+    assert device_for("cuda:nccl", of_model) == torch.device("cuda:2")
+
+
 def test_a_process_without_torch_distributed_has_no_group():
     assert default_group(torch.nn.Linear(1, 1)) is None

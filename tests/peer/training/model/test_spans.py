@@ -1,6 +1,7 @@
 """A span of a user's model is read and loaded at a cost that follows the span."""
 
 import contextlib
+import gc
 import itertools
 import tracemalloc
 
@@ -12,7 +13,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from healmpi.peer.training.model import blocks, pending_change, weight_copies
+from healmpi.peer.training.model import blocks, optimizers, pending_change, weight_copies
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 
@@ -129,8 +130,11 @@ def test_a_read_only_array_is_loaded_without_a_copy():
 
 
 def tensor_bytes():
-    """Of all tensors of real numbers in this process."""
-    storages = [tensor.untyped_storage() for tensor in weight_copies.living_tensors(10**9)]
+    """Of all tensors of real numbers in this process, and of the arrays of pending changes."""
+    kind = pending_change.PendingChange
+    changes = [value.change for value in gc.get_referrers(kind) if type(value) is kind]
+    tensors = [*changes, *optimizers.living_tensors(10**9)]
+    storages = [tensor.untyped_storage() for tensor in tensors if tensor is not None]
     return sum({storage.data_ptr(): storage.nbytes() for storage in storages}.values())
 
 
@@ -142,10 +146,10 @@ def load_in_spans(model, values, count=32):
 @pytest.fixture
 def only_new_tensors(monkeypatch):
     """A tensor that another test has left could be a master, and a load would be kept for it."""
-    living = weight_copies.living_tensors
+    living = optimizers.living_tensors
     earlier = {id(tensor): tensor for tensor in living(10**9)}
     monkeypatch.setattr(
-        weight_copies,
+        optimizers,
         "living_tensors",
         lambda size: [tensor for tensor in living(size) if id(tensor) not in earlier],
     )
