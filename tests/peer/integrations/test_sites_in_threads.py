@@ -2,6 +2,7 @@
 
 import contextlib
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -484,7 +485,9 @@ def test_a_site_that_waits_loads_its_averages(tmp_path):
     def count(model, **arguments):
         with Peer(model, key=tmp_path / "key", wait=True, linger=60, **arguments) as peer:
             joined.wait(60)
+            deadline = time.monotonic() + 60
             while peer.round < 3:
+                assert time.monotonic() < deadline, "the rounds have stopped"
                 model.shift(1)
                 peer.step()
         return model.values()
