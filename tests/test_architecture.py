@@ -56,6 +56,7 @@ ALLOWED_IMPORTERS = {
     "torch": (
         "learning/", "datasets/", "demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
         "peer/simulation/team.py", "api/result.py", "api/peer.py", "bench/buffers.py", "peer/integrations/trainers/",
+        "peer/training/sampler.py",
     ),
     **dict.fromkeys(("cryptography", "libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "datasets/other_formats/advice.py"),

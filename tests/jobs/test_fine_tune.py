@@ -29,7 +29,6 @@ def test_a_team_follows_one_schedule_through_its_failures_and_beats_one_process(
     options = "--tokens", 16, "--letters", 100_000, "--rate", 0.03
     environment = {"PYTHON_EXEC": str(paced), "FORK_SERVER_IMPORTS": IMPORTS}
     done = finish(start([python, SCRIPT, "tiny", "out", *options], tmp_path, **environment), 800)
-    print(done.out)
     assert done.code == 0, done.out + done.err
     assert "replaced by an empty machine" in done.out and "all are stopped" in done.out
     first, team, alone = map(float, re.findall(r"\d\.\d{4}", done.out))

@@ -18,6 +18,7 @@ from healmpi.peer.integrations.sites.local_view import LocalView
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.shard_layout import ShardLayout, Span, Stripe
 from healmpi.peer.protocol.records import split
+from healmpi.peer.training.model.adapters import replaced_by
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.carried_state import CarriedTensors
 from healmpi.peer.training.model.plain_names import PlainNames, distinct
@@ -69,7 +70,9 @@ class Shards:
         sharded = {name: tensor for name, tensor in frozen.items() if isinstance(tensor, DTensor)}
         whole = {name: tensor for name, tensor in frozen.items() if name not in sharded}
         self._frozen_stripes = {name: self._stripe_of(name) for name in sharded}
-        self._carried = CarriedTensors(counters | sharded, whole)  # of `sharded`, only the specs
+        self._unused = replaced_by(self.places)
+        # Of `sharded`, it takes only the specs.
+        self._carried = CarriedTensors(counters | sharded, whole, self._unused)
         self.most_carried = self._carried.most_bytes
         self._first_digests: dict[str, str] = {}
         self._last_digests: dict[str, str] = {}
@@ -126,6 +129,8 @@ class Shards:
     def _whole_frozen(self) -> Iterable[dict[str, torch.Tensor]]:
         """The sharded frozen parameters, gathered one at a time."""
         for name in self._frozen_stripes:
+            if name in self._unused:
+                continue
             tensor = self._tensors[name].detach()
             assert isinstance(tensor, DTensor)
             device = tensor.device_mesh.device_type if tensor.is_cpu else tensor.device

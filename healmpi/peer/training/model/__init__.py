@@ -14,6 +14,7 @@ the vector         borrowed.py             reads and loads it in place
 carried state      carried_state.py        integer buffers, and frozen parameters that change
                    dynamic_state.py        extra states, and buffers that are resized or not finite
                    captured_state.py       the copy of both that the background thread reads
+                   adapters.py             the frozen originals that peft keeps, which may differ
                    serialization.py        such values as bytes, without pickle
                    saved_tensors.py        a `state_dict` from a checkpoint
 optimizers         weight_copies.py        applies each load to copies of the weights too

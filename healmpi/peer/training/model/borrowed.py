@@ -27,6 +27,7 @@ from torch.overrides import TorchFunctionMode
 
 from healmpi.algorithms.codecs.changes import rebased
 from healmpi.peer.protocol import records
+from healmpi.peer.training.model.adapters import replaced_by
 from healmpi.peer.training.model.array_views import ArrayViews
 from healmpi.peer.training.model.blocks import Block, blocks
 from healmpi.peer.training.model.buffer_roles import roles_of
@@ -143,7 +144,7 @@ class BorrowedModel:
         self._warmup: Warmup | None = None
         self._frozen = [*frozen]
         self._has_checked_frozen = False  # since the last step
-        self._carried = CarriedTensors(self.roles.counters, frozen)
+        self._carried = CarriedTensors(self.roles.counters, frozen, replaced_by(trained))
         self.most_carried = self._carried.most_bytes
         self._known = {*distinct(names.tensors, but=set()), *self.places}
         self._next_look = 0.0

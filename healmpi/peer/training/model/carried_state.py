@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import math
 import struct
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 
 import numpy as np
@@ -42,10 +42,12 @@ class TensorSpec:
 class CarriedTensors:
     """The carried tensors of one model. Each method takes the model's present tensors by name.
 
+    - unused: the names of frozen parameters that may differ between peers, and so have no digest
     - most_bytes: no result of `pack` is longer
     """
 
-    def __init__(self, buffers: Tensors, frozen: Tensors):
+    def __init__(self, buffers: Tensors, frozen: Tensors, unused: Container[str] = ()):
+        self._unused = unused
         tensors = {**buffers, **frozen}
         self._names = sorted(tensors)
         self._specs = {
@@ -83,7 +85,7 @@ class CarriedTensors:
         return {
             f"the digest of the frozen {name}": self._first_digests[name]
             for name, tensor in self._usable(tensors).items()
-            if not self._has_changed(name, tensor)
+            if name not in self._unused and not self._has_changed(name, tensor)
         }
 
     def digests(self, tensors: Tensors) -> dict[str, str]:
@@ -91,7 +93,7 @@ class CarriedTensors:
         return {
             name: _digest(tensor) if self._has_changed(name, tensor) else self._first_digests[name]
             for name, tensor in self._usable(tensors).items()
-            if name.rpartition(".")[2] != BATCH_NORM_COUNTER
+            if name not in self._unused and name.rpartition(".")[2] != BATCH_NORM_COUNTER
         }
 
     def pack(self, tensors: Tensors) -> bytes:
