@@ -155,7 +155,9 @@ class Fragment:
         codec = min((change.codec for change in changes), key=codecs.CODECS.index)
         weights = [max(1, change.entry.weight) for change in changes]
         part = sum(weights) / max(sum(weights), total_weight)
-        buffers = self._next_buffers(changes, weights, part)
+        # Others may have finished since the steps were made, and are no longer in `total_weight`.
+        shares = sum(change.share for change in changes) / WHOLE
+        buffers = self._next_buffers(changes, weights, min(part, shares))
         return Move(
             fragment=self.index,
             parent=self.head.id,

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round.heads import Entry, Head
+from healmpi.algorithms.numbered_round.heads import WHOLE, Entry, Head
 from healmpi.algorithms.numbered_round.views import Codec, Profile, View
 
 # The control lane. A View is a message too.
@@ -50,7 +50,10 @@ class Position(NamedTuple):
 
 
 class Change(NamedTuple):
-    """What a member has learnt in a fragment since its last change, times its share."""
+    """What a member has learnt in a fragment since its last change, times its share.
+
+    - share: of WHOLE, rounded up. The buffers in the payload are values, and still lack it
+    """
 
     position: Position
     entry: Entry
@@ -59,6 +62,7 @@ class Change(NamedTuple):
     is_last: bool
     codec: Codec
     payload: np.ndarray
+    share: int = WHOLE
 
 
 class Move(NamedTuple):

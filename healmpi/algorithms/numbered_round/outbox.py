@@ -11,6 +11,7 @@ If a later merge brings such a change back in full, the member takes that repaym
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -103,6 +104,7 @@ class Outbox:
             is_last=self._has_ended,
             codec=codec,
             payload=fragment.pack(codec, self.unsent.values, self.unsent.base, share),
+            share=math.ceil(share * WHOLE),
         )
         self._sealed_share = share
         self.unsent = None

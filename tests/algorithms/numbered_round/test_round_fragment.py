@@ -5,6 +5,7 @@ import pytest
 from round_parts import advance, change_of, floats, fragment_of
 
 from healmpi.algorithms.averages.robust import Median
+from healmpi.algorithms.numbered_round.outbox import Outbox, Steps
 
 
 @pytest.mark.parametrize(("total_weight", "buffer"), [(4, 7), (8, 4)])
@@ -13,6 +14,15 @@ def test_changes_add_up_and_buffers_follow_the_shares(total_weight, buffer):
     changes = change_of(fragment, 1, 2, 4), change_of(fragment, 2, 3, 8, weight=3)
     advance(fragment, *changes, total_weight=total_weight)
     assert fragment.values.tolist() == [15, buffer]
+
+
+def test_buffers_keep_their_share_if_the_others_have_finished_meanwhile():
+    fragment = fragment_of(0, 0, buffers=1)
+    outbox = Outbox(fragment, author=1)
+    outbox.add(Steps(floats(8, 8), fragment.values, effort=1, is_last=True))
+    outbox.seal("none", share=1 / 4, weight=1, turn=0)
+    advance(fragment, outbox.sealed, total_weight=1)
+    assert fragment.values.tolist() == [2, 2]
 
 
 def test_a_median_ignores_an_outlier_in_weights_and_buffers():
