@@ -100,7 +100,8 @@ def test_each_step_on_own_weights_counts_once(kind, dtype, team, caplog, monkeyp
     first_alone = alone.net.weight.detach().float().clone()
     for number, loop in enumerate(loops):
         team.add(number, through=range(number), model=loop.net, linger=DEADLINE_S)
-    train(team, [*loops, alone], rounds=8)  # in the last row, until both have their shares
+    loops[0].net.row = -2
+    train(team, [*loops, alone], rounds=8)  # in the last rows, until both have their shares
 
     alone.net.row = 0
     for _ in range(100):
