@@ -161,7 +161,7 @@ class Run:
 
 def main():
     parser = argparse.ArgumentParser()
-    parser.add_argument("library")
+    parser.add_argument("trainer")
     parser.add_argument("name")
     parser.add_argument("peer", type=json.loads, help="the arguments of the callback")
     parser.add_argument("--devices", type=int, default=1)
@@ -170,9 +170,9 @@ def main():
     args = parser.parse_args()
 
     patience = {"timeout": DEADLINE_S, "linger": DEADLINE_S}
-    callback = peer_callback(args.library, key="team.key", **patience, **args.peer)
-    settings = {"devices": args.devices, "plugins": None} if args.library == "lightning" else {}
-    run = Run(args.library, args.name, [callback], **settings)
+    callback = peer_callback(args.trainer, key="team.key", **patience, **args.peer)
+    settings = {"devices": args.devices, "plugins": None} if args.trainer == "lightning" else {}
+    run = Run(args.trainer, args.name, [callback], **settings)
     name = f"{args.name}-{os.environ.get('LOCAL_RANK', 0)}"
 
     def have_joined():
