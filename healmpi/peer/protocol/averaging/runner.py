@@ -47,6 +47,7 @@ class RunnerContext(NamedTuple):
     - send_batch: takes the id of another peer, and messages of the numbered round
     - effort: returns the ticks of processor time that the thread and the transport have used so far
     - dials_out, is_dedicated: it accepts no connections; it is a `healmpi hub`
+    - name_of: returns what users call the member with an id
     """
 
     plan: Plan
@@ -60,6 +61,7 @@ class RunnerContext(NamedTuple):
     event_log: EventLog | None
     dials_out: bool
     is_dedicated: bool
+    name_of: Callable[[int], str] = str
 
 
 class TeamPosition(NamedTuple):

@@ -500,6 +500,7 @@ class Member:
             event_log=environment.event_log,
             dials_out=not is_reachable(environment.transport.address),
             is_dedicated=self._is_dedicated,
+            name_of=self.peer_table.name_of,
         )
 
     def _cpu_ticks(self) -> int:

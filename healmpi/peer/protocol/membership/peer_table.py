@@ -82,6 +82,13 @@ class PeerTable:
     def get(self, node: int) -> Contact | None:
         return self._contacts.get(node)
 
+    def name_of(self, node: int) -> str:
+        """The address of any member, for a message to the user."""
+        if node == self.id:
+            return self._transport.address
+        contact = self.get(node)
+        return contact.address if contact else "an unknown member"
+
     def add(self, address: str, now: int) -> Contact | None:
         """Return the contact at an address. None: it is this member, or its id is taken."""
         node = self._transport.id_of(address)
