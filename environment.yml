@@ -14,6 +14,7 @@ dependencies:
   - h5py>=3.16
   - tqdm>=4.66
   - pyzmq>=27
+  - cryptography>=42
   # MPI; for MPICH use mpich>=5.0 instead of openmpi
   - mpi4py>=4.1
   - openmpi>=5.0.11

@@ -44,7 +44,8 @@ class Peer:
       out. With neither, the peers are the ranks of mpirun or srun, which need no `key`
     - advertise: the address under which others reach it, if that is not `listen`
     - join: addresses of peers or hubs, of which one must be running. The first peer has none
-    - key: the file that `healmpi key` has written; all peers have the same
+    - key: the file that `healmpi key` has written, which all peers share, or this member's file
+      from `healmpi team invite`
     - options: healmpi's options, or a TOML file with them; all peers have the same
     - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among
       ranks. If given, it also limits the wait of 180 s for a folder that another machine has locked

@@ -45,12 +45,13 @@ COMMANDS = (
     "jobs",
     "demo",
     "key",
+    "team",
     "hub",
     "status",
 )
 """The commands, in the order of `--help`. Each has a file of its name in this folder."""
 
-FOR_PEERS = ("key", "hub", "status")
+FOR_PEERS = ("key", "team", "hub", "status")
 """Commands that are parsed without the others, whose files load the benchmark and its data sets."""
 
 

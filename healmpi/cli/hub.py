@@ -12,6 +12,7 @@ from healmpi.cli.first_rank import by_first_rank
 from healmpi.plugins.finding import path_of
 from healmpi.runs.process import FAULT, VALID
 from healmpi.settings import UsageError
+from healmpi.transport.identity import Role
 
 MOST_VALUES = 10**9
 
@@ -25,7 +26,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     hub = commands.add_parser("hub", help="average for a team of peers", description=text)
     text = "HOST:PORT at which it accepts connections"
     hub.add_argument("--listen", required=True, metavar="ADDRESS", help=text)
-    text = "the file that `healmpi key` has written"
+    text = "the file that `healmpi key` or `healmpi team invite` has written"
     hub.add_argument("--key", required=True, metavar="FILE", help=text)
     text = "other hubs or reachable peers; the list may have this one too"
     hub.add_argument("--join", nargs="+", action="extend", metavar="ADDRESS", help=text)
@@ -42,28 +43,33 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.checkpoint.folder import Folder
+    from healmpi.peer.checkpoint.revocations import SavedRevocations
     from healmpi.peer.checkpoint.writer import interval_of
     from healmpi.peer.protocol.membership.download import largest_envelope
     from healmpi.peer.serve import serve
     from healmpi.peer.shutdown import STOP_SIGNALS, other_fatal_signals
-    from healmpi.peer.transport.authentication import fingerprint_of
+    from healmpi.peer.transport.authentication import fingerprint_of, open_key
     from healmpi.peer.transport.tcp import TcpTransport
+    from healmpi.transport.tcp.members.keyring import Keyring
 
     if options.max_values < 1:
         raise UsageError("--max-values", options.max_values, "expected at least 1")
     interval = interval_of("--checkpoint-every", options.checkpoint_every, options.checkpoint)
+    key = open_key(options.key, roles=(Role.TRAIN,))
 
     def open_transport() -> TcpTransport:
         join = ",".join(options.join or ())
         largest = largest_envelope(options.max_values)
-        return TcpTransport(options.listen, join, options.key, largest, options.advertise)
+        return TcpTransport(options.listen, join, key, largest, options.advertise)
 
     with _logging(), contextlib.ExitStack() as undo:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # nothing is lost while it waits for a lock
         folder = None
         if options.checkpoint is not None:
-            folder = Folder(options.checkpoint, "--checkpoint", fingerprint_of(options.key))
+            folder = Folder(options.checkpoint, "--checkpoint", fingerprint_of(key))
             undo.callback(folder.close)
+            if isinstance(key, Keyring):
+                undo.callback(SavedRevocations(key, folder.path, "--checkpoint").close)
         signals: list[int] = []
         for number in (*STOP_SIGNALS, *other_fatal_signals()):
             signal.signal(number, lambda number, _: signals.append(number))

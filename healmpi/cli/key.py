@@ -13,7 +13,7 @@ from healmpi.transport.tcp.key import write_key
 def add_parser(commands: argparse._SubParsersAction) -> None:
     text = (
         "Writes a new key for healmpi.Peer, which only you can read. Whoever has the key can join "
-        "the team, and read and change its model."
+        "the team, and read and change its model. `healmpi team` gives each member a key of its own."
     )
     key = commands.add_parser("key", help="write the key of a team of peers", description=text)
     key.add_argument("file", type=path_of, metavar="FILE")

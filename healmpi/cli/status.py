@@ -32,7 +32,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     )
     status = commands.add_parser("status", help="show the members of a team", description=text)
     status.add_argument("address", metavar="ADDRESS", help="HOST:PORT of a hub or a peer")
-    text = "the file that `healmpi key` has written"
+    text = "the file that `healmpi key` or `healmpi team` has written"
     status.add_argument("--key", required=True, metavar="FILE", help=text)
     status.add_argument("--json", action="store_true", help="print each answer as a line of JSON")
     text = f"ask every {WATCH_S:g} s until Ctrl-C, also while there is no answer"

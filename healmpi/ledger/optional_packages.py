@@ -7,7 +7,7 @@ from typing import Any
 
 from healmpi.settings import UsageError, installing
 
-PACKAGES = {"ledger": ("cryptography", "libipld"), "anchor": ("web3",)}
+PACKAGES = {"ledger": ("libipld",), "anchor": ("web3",)}
 """The packages of each extra."""
 
 

@@ -33,6 +33,7 @@ from healmpi.results.peer_events import (
     WENT,
 )
 from healmpi.settings import UsageError
+from healmpi.transport.identity import Access, place_in
 
 if TYPE_CHECKING:
     from healmpi.results.peer_log_writer import LogWriter
@@ -80,7 +81,7 @@ def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> 
     if is_shared and "{peer}" not in text:
         stem, ending = os.path.splitext(text)
         text = os.path.join(text, "{peer}") if is_folder else stem + "-{peer}" + ending
-    place, _, _ = address.partition("~")
+    place, _, _ = place_in(address).partition("~")
     name = re.sub(r"[^\w.]+", "-", place).strip("-")
     return Path(os.path.realpath(path_of(text.replace("{peer}", name))))
 
@@ -152,6 +153,10 @@ class EventLog:
         self._members = set(members)
         for address in sorted(before ^ self._members):
             self._event(WENT if address in before else CAME, address)
+
+    def accessed(self, kind: Access, text: str) -> None:
+        """Log a download, a refusal or a revocation."""
+        self._event(kind.encode(), text)
 
     def trained(self, values: np.ndarray, steps: int, fragment: int = 0) -> None:
         """Note the values of a fragment that the loop has submitted."""

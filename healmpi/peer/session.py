@@ -19,15 +19,17 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.lock import LEASE_S
 from healmpi.peer.checkpoint.resume import start_of
+from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
 from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_exact
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.averaging.runner import Runner
-from healmpi.peer.protocol.environment import is_reachable
+from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.download import largest_envelope
 from healmpi.peer.protocol.membership.member import Member
+from healmpi.peer.protocol.membership.watcher import Watcher
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
@@ -37,13 +39,16 @@ from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import count_of, needs_samples
-from healmpi.peer.transport.authentication import fingerprint_of
+from healmpi.peer.training.watching_loop import WatchingLoop
+from healmpi.peer.transport.authentication import Key, fingerprint_of, open_key, role_of
 from healmpi.peer.transport.interface import BlockingTransport
 from healmpi.peer.transport.mpi import MpiTransport
 from healmpi.peer.transport.tcp import TcpTransport
 from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.identity import Role, is_reachable
+from healmpi.transport.tcp.members.keyring import Keyring
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -162,35 +167,54 @@ class Session:
         interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
         own = model_info_of(self._model, plan)
         largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
+        key = None if given.are_ranks else open_key(given.key, (Role.TRAIN, Role.WATCH))
+        watches = role_of(key) is Role.WATCH
+        if watches:
+            _check_watcher(given)
         self._ranks = _ranks(given, timeout) if given.are_ranks else None
-        transport = self._ranks or _tcp_transport(given, plan, largest)
+        transport = self._ranks or _tcp_transport(given, plan, key, largest)
         self._transport = transport
         undo.callback(transport.close)
         log, spent, checkpoint = _paths(given, transport.address)
+        neighbours = _neighbours(given, checkpoint)
         self._folder = None
+        self._revocations = None
         writer = None
         if checkpoint is not None:
-            key = "" if given.are_ranks else fingerprint_of(given.key)
+            fingerprint = "" if key is None else fingerprint_of(key)
             lease_s = LEASE_S if given.timeout is None else timeout
-            self._folder = Folder(checkpoint, key=key, lease_s=lease_s)
+            self._folder = Folder(checkpoint, key=fingerprint, lease_s=lease_s)
             undo.callback(self._folder.close)
             writer = CheckpointWriter(self._folder, interval)
-        start = start_of(self._model, own, steps or 0, writer, _neighbours(given, checkpoint))
+            if isinstance(key, Keyring):
+                self._revocations = SavedRevocations(key, checkpoint, "checkpoint", neighbours)
+                undo.callback(self._revocations.close)
+        start = start_of(self._model, own, steps or 0, writer, neighbours)
         own = own._replace(
             is_counted=steps is not None or start.progress > 0,
             found_after=round(WAITING_SHARE * timeout * TICKS_IN_S),
         )
         self._guard = None
-        if self.unit != NONE:
+        if self.unit != NONE and not watches:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._event_log = None if log is None else EventLog(log, transport.address)
         environment = real_environment(transport, writer, self._event_log)
         environment.shared.waits = given.wait
-        self._member = Member(plan, own, start, environment)
-        self._thread = MemberThread(self._member, transport)
-        self._loop = Loop(
-            self._model, own.layout, environment.shared, self._thread.wake, self._guard
+        member = (
+            Watcher(plan, own, environment) if watches else Member(plan, own, start, environment)
         )
+        self._member = member
+        self._thread = MemberThread(member, transport)
+        self._loop = self._new_loop(own.layout)
+
+    def _new_loop(self, layout: Layout) -> Loop:
+        member = self._member
+        wake = self._thread.wake
+        if isinstance(member, Watcher):
+            return WatchingLoop(
+                self._model, layout, member.shared, wake, lambda: member.progress.total
+            )
+        return Loop(self._model, layout, member.shared, wake, self._guard)
 
     def _why_alone(self, timeout: float) -> str:
         seeds = self._member.alerts.seed_states()
@@ -200,7 +224,10 @@ class Session:
         )
 
     def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
-        assert self._guard is not None
+        if self._guard is None:
+            raise UsageError(
+                "make_private needs a key with the role train; a watcher sends nothing"
+            )
         return self._guard.make_private(optimizer, loader, loss_reduction)
 
     def step(self, samples: Any) -> None:
@@ -251,7 +278,9 @@ class Session:
 
     def team_status(self) -> TeamStatus:
         present = self._member.progress.present
-        return status_of(self._transport.address, self.status.progress, self._runner.round, present)
+        accesses = self._member.access_log.summaries()
+        address = self._transport.address
+        return status_of(address, self.status.progress, self._runner.round, present, accesses)
 
     @property
     def common(self) -> np.ndarray:
@@ -300,7 +329,7 @@ class Session:
         atexit.unregister(self.leave)
         self.is_open = False
         with contextlib.ExitStack() as undo:
-            for part in self._guard, self._folder, self._model:
+            for part in self._guard, self._folder, self._revocations, self._model:
                 if part is not None:
                     undo.callback(part.close)
             undo.callback(SHUTDOWN.remove, self)
@@ -327,6 +356,13 @@ def _check_wait(wait: Any, plan: Plan) -> None:
         raise UsageError("wait", wait, "expected True or False")
     if wait:
         require_exact(plan, "in a Peer with `wait=True`")
+
+
+def _check_watcher(given: Arguments) -> None:
+    for argument in ("listen", "checkpoint"):
+        if (value := getattr(given, argument)) is not None:
+            why = "expected None, since a key with the role watch only downloads through `join`"
+            raise UsageError(argument, value, why)
 
 
 def _paths(given: Arguments, address: str) -> list[Path | None]:
@@ -368,7 +404,9 @@ def _ranks(given: Arguments, timeout_s: float) -> MpiTransport:
     return MpiTransport(launched, timeout_s)
 
 
-def _tcp_transport(given: Arguments, plan: Plan, largest: int) -> BlockingTransport:
-    if given.listen is None:
+def _tcp_transport(
+    given: Arguments, plan: Plan, key: Key | None, largest: int
+) -> BlockingTransport:
+    if given.listen is None and role_of(key) is Role.TRAIN:
         require_exact(plan, "in a Peer without `listen`")
-    return TcpTransport(given.listen, given.join, given.key, largest, given.advertise)
+    return TcpTransport(given.listen, given.join, key, largest, given.advertise)

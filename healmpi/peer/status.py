@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Any
 
 from healmpi.peer import options
-from healmpi.peer.protocol.environment import SMALL, is_reachable
-from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.environment import SMALL
+from healmpi.peer.protocol.membership import access_log, progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
     HAS_FOLDER,
@@ -15,14 +16,16 @@ from healmpi.peer.protocol.membership.progress_table import (
     IS_HUB,
     LEADS,
     STEP_PARTS,
+    WATCHES,
     AgedRow,
 )
 from healmpi.peer.protocol.messages import NO_SCHEMA, Envelope, Header, StatusReply, StatusRequest
 from healmpi.peer.protocol.serializer import deserialize, serialize
 from healmpi.peer.protocol.wire_format import LONGEST_HEAD
 from healmpi.peer.transport.tcp import TcpTransport, address_in
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, plural
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import Access, Role, is_reachable, name_in
 from healmpi.transport.wire import WireError
 
 REPLY_POLL_S = 0.1
@@ -34,6 +37,8 @@ FRESHNESS_TITLES = "interval", "age", "precision", "limit"
 TITLES = "member", "role", "steps", "steps/s", "averaged", "MB out", "MB in", *FRESHNESS_TITLES
 TEXT_COLUMNS = 2
 
+SHOWN_ACCESSES = 10
+
 
 class TeamStatus(dict[str, Any]):
     """The dictionary of `Peer.status` and `healmpi status --json`. `print` shows a table.
@@ -41,10 +46,14 @@ class TeamStatus(dict[str, Any]):
     - address: the member that has answered
     - progress, round, steps_per_s: the figures of the team
     - members: a list of at most 1,024; empty until the member is in a team
+    - access_log: the last 100 entries of the member that has answered. Each has `kind` ("download",
+      "refused" or "revoked"), `who`, their number of `events`, and `text` and `age_s` of the last
 
     Each member has these keys:
 
     - address, is_hub, is_leader, is_reachable, has_data, has_finished: who it is, and its roles
+    - name, role: from its own key; None and "train" with a shared one
+    - downloads, refusals: how many it has served and recorded since its start
     - steps, steps_per_s: the steps that it has handed over since it joined, and its speed
     - progress: the team's steps as it knows them
     - since_average_s: the time since its last average; None before the first
@@ -66,7 +75,7 @@ class TeamStatus(dict[str, Any]):
     def __str__(self) -> str:
         members = self["members"]
         if not members:
-            return f"{self['address']} is not in a team yet"
+            return "\n".join([f"{self['address']} is not in a team yet", *self._accesses()])
         count = "1 member" if len(members) == 1 else f"{len(members)} members"
         head = (
             f"{self['address']} knows {count}: {self['progress']:,} steps, "
@@ -75,17 +84,49 @@ class TeamStatus(dict[str, Any]):
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         saves = [_saves_of(member) for member in members if member["has_checkpoint"]]
-        return "\n".join([head, *(_line(row, widths) for row in rows), *saves])
+        return "\n".join([head, *(_line(row, widths) for row in rows), *saves, *self._accesses()])
+
+    def _accesses(self) -> list[str]:
+        """The last entries of the member that has answered, and the counts of the others."""
+        entries = self["access_log"]
+        lines = [*map(_access_line, entries[-SHOWN_ACCESSES:])]
+        if len(entries) > SHOWN_ACCESSES:
+            lines.append(f"  and {len(entries) - SHOWN_ACCESSES} earlier ones, which --json shows")
+        if lines:
+            lines.insert(0, f"{self['address']} has recorded:")
+        for member in self["members"]:
+            if member["address"] != self["address"] and (member["downloads"] or member["refusals"]):
+                downloads = plural(member["downloads"], "download")
+                refusals = plural(member["refusals"], "refusal")
+                lines.append(f"{member['address']} has recorded {downloads} and {refusals}")
+        return lines
 
 
-def status_of(address: str, progress: int, rounds: int, present: list[AgedRow]) -> TeamStatus:
+def status_of(
+    address: str,
+    progress: int,
+    rounds: int,
+    present: list[AgedRow],
+    accesses: Sequence[access_log.Summary] = (),
+) -> TeamStatus:
     return TeamStatus(
         address=address,
         progress=progress,
         round=rounds,
         steps_per_s=sum(heard.row.speed for heard in present) / progress_table.SPEED_PERIOD_S,
         members=[_member_of(heard) for heard in present],
+        access_log=[*map(_access_of, accesses)],
     )
+
+
+def _access_of(summary: access_log.Summary) -> dict[str, Any]:
+    kind, who, text, events, age_ms = summary
+    return {"kind": kind, "who": who, "events": events, "text": text, "age_s": age_ms / 1000}
+
+
+def _access_line(entry: dict[str, Any]) -> str:
+    times = f" ({entry['events']:,} times)" if entry["events"] > 1 else ""
+    return f"  {entry['age_s']:.0f} s ago: {entry['text']}{times}"
 
 
 def _member_of(heard: AgedRow) -> dict[str, Any]:
@@ -93,11 +134,13 @@ def _member_of(heard: AgedRow) -> dict[str, Any]:
     since_average_ms = row.lived_ms - row.averaged_ms + heard.age_ms
     return {
         "address": row.name,
+        "name": name_in(row.name) or None,
+        "role": (Role.WATCH if row.flags & WATCHES else Role.TRAIN).value,
         "is_hub": bool(row.flags & IS_HUB),
         "is_leader": bool(row.flags & LEADS),
         "is_reachable": is_reachable(row.name),
-        "has_data": not row.flags & HAS_NO_DATA,
-        "has_finished": row.flags & (HAS_FINISHED | HAS_NO_DATA) == HAS_FINISHED,
+        "has_data": not row.flags & (HAS_NO_DATA | WATCHES),
+        "has_finished": row.flags & (HAS_FINISHED | HAS_NO_DATA | WATCHES) == HAS_FINISHED,
         "steps": row.steps,
         "steps_per_s": row.speed / progress_table.SPEED_PERIOD_S,
         "progress": row.progress,
@@ -112,11 +155,15 @@ def _member_of(heard: AgedRow) -> dict[str, Any]:
         "error": row.error or None,
         "bytes_sent": row.bytes_sent,
         "bytes_received": row.bytes_received,
+        "downloads": row.downloads,
+        "refusals": row.refusals,
         "age_s": heard.age_ms / 1000,
     }
 
 
 def _cells_of(member: dict[str, Any]) -> tuple[str, ...]:
+    if member["role"] == Role.WATCH:
+        return member["address"], "watches", *["-"] * (len(TITLES) - TEXT_COLUMNS)
     roles = {
         "leader": member["is_leader"],
         "hub": member["is_hub"],
@@ -173,6 +220,7 @@ class Inquiry:
         again = 0.0
         while (now := time.monotonic()) < deadline:
             self._note_changes()
+            self._check_refusals()
             if now >= again:
                 again = now + RETRY_AFTER_S
                 for seed in self._transport.seeds:
@@ -188,6 +236,13 @@ class Inquiry:
         for _, state in self._transport.changes():
             if state is State.UP or self._state is not State.REFUSED:
                 self._state = state
+
+    def _check_refusals(self) -> None:
+        """Raise ConnectionError if either end has refused the other's certificate."""
+        for event in self._transport.access_events():
+            if event.kind is Access.REFUSED:
+                self._hang_up()
+                raise ConnectionError(event.text)
 
     def _hang_up(self) -> None:
         """Close the connection, so that unanswered questions do not pile up."""
@@ -208,10 +263,11 @@ class Inquiry:
             if not isinstance(reply, StatusReply) or reply.protocol != options.PROTOCOL:
                 raise ValueError(options.OTHER_PROTOCOL)
             progress, rows = progress_table.parse(reply.progress_table)
+            accesses = access_log.parse(reply.access_log)
         except (WireError, ValueError):
             raise UsageError("ADDRESS", self._address, options.OTHER_PROTOCOL) from None
         sender = options.printable(header.sender)
-        return status_of(sender, progress, header.round, progress_table.present(rows))
+        return status_of(sender, progress, header.round, progress_table.present(rows), accesses)
 
     def close(self) -> None:
         self._hang_up()

@@ -715,7 +715,7 @@ def test_what_cannot_work_is_refused_before_the_run(options, words, tmp_path, ca
 def test_without_the_extra_only_the_ledger_is_refused(tmp_path):
     absent, run = without(tmp_path, "libipld"), ["run", *sets(*TINY, "run.cycles=1"), "-o", "a.h5"]
     done = healmpi(*run, *sets(*LEDGER), cwd=tmp_path, **absent)
-    assert done.code == 2 and "-m pip install 'cryptography>=42' 'libipld>=3.3.2'`" in done.err
+    assert done.code == 2 and "-m pip install 'libipld>=3.3.2'`" in done.err
     assert healmpi(*run, cwd=tmp_path, **absent).code == 0
 
 

@@ -40,9 +40,12 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
     status = status_of("a:7460", 2001, 7, [AgedRow(CLIENT, age_ms=400)])
     assert str(status).startswith("a:7460 knows 1 member: ")
     (member,) = status.pop("members")
+    assert status.pop("access_log") == []
     assert status == {"address": "a:7460", "progress": 2001, "round": 7, "steps_per_s": 4.9}
     assert member == {
         "address": "n1~1a2520b3",
+        "name": None,
+        "role": "train",
         "is_hub": False,
         "is_leader": False,
         "is_reachable": False,
@@ -62,6 +65,8 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
         "error": None,
         "bytes_sent": 8_000_000,
         "bytes_received": 1_234_500_000,
+        "downloads": 0,
+        "refusals": 0,
         "age_s": 0.4,
     }
 

@@ -32,7 +32,8 @@ from healmpi.peer.protocol.wire_format import Code, Frame
 from healmpi.peer.status import status_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import HEADER, Links
+from healmpi.transport.tcp.framing import HEADER
+from healmpi.transport.tcp.links import Links
 from healmpi.transport.wire import WireError
 
 IDS = (0, 1, 2, 3, -1, 1000, 2**30, 2**31 - 1, -(2**31))

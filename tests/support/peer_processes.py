@@ -27,8 +27,8 @@ from peers import Tally
 import healmpi
 from healmpi.peer.checkpoint.folder import Snapshot, read_latest
 from healmpi.peer.status import Inquiry
+from healmpi.transport.tcp.framing import PIECE_BYTES
 from healmpi.transport.tcp.key import write_key
-from healmpi.transport.tcp.links import PIECE_BYTES
 
 PLACES = 10
 STEP_S = 0.04

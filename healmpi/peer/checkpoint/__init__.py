@@ -3,6 +3,7 @@
 resume.py        chooses the state with which a peer begins
 writer.py        saves asynchronously, at an interval
 folder.py        the numbered checkpoints of one member, of which the last two are kept
+revocations.py   the revoked members, which are kept beside them
 lock.py          keeps two members from saving in the same folder
 file_format.py   reads and writes one checkpoint
 """

@@ -2,6 +2,7 @@
 
     team-00000041.npz   the checkpoint before the newest
     team-00000042.npz   the newest; the number counts the saves in this folder
+    revoked-TEAM.txt    the revoked members (revocations.py)
     team.lock           locked by the process that saves
     given-up/           a folder like this one for each model that was dropped for another team's
 
@@ -108,7 +109,7 @@ class Folder:
             with atomic.synced_file(temporary) as file:
                 write_snapshot(file, snapshot._replace(key=snapshot.key or self.key))
             self._check_open()
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
 
     def close(self) -> None:
         """Let others use the folder. A save that is still writing fails."""
@@ -231,10 +232,10 @@ def _make_folder(path: Path) -> None:
     missing = [folder for folder in (path, *path.parents) if not folder.exists()]
     path.mkdir(parents=True, exist_ok=True)
     for folder in missing:
-        _sync_folder(folder.parent)
+        sync_folder(folder.parent)
 
 
-def _sync_folder(path: Path) -> None:
+def sync_folder(path: Path) -> None:
     try:
         atomic.sync_folder(path)
     except OSError as error:

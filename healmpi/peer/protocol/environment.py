@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from healmpi.peer.shared_state import SharedState
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import AccessEvent, Identity
 
 if TYPE_CHECKING:
     from random import Random
@@ -17,11 +18,6 @@ if TYPE_CHECKING:
 SMALL = 0
 LARGE = 1
 """The lanes of a transport. Small messages must not wait behind models."""
-
-
-def is_reachable(address: str) -> bool:
-    """Whether a member accepts connections. One that only dials out has a name with "~"."""
-    return "~" not in address
 
 
 class Transport(Protocol):
@@ -44,6 +40,10 @@ class Transport(Protocol):
     def unknown(self) -> Sequence[str]:
         """The seeds whose host names have not been resolved so far."""
 
+    @property
+    def sender(self) -> Identity | None:
+        """Who has sent what `receive` has last returned; None unless each has its own key."""
+
     def id_of(self, address: str) -> int | None:
         """The id of the member at an address; None if the text is no address."""
 
@@ -55,6 +55,9 @@ class Transport(Protocol):
 
     def changes(self) -> Iterable[tuple[str, State]]:
         """What has happened to connections since the last call, with their addresses."""
+
+    def access_events(self) -> Iterable[AccessEvent]:
+        """The refusals and revocations since the last call."""
 
     def forget(self, address: str) -> None:
         """Close a connection, and drop what waits for it. `send` opens a new one."""

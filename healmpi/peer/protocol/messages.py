@@ -205,10 +205,15 @@ class StatusRequest:
 
 @dataclass(frozen=True, slots=True)
 class StatusReply:
-    """The answer to `healmpi status`. protocol: the sender's version of it."""
+    """The answer to `healmpi status`.
+
+    - protocol: the sender's version of it
+    - access_log: as JSON (membership/access_log.py)
+    """
 
     progress_table: str
     protocol: str
+    access_log: str = "[]"
 
 
 # Averaging.

@@ -19,6 +19,7 @@ ORIGIN = "origin"
 HISTORY = "history"
 HEAD = "head"
 VERSIONS = "versions"
+ACCESS_LOG = "access"
 """Keys of a frame's texts."""
 
 WANTS_REPORT = 1
@@ -77,8 +78,9 @@ def _frame_of(header: Header, body: Body) -> Frame:
             return Frame(Code.PROGRESS, header, texts={TEXT: table, VERSIONS: versions})
         case messages.StatusRequest():
             return Frame(Code.STATUS_REQUEST, header)
-        case messages.StatusReply(table, protocol):
-            return Frame(Code.PROGRESS, header, texts={PROTOCOL_NAME: protocol, TEXT: table})
+        case messages.StatusReply(table, protocol, access_log):
+            texts = {PROTOCOL_NAME: protocol, TEXT: table, ACCESS_LOG: access_log}
+            return Frame(Code.PROGRESS, header, texts=texts)
     assert_never(body)
 
 
@@ -167,7 +169,9 @@ def _piece_of(frame: Frame, message: Message) -> messages.Piece:
 def _progress_of(frame: Frame) -> Body:
     table = frame.texts.get(TEXT, "")
     if PROTOCOL_NAME in frame.texts:
-        return messages.StatusReply(table, frame.texts[PROTOCOL_NAME])
+        return messages.StatusReply(
+            table, frame.texts[PROTOCOL_NAME], frame.texts.get(ACCESS_LOG, "[]")
+        )
     if VERSIONS in frame.texts:
         return messages.VersionsReply(table, frame.texts[VERSIONS])
     if frame.part == WANTS_REPORT:

@@ -18,6 +18,7 @@ from healmpi.peer.protocol.environment import LARGE
 from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import AccessEvent, Identity
 
 
 def ticks(seconds: float) -> int:
@@ -93,6 +94,7 @@ class SimulatedTransport:
     """
 
     unknown: Sequence[str] = ()
+    sender: Identity | None = None
 
     def __init__(
         self,
@@ -163,6 +165,9 @@ class SimulatedTransport:
             elif now > self._heard_at.get(target, now) + ticks(HEARTBEAT_TIMEOUT_S):
                 del self._heard_at[target]
                 yield self._addresses[target], State.LOST
+
+    def access_events(self) -> Sequence[AccessEvent]:
+        return ()
 
     def forget(self, address: str) -> None:
         if (target := self.id_of(address)) is not None:

@@ -1,6 +1,7 @@
 """The part of a peer that runs in the thread of the user's training loop.
 
 loop.py            submits the model's changes to the background thread, and loads averages
+watching_loop.py   the same for a peer that may only download
 last_steps.py      submits and saves the last steps after an exception or a signal
 team_statistics.py keeps BatchNorm's statistics those of the whole team when peers have stopped
 initial_state.py   describes the model to the protocol, and fits a checkpoint to it

@@ -1,25 +1,57 @@
-"""The key by which the members of a team authenticate each other over TCP.
+"""The key by which the members of a team authenticate each other over TCP. MPI ranks have none.
 
-All members have the same secret, which `healmpi key` writes. ZeroMQ's CURVE handshake proves it on
-each connection, and encrypts that (healmpi/transport/tcp/links.py). So the protocol sees only
-messages from holders of the key, and trusts the sender that they name. MPI ranks have no key.
+- With the shared secret of `healmpi key`, the protocol sees only messages from those who have it,
+  and trusts the sender that they name (healmpi/transport/tcp/links.py).
+- With the keys of `healmpi team`, each connection proves its member's name and role
+  (healmpi/transport/tcp/members).
 """
 
 from __future__ import annotations
 
 import hashlib
+import logging
 import os
 from typing import Any
 
 from healmpi.plugins.finding import path_of
-from healmpi.transport.tcp.key import read_key
+from healmpi.settings import UsageError
+from healmpi.transport.identity import Role
+from healmpi.transport.tcp.key import is_member_key, read_key
+from healmpi.transport.tcp.members.certificates import MICROSECONDS_IN_DAY, NEVER, date_of, now_us
+from healmpi.transport.tcp.members.key_file import read_member_key
+from healmpi.transport.tcp.members.keyring import Keyring
+
+LOG = logging.getLogger("healmpi.peer")
+
+Key = bytes | Keyring
+"""A shared secret, or the key of one member."""
 
 
-def secret_of(key: Any) -> bytes:
-    """The secret in this key file. Raises UsageError."""
-    return read_key(path_of(os.fspath(key)))
+def open_key(file: Any, roles: tuple[Role, ...] = tuple(Role)) -> Key:
+    """Read a key file of either kind, which must have one of these roles. Raises UsageError."""
+    if not isinstance(file, str | os.PathLike):
+        why = "expected the file that `healmpi key team.key` or `healmpi team invite` has written"
+        raise UsageError("key", file, why)
+    path = path_of(os.fspath(file))
+    if not is_member_key(path):
+        return read_key(path)
+    keyring = Keyring(read_member_key(path, "key"))
+    own = keyring.key.certificate
+    if own.role not in roles:
+        expected = f"expected a key from `healmpi team invite` with the role {' or '.join(roles)}"
+        raise UsageError("key", str(path), f"{expected}, but {own.name} has the role {own.role}")
+    keyring.check_own()
+    if own.expires_us != NEVER and own.expires_us < now_us() + MICROSECONDS_IN_DAY:
+        LOG.warning("the key of %s expires on %s", own.name, date_of(own.expires_us))
+    return keyring
 
 
-def fingerprint_of(key: Any) -> str:
-    """What a checkpoint remembers of the key in this file. Raises UsageError."""
-    return hashlib.sha256(b"healmpi checkpoint " + secret_of(key)).hexdigest()[:16]
+def role_of(key: Key | None) -> Role:
+    return key.key.certificate.role if isinstance(key, Keyring) else Role.TRAIN
+
+
+def fingerprint_of(key: Key) -> str:
+    """What a checkpoint remembers of a key. It is the same for all members of a team."""
+    if isinstance(key, Keyring):
+        return key.key.team.fingerprint
+    return hashlib.sha256(b"healmpi checkpoint " + key).hexdigest()[:16]

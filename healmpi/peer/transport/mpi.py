@@ -18,6 +18,7 @@ import numpy as np
 from healmpi.peer.protocol.environment import LARGE
 from healmpi.settings import UsageError
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import AccessEvent, Identity
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -43,6 +44,7 @@ class MpiTransport:
     """
 
     unknown: Sequence[str] = ()
+    sender: Identity | None = None
 
     def __init__(self, launched: int, timeout_s: float):
         try:
@@ -98,6 +100,9 @@ class MpiTransport:
             self._states[rank] = state
             if state is not reported:
                 yield str(rank), state
+
+    def access_events(self) -> Sequence[AccessEvent]:
+        return ()
 
     def forget(self, address: str) -> None:
         self._states.pop(int(address), None)

@@ -1,6 +1,7 @@
 """Carries the bytes of members over TCP, and resolves `listen`, `advertise` and `join`.
 
 A peer that only dials out has a name in place of an address: that of its host, "~", and random digits.
+With a key for each member, NAME@ precedes both kinds, and only that member is sent to or believed.
 """
 
 from __future__ import annotations
@@ -8,7 +9,6 @@ from __future__ import annotations
 import errno
 import functools
 import logging
-import os
 import re
 import secrets
 import socket
@@ -17,13 +17,23 @@ import zlib
 from collections.abc import Iterator
 from typing import Any
 
-from healmpi.peer.protocol.environment import is_reachable
-from healmpi.peer.transport.authentication import secret_of
+from healmpi.peer.transport.authentication import Key, open_key
 from healmpi.settings import UsageError
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import (
+    MEMBER_NAME,
+    AccessEvent,
+    Identity,
+    is_reachable,
+    name_in,
+    place_in,
+)
 from healmpi.transport.tcp.address import PORT, PORTS, Address
-from healmpi.transport.tcp.links import Links, Target
+from healmpi.transport.tcp.links import Links
+from healmpi.transport.tcp.members.keyring import Keyring
+from healmpi.transport.tcp.members.links import Callee, MemberLinks
 from healmpi.transport.tcp.names import Names
+from healmpi.transport.tcp.sockets import Sockets
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -60,17 +70,19 @@ CALLS_LOOPBACK = (
     "`advertise`"
 )
 
+Target = Address | Callee | str
+"""Where a member listens, or the address of one that does not."""
+
 
 class TcpTransport:
     """The transport over ZeroMQ. The arguments are those of Peer. Raises UsageError.
 
-    largest: the bytes of the largest envelope
+    - key: its file, or what `open_key` has returned
+    - largest: the bytes of the largest envelope
     """
 
     def __init__(self, listen: Any, join: Any, key: Any, largest: int, advertise: Any = None):
-        if not isinstance(key, str | os.PathLike):
-            why = "expected the file that `healmpi key team.key` has written"
-            raise UsageError("key", key, why)
+        key = key if isinstance(key, Key) else open_key(key)
         self._joined = _joined(join)
         bound = None if listen is None else _resolved("listen", listen)
         shown = bound if advertise is None else _advertised(advertise, bound)
@@ -79,14 +91,15 @@ class TcpTransport:
         if bound is not None and advertise is None:
             _check_reach(listen, bound, self._seed_places())
         self.address = _new_name() if shown is None else str(shown)
+        if isinstance(key, Keyring):
+            self.address = f"{key.key.certificate.name}@{self.address}"
         self._answering: dict[Address, str] = {}  # place of a seed -> the peer there
         self._targets: dict[str, Target] = {}  # of the peers that are being sent to
         self._addresses: dict[Target, str] = {}  # the reverse
         self._up: set[Target] = set()
         self._renew_seeds()
         self.has_join = not all(map(self._is_own, self._joined))
-        secret = secret_of(key)
-        self._links = _links(listen, bound or self.address, secret, largest)
+        self._links = _links(listen, bound, self.address, key, largest)
         self._warned: set[str] = set()  # names that mean loopback
         if bound is not None:
             self._warn_of_loopback(address_in("listen", listen), bound, LISTENS_ON_LOOPBACK)
@@ -129,15 +142,24 @@ class TcpTransport:
         """Note a seed's own address. It is still called as in `join`, which may be a tunnel."""
         if seed in self._routes:
             self._answering[self._routes[seed]] = address
+            self._keep_connection(seed, address)
             self._renew_seeds()
+
+    def _keep_connection(self, seed: str, address: str) -> None:
+        """Every seed gets a name if members have their own keys. That needs no second handshake."""
+        unnamed = self._targets.get(seed)
+        if isinstance(self._links, MemberLinks) and isinstance(unnamed, Callee):
+            named = Callee(unnamed.place, name_in(address))
+            is_free = address not in self._targets and named not in self._addresses
+            if is_free and self._links.rename(unnamed, named):
+                self._targets[address] = named
+                self._addresses[named] = address
 
     # Connections.
 
     def id_of(self, address: str) -> int | None:
         """A hash of the address, so a peer that restarts there has its id again."""
-        is_proper = NAME.fullmatch(address) or (
-            len(address) <= LONGEST_ADDRESS and _is_address(address)
-        )
+        is_proper = len(address) <= LONGEST_ADDRESS and _is_member_address(address)
         return zlib.crc32(address.encode()) >> 1 if is_proper else None
 
     def send(self, address: str, data: Any, lane: int) -> None:
@@ -152,13 +174,26 @@ class TcpTransport:
     def _target_of(self, address: str) -> Target | None:
         if not is_reachable(address):
             return address
-        if address in self._routes:
-            return self._routes[address]
+        place = self._routes.get(address) or self._place_of(address)
+        if place is not None and isinstance(self._links, MemberLinks):
+            return Callee(place, name_in(address))
+        return place
+
+    def _place_of(self, address: str) -> Address | None:
         written = address_in("address", address)
         self._names.doubt(written)
         place = self._names.place_of(written)
         self._warn_of_loopback(written, place, CALLS_LOOPBACK)
-        return None if place in self._routes.values() else place
+        # A seed is called under one address, unless a name tells the two connections apart.
+        may_differ = name_in(address) and is_reachable(self.address)
+        return place if may_differ or place not in self._routes.values() else None
+
+    @property
+    def sender(self) -> Identity | None:
+        return self._links.sender
+
+    def access_events(self) -> Iterator[AccessEvent]:
+        return self._links.access_events()
 
     def receive(self) -> Any | None:
         return self._links.receive()
@@ -169,11 +204,15 @@ class TcpTransport:
                 self._up.add(target)
             else:
                 self._up.discard(target)
-            yield self._addresses[target], state
+            address = self._addresses[target]
+            if state is State.REFUSED and name_in(address) and address in self._routes:
+                self._answering.pop(self._routes[address], None)  # another member may be there now
+            yield address, state
+        connected = {target.place if isinstance(target, Callee) else target for target in self._up}
         for written in self._joined:
             place = self._names.place_of(written)
             self._warn_of_loopback(written, place, CALLS_LOOPBACK)
-            if not (self._is_own(written) or place in self._up):
+            if not (self._is_own(written) or place in connected):
                 self._names.doubt(written)
         self._names.renew()
         self._renew_seeds()
@@ -197,11 +236,13 @@ class TcpTransport:
         self._links.close(CLOSE_TIMEOUT_S)
 
 
-def _links(listen: Any, own: Target, secret: bytes, largest: int) -> Links:
+def _links(listen: Any, bound: Address | None, address: str, key: Key, largest: int) -> Sockets:
     deadline = time.monotonic() + PORT_TIMEOUT_S
     while True:
         try:
-            return Links(own, secret, HEARTBEAT_TIMEOUT_S, largest)
+            if isinstance(key, Keyring):
+                return MemberLinks(bound, address, key, HEARTBEAT_TIMEOUT_S, largest)
+            return Links(bound or address, key, HEARTBEAT_TIMEOUT_S, largest)
         except OSError as error:
             if error.errno != errno.EADDRINUSE or time.monotonic() > deadline:
                 why = f"expected a free port at an address of {socket.gethostname()}"
@@ -215,6 +256,15 @@ def _new_name() -> str:
 
 
 @functools.lru_cache(maxsize=REMEMBERED_ADDRESSES)
+def _is_member_address(text: str) -> bool:
+    place = _without_name(text)
+    return bool(NAME.fullmatch(place)) or _is_address(place)
+
+
+def _without_name(text: str) -> str:
+    return place_in(text) if MEMBER_NAME.fullmatch(name_in(text)) else text
+
+
 def _is_address(text: str) -> bool:
     address = Address.parse(text)
     if address is None or address.port not in PORTS or str(address) != text:
@@ -250,7 +300,8 @@ def _check_reach(listen: str, bound: Address, seeds: list[Address]) -> None:
 
 
 def address_in(name: str, text: Any, port: int = PORT) -> Address:
-    address = Address.parse(text, port) if isinstance(text, str) else None
+    """A member's name may precede it, as in the status."""
+    address = Address.parse(_without_name(text), port) if isinstance(text, str) else None
     if address is None or address.port not in PORTS:
         raise UsageError(name, text, "expected HOST or HOST:PORT, with a port from 1024 to 65535")
     return address

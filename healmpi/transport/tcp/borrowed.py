@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import struct
 from collections.abc import Iterator
@@ -44,6 +45,32 @@ def borrow(file: int) -> Iterator[socket.socket]:
         yield borrowed
     finally:
         borrowed.detach()
+
+
+class Descriptor(NamedTuple):
+    """That of one socket. The inode tells it from a later socket that gets the same number."""
+
+    file: int
+    inode: int
+
+    @staticmethod
+    def of(file: int) -> Descriptor | None:
+        """None if the number is free."""
+        with contextlib.suppress(OSError):
+            return Descriptor(file, os.fstat(file).st_ino)
+        return None
+
+    @property
+    def is_open(self) -> bool:
+        return Descriptor.of(self.file) == self
+
+    def shut_down(self) -> None:
+        """End the connection, which ZeroMQ cannot be told to do."""
+        with contextlib.suppress(OSError), contextlib.ExitStack() as undo:
+            pinned = os.dup(self.file)
+            undo.callback(os.close, pinned)
+            if os.fstat(pinned).st_ino == self.inode:
+                undo.enter_context(borrow(pinned)).shutdown(socket.SHUT_RDWR)
 
 
 def hearing(file: int) -> Hearing | None:

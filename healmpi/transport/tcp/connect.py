@@ -23,10 +23,11 @@ from pathlib import Path
 from healmpi.settings import UsageError
 from healmpi.transport.tcp import notes
 from healmpi.transport.tcp.address import PORT, PORTS, Address
+from healmpi.transport.tcp.borrowed import RESEND_S
 from healmpi.transport.tcp.connections import Connections
 from healmpi.transport.tcp.job import TcpJob
 from healmpi.transport.tcp.key import KEY_BYTES
-from healmpi.transport.tcp.links import RESEND_S, Links
+from healmpi.transport.tcp.links import Links
 from healmpi.transport.tcp.probe import Probe, family_of
 from healmpi.transport.tcp.returns import Facts, Returns
 

@@ -16,13 +16,14 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from healmpi.machine.open_files import count_open_files
+from healmpi.transport.identity import Access, AccessEvent
 from healmpi.transport.tcp.borrowed import borrow
 
 LOG = logging.getLogger("healmpi.peer.gate")
@@ -63,7 +64,7 @@ WARNING_S = 60.0
 
 WRONG_KEY = (
     "a caller at port %d has another key, and is refused; if it belongs to this team, "
-    "give it a copy of the key file that is used here"
+    "give it a copy of the shared key, or an invitation by the same owner"
 )
 CROWDED = "many connections at port %d have not proved the key; the oldest are being closed"
 
@@ -77,9 +78,13 @@ class _Stranger(NamedTuple):
 
 
 class Gate:
-    """Binds a socket, and guards it. It must be closed before that socket. Raises zmq.ZMQError."""
+    """Binds a socket, and guards it. It must be closed before that socket. Raises zmq.ZMQError.
 
-    def __init__(self, inbox: zmq.Socket, endpoint: str):
+    record: its thread calls this for each caller that has another key
+    """
+
+    def __init__(self, inbox: zmq.Socket, endpoint: str, record: Callable[[AccessEvent], None]):
+        self._record = record
         with contextlib.ExitStack() as undo:
             self._monitor = undo.enter_context(inbox.context.socket(zmq.PAIR))
             inbox.monitor("inproc://gate", EVENTS)
@@ -160,6 +165,7 @@ class Gate:
         self._uncounted += 1
         cannot_be_decrypted = report["value"] == zmq.PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC
         if cannot_be_decrypted or report["event"] == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
+            self._record(AccessEvent(Access.REFUSED, "", "a caller with another key is refused"))
             self._warn(WRONG_KEY)
         return True
 

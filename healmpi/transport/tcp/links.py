@@ -1,322 +1,49 @@
-"""Carries messages between processes that share a key, with ZeroMQ.
-
-A process listens on one address, and connects to another process when it first sends to it.
-ZeroMQ's own thread writes, reads, reconnects and sends heartbeats, so a process that is busy keeps
-its connections, and one that is frozen loses them. What was under way is then lost.
-
-Messages flow one way on a connection, and the heartbeats that count flow the other way: from the
-receiver to the sender. So they never wait behind a piece or in a full buffer, however slow the link.
-They do wait in the queues of routers, so the sender's patience grows with the round trip.
-Only a process that does not listen is answered on its own connections (callers.py). Any byte counts
-as a heartbeat there.
+"""Carries messages between processes that share a key.
 
 All connections are encrypted with CURVE. Both ends use the pair of keys that follows from the shared
-secret, and accept no other. A large message travels in pieces, which are the frames of one message of
-ZeroMQ. So it arrives whole or not at all, and only one piece at a time is copied to be encrypted.
+secret, and accept no other. The route of a caller is its name, and a byte for the lane.
 """
 
 from __future__ import annotations
 
-import contextlib
-import errno
-import hashlib
 import hmac
-import itertools
-import math
-import os
-import socket
-import struct
-import threading
-import time
-from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
-import numpy as np
 import zmq
 from zmq.utils import z85
-from zmq.utils.monitor import recv_monitor_message
 
-from healmpi.machine.open_files import allow_open_files, count_open_files
-from healmpi.settings import UsageError
-from healmpi.transport.connection_state import State
-from healmpi.transport.parts import cut, parts_of
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.borrowed import RESEND_S, has_fallen_silent, resend_within
-from healmpi.transport.tcp.callers import Callers, route_of
-from healmpi.transport.tcp.forks import NOT_INHERITED
-from healmpi.transport.tcp.gate import Gate
-
-PIECE_BYTES = 2**18
-
-HEADER = struct.Struct("<Q8x")
-"""Begins the first frame of a message: its length.
-
-With the padding, versions that cut large messages differently still read each other's small ones.
-"""
-
-FRAMING_BYTES = 1024
-"""More than CURVE and HEADER add to a piece."""
-
-STALLED_S = 600.0
-"""ZeroMQ's own timeout, which only whole pieces and heartbeats put off.
-
-It clears up after a sender that has vanished. A piece fits in even if a hundred connections share
-0.5 Mbit/s.
-"""
-
-FILES_OF_CONNECTION = 5
-"""Descriptors: the TCP socket, that of the way back, ZeroMQ's socket and both ends of its monitor."""
-
-SPARE_FILES = 64
-WANTED_FILES = 2**16
-"""The soft limit of open files is raised to this at once, since callers come unasked."""
-
-HANDSHAKE_S = 60.0
-"""A connection that has not proved the key within this time is closed. It takes five round trips."""
-
-Target = Address | str
-"""Where a process listens, or the name of one that does not."""
+from healmpi.transport.tcp.framing import frames_of, read_message
+from healmpi.transport.tcp.sockets import Lane, Sockets
 
 
-EVENTS: dict[int, State] = {
-    zmq.EVENT_HANDSHAKE_SUCCEEDED: State.UP,
-    zmq.EVENT_DISCONNECTED: State.LOST,
-    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: State.REFUSED,
-    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: State.REFUSED,
-    zmq.EVENT_HANDSHAKE_FAILED_AUTH: State.REFUSED,
-}
+class Links(Sockets[Address]):
+    """See Sockets."""
 
+    def _admits(self, public_key: bytes) -> bool:
+        return hmac.compare_digest(public_key, z85.decode(self._public))
 
-@dataclass(slots=True)
-class _Lane:
-    """A connection to another process.
-
-    - monitor: reports the events of `sender`
-    - file: the descriptor of its latest TCP socket
-    """
-
-    sender: zmq.Socket
-    monitor: zmq.Socket
-    file: int = -1
-    is_up: bool = False
-
-    def changes(self) -> Iterator[State]:
-        while not self.monitor.closed and self.monitor.get(zmq.EVENTS) == zmq.POLLIN | zmq.POLLOUT:
-            report = recv_monitor_message(self.monitor)
-            if report["event"] == zmq.EVENT_CONNECTED:
-                self.file = int(report["value"])
-                resend_within(self.file, RESEND_S)
-            else:
-                state = EVENTS[report["event"]]
-                self.is_up = state is State.UP
-                yield state
-
-    def close(self, linger_s: float) -> None:
-        self.is_up = False
-        self.sender.monitor(None, 0)
-        self.sender.close(round(1000 * linger_s))
-        self.monitor.close(0)
-
-
-class Links:
-    """The connections of one process. Only `wake` may be called by a second thread.
-
-    - listen: in numbers, as all addresses here. With a name in its place, the process does not listen
-    - silent_s: a connection to a process that sends no heartbeats ends after this time, and a few
-      round trips. `changes` sees to that
-    - largest: messages with more bytes are dropped when they arrive
-    - listener: a socket that listens on that address already, and stays open after `close`.
-      Without it, connections that lack the key are limited and logged (gate.py)
-
-    Raises OSError if it cannot listen. It raises the process's soft limit of open files.
-    """
-
-    def __init__(
-        self,
-        listen: Target,
-        secret: bytes,
-        silent_s: float,
-        largest: int,
-        listener: socket.socket | None = None,
-    ):
-        self._silent_s = silent_s
-        self._heartbeat_s = min(1.0, silent_s / 4)
-        self._next_hearing = 0.0
-        self._largest = largest
-        self._most_files = allow_open_files(WANTED_FILES)
-        self._bound: set[Address] = set()
-        self._secret = z85.encode(hashlib.sha256(b"healmpi curve" + secret).digest())
-        self._public = zmq.curve_public(self._secret)
-        self._context = zmq.Context()
-        self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))
-        self._outgoing: dict[Address, dict[int, _Lane]] = {}
-        self._numbers = itertools.count()
-        self._woken = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        requests = self._context.socket(zmq.REP)
-        requests.bind("inproc://zeromq.zap.01")
-        threading.Thread(target=self._admit, args=(requests,), name="keys", daemon=True).start()
-        self._inbox = self._socket(zmq.ROUTER)
-        self._callers = Callers(self._inbox)
-        self._gate: Gate | None = None
-        self._poller = zmq.Poller()
-        self._poller.register(self._woken, zmq.POLLIN)
-        self._name = listen if isinstance(listen, str) else None
-        if isinstance(listen, Address):
-            self._listen(listen, listener)
-
-    def _listen(self, listen: Address, listener: socket.socket | None) -> None:
-        self._inbox.ipv6 = listen.ip.version == 6
-        self._inbox.curve_server = True
-        self._inbox.zap_domain = b"healmpi"
-        self._poller.register(self._inbox, zmq.POLLIN)
-        if listener is not None:
-            listener.setblocking(False)
-            resend_within(
-                listener.fileno(), RESEND_S
-            )  # the connections that it accepts inherit this
-            self._inbox.set(zmq.USE_FD, os.dup(listener.fileno()))
-        try:
-            if listener is None:
-                self._gate = Gate(self._inbox, f"tcp://{listen}")
-            else:
-                self._inbox.bind(f"tcp://{listen}")
-        except (zmq.ZMQError, OSError) as error:
-            self.close()
-            raise OSError(error.errno, os.strerror(error.errno or 0)) from None
-        if listener is None:
-            self._bound.add(listen)
-            NOT_INHERITED.add(listen)
-
-    def _socket(self, kind: int) -> zmq.Socket:
-        made = self._context.socket(kind)
-        made.curve_secretkey, made.curve_publickey = self._secret, self._public
-        made.linger = 0
-        # A full queue would hold up the heartbeats of a process that is only busy.
-        made.sndhwm = made.rcvhwm = 0
-        made.maxmsgsize = PIECE_BYTES + FRAMING_BYTES
-        made.handshake_ivl = round(1000 * HANDSHAKE_S)
-        made.connect_timeout = round(1000 * self._silent_s)
-        made.heartbeat_ivl = round(1000 * self._heartbeat_s)
-        made.heartbeat_timeout = round(1000 * max(STALLED_S, self._silent_s))
-        made.tcp_maxrt = made.heartbeat_timeout  # with RESEND_S, TCP would give up after 15 s
-        return made
-
-    def _admit(self, requests: zmq.Socket) -> None:
-        """Answer ZeroMQ's question whether a caller may connect (its RFC 27), until `close`."""
-        with requests, contextlib.suppress(zmq.ContextTerminated):
-            while True:
-                version, number, _, _, _, mechanism, *keys = requests.recv_multipart()
-                is_member = mechanism == b"CURVE" and hmac.compare_digest(
-                    keys[0], z85.decode(self._public)
-                )
-                status = b"200" if is_member else b"400"
-                requests.send_multipart([version, number, status, b"", b"", b""])
-
-    # Sending.
-
-    def send(self, target: Target, data: Any, lane: int = 0) -> None:
-        """Queue a message. It waits until it can be sent, or until `forget`.
-
-        - data: bytes-like, or a tuple of such parts, which arrive joined. They must not change,
-          since the queue refers to them. Only a small first part and pieces below 64 kB are copied
-        - lane: each has a connection of its own, so messages keep their order only within it
-
-        Raises UsageError if the hard limit of open files allows no further connection.
-        """
-        parts = parts_of(data)
-        first = HEADER.pack(sum(map(len, parts)))
-        if len(parts[0]) <= PIECE_BYTES:
-            first += parts.pop(0)
-        frames: list[Any] = [first, *cut(parts, PIECE_BYTES)]
+    def send(self, target: Address | str, data: Any, lane: int = 0) -> None:
+        frames = frames_of(data)
         if isinstance(target, str):
             self._callers.send(target, frames, lane)
             return
         lanes = self._outgoing.setdefault(target, {})
         if lane not in lanes:
             lanes[lane] = self._connect(target, lane)
-        # There is no queue after the other end has refused this one for good.
-        with contextlib.suppress(zmq.Again):
-            lanes[lane].sender.send_multipart(frames, zmq.NOBLOCK, copy=False)
+        lanes[lane].send(frames)
 
-    def _connect(self, target: Address, lane: int) -> _Lane:
-        try:
-            return self._open_lane(target, lane)
-        except UsageError:
-            if self._gate is None:
-                raise
-        with self._gate.without_strangers():
-            return self._open_lane(target, lane)
-
-    def _open_lane(self, target: Address, lane: int) -> _Lane:
-        connections = 1 + sum(map(len, self._outgoing.values()))
-        # ZeroMQ's thread says nothing if it cannot connect or accept, so it must find files left.
-        taken = count_open_files()
-        needed = max(FILES_OF_CONNECTION * connections, taken or 0) + SPARE_FILES
-        if taken is None or needed > self._most_files:
-            raise self._lack_of_files()
-        name = f"inproc://monitor-{next(self._numbers)}"
-        try:
-            with contextlib.ExitStack() as undo:
-                monitor = undo.enter_context(self._context.socket(zmq.PAIR))
-                sender = undo.enter_context(self._socket(zmq.DEALER))
-                sender.monitor(name, sum(EVENTS) | zmq.EVENT_CONNECTED)
-                undo.pop_all()
-        except zmq.ZMQError as error:
-            if error.errno == errno.EMFILE:  # callers or the user's own files have taken the rest
-                raise self._lack_of_files() from None
-            raise
-        monitor.rcvhwm = 0
-        monitor.connect(name)
-        sender.curve_serverkey = self._public
-        sender.ipv6 = target.ip.version == 6
+    def _connect(self, place: Address, number: int) -> Lane:
+        lane = self._new_lane(place)
         if self._name is not None:
-            sender.routing_id = route_of(self._name, lane)
-            self._poller.register(sender, zmq.POLLIN)
-        sender.connect(f"tcp://{target}")
-        return _Lane(sender, monitor)
-
-    def _lack_of_files(self) -> UsageError:
-        return UsageError(
-            f"this process may open only {self._most_files} files, too few for its connections to "
-            f"{len(self._outgoing)} others. Raise the hard limit (`ulimit -Hn`): it needs up to "
-            f"{2 * FILES_OF_CONNECTION} files for each other process, beside its own"
-        )
-
-    def forget(self, target: Target, linger_s: float = 0.0) -> None:
-        """Close the connections to a process. What is not sent within `linger_s` is dropped."""
-        if isinstance(target, str):
-            self._callers.forget(target)
-            return
-        for lane in self._outgoing.pop(target, {}).values():
-            if self._name is not None:
-                self._poller.unregister(lane.sender)
-            lane.close(linger_s)
-
-    def changes(self) -> Iterator[tuple[Target, State]]:
-        """What has happened to each lane since the last call. A silent process is forgotten."""
-        now = time.monotonic()
-        is_due = now >= self._next_hearing
-        patience_s = self._silent_s + self._heartbeat_s
-        if is_due:
-            self._next_hearing = now + self._heartbeat_s / 8
-            self._callers.drop_silent(patience_s)
-        for name, is_up in self._callers.changes():
-            yield name, State.UP if is_up else State.LOST
-        for target, lanes in [*self._outgoing.items()]:
-            for lane in [*lanes.values()]:
-                for state in lane.changes():
-                    yield target, state
-                if is_due and lane.is_up and has_fallen_silent(lane.file, patience_s):
-                    self.forget(target)
-                    yield target, State.LOST
-
-    # Receiving.
+            lane.sender.routing_id = self._name.encode("latin-1") + bytes([number])
+            self._poller.register(lane.sender, zmq.POLLIN)
+        lane.sender.connect(f"tcp://{place}")
+        return lane
 
     def receive(self) -> memoryview | None:
-        """Return the next message, aligned for any number; None if there is none."""
         while (begun := self._first_frame()) is not None:
-            message = self._read(*begun)
+            message = read_message(*begun, self._largest)
             if message is not None:
                 return message
         return None
@@ -333,42 +60,7 @@ class Links:
         except zmq.Again:
             return None
         frame = self._inbox.recv(copy=False)
-        self._callers.hear(route, frame)
+        if route[0]:  # the routes that ZeroMQ makes up begin with a zero
+            name = route[:-1].decode("latin-1")
+            self._callers.hear(name, route[-1], route, int(frame.get(zmq.SRCFD)))
         return self._inbox, frame.bytes
-
-    def _read(self, source: zmq.Socket, first: bytes) -> memoryview | None:
-        """Join the frames of a message, which have all arrived. None: it is too large or malformed."""
-        length = HEADER.unpack_from(first)[0] if len(first) >= HEADER.size else math.inf
-        head = memoryview(first)[HEADER.size :]
-        if not len(head) <= length <= self._largest:
-            while source.get(zmq.RCVMORE):
-                source.recv(copy=False)
-            return None
-        if not source.get(zmq.RCVMORE):
-            return head if len(head) == length else None
-        message = np.empty(int(length), np.uint8).data
-        filled = len(head)
-        message[:filled] = head
-        while source.get(zmq.RCVMORE):
-            filled += source.recv_into(message[filled:])  # counts what does not fit, too
-        return message if filled == length else None
-
-    def wait(self, seconds: float) -> None:
-        """Sleep for at most this time, until something arrives or `wake` is called."""
-        if self._woken in dict(self._poller.poll(math.ceil(1000 * max(0.0, seconds)))):
-            os.eventfd_read(self._woken)
-
-    def wake(self) -> None:
-        """End the current or the next `wait`."""
-        os.eventfd_write(self._woken, 1)
-
-    def close(self, linger_s: float = 0.0) -> None:
-        """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
-        for target in [*self._outgoing]:
-            self.forget(target, linger_s)
-        if self._gate is not None:
-            self._gate.close()
-        self._inbox.close(round(1000 * linger_s))
-        self._context.term()
-        NOT_INHERITED.difference_update(self._bound)
-        os.close(self._woken)

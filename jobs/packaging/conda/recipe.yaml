@@ -30,6 +30,7 @@ requirements:
     - h5py >=3.16
     - tqdm >=4.66
     - pyzmq >=27
+    - cryptography >=42
     - matplotlib-base >=3.8
     - networkx >=3.2
     - mpi4py >=4.1

@@ -36,7 +36,7 @@ FRAMES = [
         messages.StatusReply("[0]", "5"),
         "hash",
         9,
-        [0, [], {"the version of the protocol": "5", "text": "[0]"}],
+        [0, [], {"the version of the protocol": "5", "text": "[0]", "access": "[]"}],
     ),
     (messages.StatusRequest(), "", 10, [0, [], {}]),
     (messages.SchemaReply("{}"), "hash", 11, [0, [], {"text": "{}"}]),

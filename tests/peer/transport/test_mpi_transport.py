@@ -12,7 +12,7 @@ import pytest
 
 from healmpi.peer.protocol.environment import LARGE, SMALL
 from healmpi.peer.transport import mpi
-from healmpi.transport.tcp.links import State
+from healmpi.transport.connection_state import State
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from peers import DEADLINE_S, free_address
 from healmpi import UsageError
 from healmpi.peer.protocol.environment import LARGE, SMALL
 from healmpi.peer.transport.tcp import TcpTransport
+from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.key import write_key
-from healmpi.transport.tcp.links import State
 
 
 @pytest.fixture

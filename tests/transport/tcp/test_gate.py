@@ -17,7 +17,8 @@ from peers import DEADLINE_S, Team, free_address
 from healmpi.transport.connection_state import State
 from healmpi.transport.tcp import gate
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import SPARE_FILES, Links
+from healmpi.transport.tcp.links import Links
+from healmpi.transport.tcp.sockets import SPARE_FILES
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x01" + b"CURVE".ljust(52, b"\0")
 

@@ -14,7 +14,8 @@ from peers import DEADLINE_S, free_address
 
 from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import HEADER, PIECE_BYTES, Links
+from healmpi.transport.tcp.framing import HEADER, PIECE_BYTES
+from healmpi.transport.tcp.links import Links
 
 LARGEST = 3 * PIECE_BYTES + 5
 

@@ -17,7 +17,8 @@ from peers import DEADLINE_S, free_address
 from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
 from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.links import PIECE_BYTES, Links
+from healmpi.transport.tcp.framing import PIECE_BYTES
+from healmpi.transport.tcp.links import Links
 
 MBIT_PER_S = 0.5
 HARD_LIMIT = resource.getrlimit(resource.RLIMIT_NOFILE)[1]

@@ -9,6 +9,9 @@ the others      peer_table.py            their addresses and connections; endpoi
 joining         admission.py             founds or joins a team; precedence.py says which
                 download.py              how a newcomer gets the model
                 refusals.py              keeps out other models and trainings
+keys            roles.py                 what a member accepts from each role
+                watcher.py               a member that may only download
+                access_log.py            records downloads, refusals and revocations
 progress        progress_table.py        the steps of all; gossip.py spreads it
                 progress_tracker.py      counts the member's own
                 freshness_alert.py       warns if averages are too rare or too late to pay

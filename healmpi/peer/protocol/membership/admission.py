@@ -203,7 +203,7 @@ class Admission:
 
     def prepare_entry(self, entry: Entry) -> None:
         """End the download, tell the user, and keep a training that the new team lacks."""
-        self._announce(entry)
+        self.announce(entry)
         for contact in self._peer_table.live_or_served():
             contact.upload = None
         replica = self._replica
@@ -217,12 +217,16 @@ class Admission:
             LOG.warning("%s", warning)
         if entry.through is not None:
             self.is_awaited = False
+        self.end_download()
+
+    def end_download(self) -> None:
         self._request = None
         self._download = None
         self._source = None
         self._outranked_until = 0
 
-    def _announce(self, entry: Entry) -> None:
+    def announce(self, entry: Entry) -> None:
+        """Tell the user and the log of a new team."""
         address = self._environment.transport.address
         writer = self._environment.writer
         snapshot = entry.snapshot
@@ -272,7 +276,8 @@ class Admission:
         assert runner is not None
         replica.renew_history()
         newcomer.is_served = True
-        self.served_at = now
+        if not newcomer.only_watches:
+            self.served_at = now
         upload = newcomer.upload or Upload(holds_fragments=not newcomer.is_live)
         upload.carried = upload.carried or replica.carried()
         values, head = upload.piece(runner, index)

@@ -6,11 +6,12 @@ import logging
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.averaging.runner import Runner
-from healmpi.peer.protocol.environment import Transport, is_reachable
+from healmpi.peer.protocol.environment import Transport
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, AgedRow
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import is_reachable
 
 LOG = logging.getLogger("healmpi.peer")
 

@@ -7,10 +7,12 @@ from typing import Protocol
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round.messages import Control
+from healmpi.algorithms.numbered_round.messages import Control, State
 from healmpi.peer import options
-from healmpi.peer.protocol.environment import LARGE, SMALL, Environment, is_reachable
+from healmpi.peer.protocol.environment import LARGE, SMALL, Environment
+from healmpi.peer.protocol.membership.access_log import AccessLog
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
+from healmpi.peer.protocol.membership.roles import Forbidden, permitted
 from healmpi.peer.protocol.messages import (
     Batch,
     Body,
@@ -22,6 +24,7 @@ from healmpi.peer.protocol.messages import (
     StatusRequest,
 )
 from healmpi.peer.protocol.serializer import deserialize, serialize
+from healmpi.transport.identity import Access, AccessEvent, Role, is_reachable
 from healmpi.transport.wire import WireError
 
 BATCH_MESSAGES = 256
@@ -44,23 +47,40 @@ class Endpoint:
         self._transport = environment.transport
         self._event_log = environment.event_log
         self._peer_table = peer_table
+        self.access_log = AccessLog(environment)
         self.bytes_sent = 0
         self.bytes_received = 0
 
-    def receive(self) -> Iterator[Envelope]:
-        """Yield a batch of the messages that have arrived."""
+    def receive(self, now: int) -> Iterator[Envelope]:
+        """Yield a batch of the messages that have arrived, and that their senders may send."""
         for _ in range(BATCH_MESSAGES):
             if (data := self._transport.receive()) is None:
                 return
             try:
-                envelope = deserialize(data)
+                envelope = self._checked(deserialize(data), now)
             except WireError:  # such as the empty message that opens a lane
+                continue
+            if envelope is None:
                 continue
             length = 0 if isinstance(envelope.body, StatusRequest) else memoryview(data).nbytes
             self.bytes_received += length
             if self._event_log:
                 self._event_log.bytes_received += length
             yield envelope
+
+    def _checked(self, envelope: Envelope, now: int) -> Envelope | None:
+        """Hold a message against what its connection has proved. None: it is refused."""
+        if (sender := self._transport.sender) is None:
+            return envelope
+        try:
+            envelope = permitted(envelope, sender)
+        except Forbidden as why:
+            text = f"a message of {sender.address} is refused: {why}"
+            self.access_log.record(AccessEvent(Access.REFUSED, sender.address, text), now)
+            return None
+        if sender.role is Role.WATCH and not isinstance(envelope.body, StatusRequest):
+            self._peer_table.add_watcher(sender.address, now)
+        return envelope
 
     def discard_arrivals(self) -> None:
         while self._transport.receive() is not None:
@@ -73,16 +93,32 @@ class Endpoint:
         self.bytes_sent += length
         if self._event_log:
             self._event_log.bytes_sent += length
+        if _begins_download(envelope.body, to):
+            to.has_downloaded = True
+            text = f"{to.address} downloads the model"
+            self.access_log.record(AccessEvent(Access.DOWNLOAD, to.address, text), now)
         lane = LARGE if _is_data(envelope.body) else SMALL
         self._peer_table.send(to, data, lane, now, CONNECT_TIMEOUT_TICKS + answer_ticks)
 
-    def send_status(self, asker: str, header: Header, progress_table: str = EMPTY_TABLE) -> None:
+    def send_status(
+        self, asker: str, header: Header, now: int, progress_table: str = EMPTY_TABLE
+    ) -> None:
         """Answer `healmpi status` on its own connection, without making it a contact."""
         node = self._transport.id_of(asker)
         if node is not None and not is_reachable(asker) and not self._peer_table.get(node):
-            reply = Envelope(header, StatusReply(progress_table, options.PROTOCOL))
-            self._transport.send(asker, serialize(reply), SMALL)
+            self.access_log.review(now)
+            reply = StatusReply(progress_table, options.PROTOCOL, self.access_log.as_json())
+            self._transport.send(asker, serialize(Envelope(header, reply)), SMALL)
             self._transport.forget(asker)
+
+
+def _begins_download(body: Body, to: Contact) -> bool:
+    """Members of the team fetch parts all the time. That counts once for each connection."""
+    if isinstance(body, Piece):
+        return not to.has_downloaded or (body.index == 0 and not to.is_live)
+    if isinstance(body, Batch) and not to.has_downloaded:
+        return any(isinstance(message, State) for message in body.messages)
+    return False
 
 
 def _is_data(body: Body) -> bool:

@@ -47,7 +47,7 @@ class HubBootstrap:
     def tick(self, now: int) -> tuple[Schema, Plan] | None:
         """Handle messages, and call the seeds. Returns a schema once it has accepted one."""
         self._now = now
-        for envelope in self._endpoint.receive():
+        for envelope in self._endpoint.receive(now):
             if accepted := self._handle(envelope):
                 for contact in self._peer_table:
                     self._peer_table.disconnect(contact)
@@ -55,6 +55,7 @@ class HubBootstrap:
         if now >= self._next_review:
             self._next_review = now + REVIEW_INTERVAL_TICKS
             self._detector.review(now)
+            self._endpoint.access_log.review(now)
             for seed in self._peer_table.seeds:
                 self._send(seed, messages.SchemaRequest(options.protocol()))
         return None
@@ -62,7 +63,7 @@ class HubBootstrap:
     def _handle(self, envelope: Envelope) -> tuple[Schema, Plan] | None:
         header, body = envelope
         if isinstance(body, messages.StatusRequest):
-            self._endpoint.send_status(header.sender, self._header)
+            self._endpoint.send_status(header.sender, self._header, self._now)
             return None
         if (sender := self._peer_table.add(header.sender, self._now)) is None:
             return None

@@ -18,7 +18,7 @@ from healmpi.peer.options import Plan
 from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.averaging.batches import members_in
 from healmpi.peer.protocol.averaging.runner import Arrival, Delivery, Runner, RunnerContext
-from healmpi.peer.protocol.environment import Environment, is_reachable
+from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership import download, progress_table, proposals
 from healmpi.peer.protocol.membership.admission import Admission
 from healmpi.peer.protocol.membership.alerts import Alerts
@@ -39,6 +39,7 @@ from healmpi.peer.protocol.messages import Body, Envelope, Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.identity import Access, is_reachable
 
 REVIEW_INTERVAL_TICKS = TICKS_IN_S // 2
 """Time between two *reviews*, in which a member checks its timeouts. Every second one greets."""
@@ -89,6 +90,7 @@ class Member:
         self._freshness_alert = FreshnessAlert(plan, self.shared)
         self._same_batches_alert = SameBatchesAlert(transport.address, self.shared)
         self._endpoint = Endpoint(environment, self.peer_table)
+        self.access_log = self._endpoint.access_log
         self._detector = FailureDetector(transport, self.peer_table)
         self._discovery = Discovery(self.peer_table, environment.rng)
         self._admission = Admission(self.replica, self.peer_table, environment, self._send)
@@ -152,6 +154,7 @@ class Member:
     def close(self) -> None:
         """Save the state, also after an error."""
         self._advance(Event.STOPPED)
+        self.access_log.review(self._now, is_last=True)
         self._checkpoints.finish(self._now, has_last_model=self._agreement is not None)
 
     # Transitions.
@@ -290,9 +293,7 @@ class Member:
     def _review(self) -> None:
         now = self._now
         self._reviews += 1
-        self._detector.review(now)
-        self._admission.review(now)
-        self._follow_download()
+        self._review_connections()
         if (runner := self.runner) is None:
             self._greet(self.peer_table.seeds)
             return
@@ -305,6 +306,7 @@ class Member:
         self._greet_view(runner, live)
         self._list_members(runner)
         self._gossip.write_row(now)
+        self.progress.list_watchers(self.peer_table.watchers(), now)
         if self.progress.review(now):
             # Gossip with others would keep connections open that have no other use.
             neighbours = self._discovery.some_live(GOSSIP_FANOUT, {*runner.view, *runner.callers})
@@ -317,6 +319,12 @@ class Member:
             self.environment.event_log.measured(self.shared.freshness)
         if self._flush is None:
             self.alerts.note_delivery(runner, self.progress.counted_step)
+
+    def _review_connections(self) -> None:
+        self._detector.review(self._now)
+        self.access_log.review(self._now)
+        self._admission.review(self._now)
+        self._follow_download()
 
     def _greet_view(self, runner: Runner, live: list[Contact]) -> None:
         """Renew the view, and greet it. Members that only dial out so learn its addresses."""
@@ -348,11 +356,11 @@ class Member:
     def _receive(self) -> list[Arrival]:
         """Handle the messages that have arrived, and return those for the averaging round."""
         arrivals = []
-        for envelope in self._endpoint.receive():
+        for envelope in self._endpoint.receive(self._now):
             header, body = envelope
             if isinstance(body, messages.StatusRequest):
                 table = self._gossip.table(self._now) if self.runner else EMPTY_TABLE
-                self._endpoint.send_status(header.sender, self._header(), table)
+                self._endpoint.send_status(header.sender, self._header(), self._now, table)
             elif sender := self.peer_table.add(header.sender, self._now):
                 arrivals.append((header.team, self._handle(envelope, sender)))
         # The member may have left the team of the first ones.
@@ -378,10 +386,13 @@ class Member:
         if self.runner is None and isinstance(envelope.body, messages.Invitation):
             self._admission.is_awaited = True
         if envelope.header.team not in (0, self.replica.team):
-            entry = self._admission.consider(envelope, sender, self._header(), self._now)
-            self._follow_download()  # a late piece resumes a download that had failed
-            if entry is not None:
-                self._enter(entry)
+            self._consider(envelope, sender)
+
+    def _consider(self, envelope: Envelope, sender: Contact) -> None:
+        entry = self._admission.consider(envelope, sender, self._header(), self._now)
+        self._follow_download()  # a late piece resumes a download that had failed
+        if entry is not None:
+            self._enter(entry)
 
     def _handle_in_team(
         self, runner: Runner, envelope: Envelope, sender: Contact
@@ -466,6 +477,8 @@ class Member:
             "flags": sum(flag for flag, holds in flags.items() if holds),
             "bytes_sent": self._endpoint.bytes_sent,
             "bytes_received": self._endpoint.bytes_received,
+            "downloads": self.access_log.totals[Access.DOWNLOAD],
+            "refusals": self.access_log.totals[Access.REFUSED],
             **self._checkpoints.figures(self._now),
         }
 

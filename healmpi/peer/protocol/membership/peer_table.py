@@ -9,11 +9,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from healmpi.peer.protocol.environment import LARGE, SMALL, Transport, is_reachable
+from healmpi.peer.protocol.environment import LARGE, SMALL, Transport
 from healmpi.peer.protocol.membership.download import Upload
 from healmpi.peer.protocol.wire_format import MOST_ADDRESSES
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
+from healmpi.transport.identity import is_reachable
 
 CONNECT_TIMEOUT_TICKS = 5 * TICKS_IN_S
 """After this time a connection that has not come up is closed, with what waits for it."""
@@ -36,6 +37,8 @@ class Contact:
     - upload: what it is downloading from this member
     - work, has_finished, final_digests: from its last messages (messages.py)
     - has_left: it has said goodbye, and not greeted since
+    - has_downloaded: the access log has a download over this connection
+    - only_watches: its key has the role `watch`
     """
 
     id: int
@@ -54,6 +57,8 @@ class Contact:
     has_finished: bool = False
     has_left: bool = False
     final_digests: Mapping[str, str] = field(default_factory=dict)
+    has_downloaded: bool = False
+    only_watches: bool = False
 
     @property
     def is_reachable(self) -> bool:
@@ -94,10 +99,18 @@ class PeerTable:
         node = self._transport.id_of(address)
         if node is None or node == self.id:
             return None
+        known = self._contacts.get(node)
+        if known and known.only_watches and known.address != address:  # it may keep out nobody
+            self.disconnect(known)
+            self.remove(known)
         if node not in self._contacts:
             self._contacts[node] = Contact(node, address, now)
         contact = self._contacts[node]
         return contact if contact.address == address else None
+
+    def add_watcher(self, address: str, now: int) -> None:
+        if contact := self.add(address, now):
+            contact.only_watches = True
 
     def remove(self, contact: Contact) -> None:
         del self._contacts[contact.id]
@@ -120,6 +133,11 @@ class PeerTable:
         """The live members, and newcomers that have the model but have not spoken yet."""
         return [contact for contact in self if contact.is_live or contact.is_served]
 
+    def watchers(self) -> list[str]:
+        """The addresses of the watchers that are connected."""
+        watchers = (contact for contact in self if contact.only_watches)
+        return [contact.address for contact in watchers if contact.opened_at is not None]
+
     def absent(self) -> list[Contact]:
         """The contacts that can be called and are not live, the most recent first."""
         absent = [contact for contact in self if contact.is_reachable and not contact.is_live]
@@ -139,11 +157,11 @@ class PeerTable:
         seed = next((seed for seed in self.seeds if seed.address == called), None)
         if seed is None or seed is answering or not answering.is_reachable:
             return False
-        self.disconnect(seed)
-        self.remove(seed)
         if not answering.is_live:
             self.disconnect(answering)
         self._transport.rename(called, answering.address)
+        self.disconnect(seed)
+        self.remove(seed)
         self.renew_seeds(now)
         return True
 
@@ -165,6 +183,7 @@ class PeerTable:
         self._transport.forget(contact.address)
         contact.is_live = False
         contact.is_served = False
+        contact.has_downloaded = False
         contact.upload = None
         contact.opened_at = None
         if contact.state is State.UP:

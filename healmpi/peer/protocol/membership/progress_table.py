@@ -1,20 +1,22 @@
 """The members of a team with their latest figures, and the sum of their steps. Peers gossip it.
 
-Each member writes only its own row. A row is passed on while it is fresh, so the table does not grow
-with the number of restarts, and the sum travels beside the rows. To merge two tables, each sum is
-raised by the steps that only the other side knows of, and the larger one holds. So the sides of a
-partition add up, and a step that arrives on two ways counts once.
+Each member writes only its own row, and those of the watchers that it serves. A row is passed on
+while it is fresh, so the table does not grow with the number of restarts, and the sum travels beside
+the rows. To merge two tables, each sum is raised by the steps that only the other side knows of, and
+the larger one holds. So the sides of a partition add up, and a step that comes twice counts once.
 """
 
 from __future__ import annotations
 
 import json
 import re
+import zlib
 from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.peer.shared_state import FINGERPRINT_STEPS
+from healmpi.transport.identity import name_in
 
 ROW_LIFETIME_MS = 30_000
 """Older rows are only remembered, in case their members return."""
@@ -40,7 +42,9 @@ SPEED_PERIOD_S = 1000
 STEP_PARTS = 100
 """A row has the interval and the age of averages in hundredths of a step."""
 
-IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER = (1 << bit for bit in range(6))
+IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER, WATCHES = (
+    1 << bit for bit in range(7)
+)
 
 
 class Row(NamedTuple):
@@ -55,6 +59,7 @@ class Row(NamedTuple):
     - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
     - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
     - interval, age, codec, limit: its Freshness (peer/shared_state.py), with steps in STEP_PARTS
+    - downloads, refusals: how many its access log has recorded
     - error: why it cannot save at present, or ''
     - fingerprint: of its loop's first steps (training/fingerprint.py)
     """
@@ -73,6 +78,8 @@ class Row(NamedTuple):
     since_save_ms: int = 0
     interval: int = 0
     age: int = 0
+    downloads: int = 0
+    refusals: int = 0
     codec: str = ""
     limit: str = ""
     error: str = ""
@@ -112,6 +119,12 @@ class ProgressTable:
             progress=self.total,
             **figures,
         )
+
+    def write_watcher(self, address: str, now_ms: int) -> None:
+        """Renew a watcher's row. All with one key share it, so they cannot fill the table."""
+        incarnation = self._incarnation ^ zlib.crc32(name_in(address).encode())
+        row = Row(address, incarnation, now_ms - self._entered_ms, WATCHES | HAS_FINISHED)
+        self.adopt([AgedRow(row, age_ms=0)], now_ms)
 
     def fresh(self, now_ms: int) -> list[AgedRow]:
         """The rows that are passed on, the latest first."""

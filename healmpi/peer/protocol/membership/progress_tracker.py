@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.clocks.waits import TICKS_IN_MS
-from healmpi.peer.protocol.environment import is_reachable
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
@@ -27,6 +26,7 @@ from healmpi.peer.protocol.membership.progress_table import (
 )
 from healmpi.peer.shared_state import OtherSteps, Place, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
+from healmpi.transport.identity import is_reachable
 
 SPEED_WINDOW_REVIEWS = 10
 """A member's speed is taken over so many reviews in which it has made steps."""
@@ -114,6 +114,10 @@ class ProgressTracker:
             fingerprint=self._shared.fingerprint,
             **figures,
         )
+
+    def list_watchers(self, addresses: Iterable[str], now: int) -> None:
+        for address in addresses:
+            self._table.write_watcher(address, now // TICKS_IN_MS)
 
     def _own_speed(self, now: int) -> int:
         first = self._readings[0]

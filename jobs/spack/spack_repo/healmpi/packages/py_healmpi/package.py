@@ -35,6 +35,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-h5py@3.16:", type=("build", "run"))
     depends_on("py-tqdm@4.66:", type=("build", "run"))
     depends_on("py-matplotlib@3.8:", type=("build", "run"))
+    depends_on("py-cryptography@42:", type=("build", "run"))
     depends_on("py-pyzmq@27:", type=("build", "run"))
     depends_on("py-networkx@3.2:", type=("build", "run"))
 
