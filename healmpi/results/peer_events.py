@@ -8,5 +8,8 @@ WENT = b"went"
 DROPPED = b"dropped"
 LEFT = b"left"
 
+ACCESSES = b"download", b"refused", b"revoked"
+"""The kinds of the access log, whose detail is a sentence."""
+
 TEXT_BYTES = 128
 """Largest size of the detail of an event, and of the name of a figure."""

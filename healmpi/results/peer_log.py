@@ -14,8 +14,8 @@ import numpy as np
 
 from . import Damage, ResultsError, printable
 from .integrity import FAULTS, damage_of, root_text
+from .peer_events import ACCESSES, DROPPED, FOUNDED, JOINED, LEFT, STARTED, TEXT_BYTES
 from .peer_events import CAME as CAME
-from .peer_events import DROPPED, FOUNDED, JOINED, LEFT, STARTED, TEXT_BYTES
 from .peer_events import WENT as WENT
 from .reader import check_signature, open_unchecked, schema_of
 from .schema import PEER_SCHEMA
@@ -167,6 +167,9 @@ def describe(path: Path) -> str:
         **log.usual_freshness(),
         **{f"last {name}": f"{value:.6g}" for name, value in log.last_figures().items()},
     }
+    for kind in ACCESSES:
+        if details := log.details(kind):
+            lines[kind.decode()] = f"{details[-1]} (the last of {len(details)})"
     if gaps := len(log.details(DROPPED)):
         lines["gaps"] = f"{gaps}, where rows could not be written"
     width = max(map(len, lines))

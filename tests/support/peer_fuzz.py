@@ -15,6 +15,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import numpy as np
 from checkpoint_fuzz import folders
+from key_fuzz import key_files, notes, revocation_files
 from observed_models import Odd
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
@@ -23,7 +24,7 @@ from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.messages import LOST, Message
 from healmpi.peer.hub_limits import plan_for
 from healmpi.peer.protocol import wire_format
-from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership import access_log, progress_table
 from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.schema import Schema
@@ -43,7 +44,8 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 
 def everything(seed: int) -> None:
-    for fuzz in (envelopes, pieces, contents, progress_tables, schema, folders, carried):
+    of_keys = key_files, revocation_files, notes, access_logs
+    for fuzz in (envelopes, pieces, contents, progress_tables, schema, folders, carried, *of_keys):
         try:
             fuzz(random.Random(seed))
         except Exception as error:
@@ -57,7 +59,7 @@ def _payload(rng: random.Random) -> object:
     return rng.choice((None, LOST, ids, ids, np.full(length, value, np.float32)))
 
 
-def _any_of(annotation: Any, rng: random.Random) -> Any:
+def any_of(annotation: Any, rng: random.Random) -> Any:
     """A random value of a type that occurs in the messages of the numbered round."""
     origin = get_origin(annotation)
     arguments = get_args(annotation)
@@ -71,10 +73,10 @@ def _any_of(annotation: Any, rng: random.Random) -> Any:
     if origin is Literal:
         return rng.choice(arguments)
     if origin is tuple:
-        return tuple(_any_of(arguments[0], rng) for _ in range(rng.randrange(3)))
+        return tuple(any_of(arguments[0], rng) for _ in range(rng.randrange(3)))
     if origin is Mapping:
-        return {rng.choice(COUNTS): _any_of(arguments[1], rng) for _ in range(rng.randrange(3))}
-    return annotation(*(_any_of(field, rng) for field in _fields_of(annotation).values()))
+        return {rng.choice(COUNTS): any_of(arguments[1], rng) for _ in range(rng.randrange(3))}
+    return annotation(*(any_of(field, rng) for field in _fields_of(annotation).values()))
 
 
 _fields_of = functools.cache(get_type_hints)
@@ -82,7 +84,7 @@ _fields_of = functools.cache(get_type_hints)
 
 def _batch(rng: random.Random) -> list[numbered.Message]:
     classes = rng.choices(get_args(numbered.Message), k=rng.randint(1, 3))
-    return [_any_of(chosen, rng) for chosen in classes]
+    return [any_of(chosen, rng) for chosen in classes]
 
 
 def envelopes(rng: random.Random, count: int = 1000) -> None:
@@ -210,6 +212,17 @@ def progress_tables(rng: random.Random, count: int = 1000) -> None:
         )
 
 
+def access_logs(rng: random.Random, count: int = 1000) -> None:
+    """A damaged access log is rejected with ValueError, or can be shown."""
+    for _ in range(count):
+        text = json.dumps(_altered([["download", "ada", "a text", 2, 5]], rng))
+        try:
+            summaries = access_log.parse(text)
+        except ValueError:
+            continue
+        assert str(status_of("a", 0, 0, [], summaries)).replace("\n", "").isprintable()
+
+
 def schema(rng: random.Random, count: int = 200) -> None:
     """A damaged schema is rejected with ValueError, or describes a model within the hub's limit."""
     options = {"rule": {"codec": "int8", "average": "mean"}, "run": {"nodes": 8}}
@@ -238,7 +251,7 @@ def _altered(tree: object, rng: random.Random) -> object:
 def _with_odd_field(value: Any, annotation: Any, rng: random.Random) -> Any:
     """A copy of a message of the numbered round, with a random value at any depth."""
     if not (isinstance(value, tuple | dict) and value) or rng.random() < 0.1:
-        return _any_of(annotation, rng)
+        return any_of(annotation, rng)
     if isinstance(value, dict):
         key = rng.choice([*value])
         return value | {key: _with_odd_field(value[key], get_args(annotation)[1], rng)}
