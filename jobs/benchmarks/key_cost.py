@@ -1,0 +1,143 @@
+"""Measures what a round costs with a key for each member, as a ratio to the shared key.
+
+    python jobs/benchmarks/key_cost.py
+
+Three peers on loopback do nothing but wait for their averages, so a step lasts one round. One of
+them only dials out. Each repeat runs both kinds of keys, and the shared one again to show the noise,
+in an order that rotates. This needs scipy, and takes 4 minutes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import multiprocessing
+import socket
+import statistics
+import tempfile
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+import torch
+from costs.common import machine
+from learners.tables import Row, interval, markdown
+
+import healmpi
+from healmpi.transport.tcp.key import write_key
+from healmpi.transport.tcp.members.owner import create_team, invite
+
+PEERS = 3
+OPTIONS = {"rule.codec": "none"}
+WARM_UP_S = 1.0
+DEADLINE_S = 120
+
+SHARED = "shared"
+AGAIN = "shared again"
+OWN = "one for each"
+KEYS = SHARED, OWN, AGAIN
+
+
+class Cost(NamedTuple):
+    """The seconds of one round: on the clock, and of a peer's threads on the processor."""
+
+    wall_s: float
+    processor_s: float
+
+
+def _peer(key: Path, listen: str | None, join: str | None, values: int, seconds: float) -> Cost:
+    torch.set_num_threads(1)
+    model = torch.nn.Linear(values, 1, bias=False)
+    with healmpi.Peer(model, key=key, listen=listen, join=join, options=OPTIONS, wait=True) as peer:
+        torch.manual_seed(peer.seed)
+        change = torch.randn(values) / 1000
+
+        def step_for(duration_s: float) -> int:
+            end = time.monotonic() + duration_s
+            steps = 0
+            while time.monotonic() < end:
+                model.weight.data += change
+                peer.step()
+                steps += 1
+            return steps
+
+        while len(peer.members) < PEERS:  # `measure` has a deadline
+            step_for(0.01)
+        step_for(WARM_UP_S)
+        wall_s = -time.monotonic()
+        processor_s = -time.process_time()
+        steps = step_for(seconds)
+        wall_s += time.monotonic()
+        processor_s += time.process_time()
+        step_for(WARM_UP_S / 2)  # the others may still be measuring
+    return Cost(wall_s / steps, processor_s / steps)
+
+
+def _write_keys(folder: Path, kind: str) -> list[Path]:
+    if kind != OWN:
+        write_key(folder / "team.key")
+        return [folder / "team.key"] * PEERS
+    create_team(folder / "owner.key")
+    paths = [folder / f"peer-{number}.key" for number in range(PEERS)]
+    for path in paths:
+        invite(folder / "owner.key", path.stem, path)
+    return paths
+
+
+def _reserve_address(undo: contextlib.ExitStack) -> str:
+    holder = undo.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{holder.getsockname()[1]}"
+
+
+def measure(kind: str, values: int, seconds: float) -> Cost:
+    """The mean over the peers of one team."""
+    with contextlib.ExitStack() as undo:
+        keys = _write_keys(Path(undo.enter_context(tempfile.TemporaryDirectory())), kind)
+        founder = _reserve_address(undo)
+        places = [(founder, None), (_reserve_address(undo), founder), (None, founder)]
+        pool = undo.enter_context(multiprocessing.get_context("fork").Pool(PEERS))
+        tasks = [(key, *place, values, seconds) for key, place in zip(keys, places, strict=True)]
+        costs = pool.starmap_async(_peer, tasks, chunksize=1).get(DEADLINE_S + seconds)
+    return Cost(*map(statistics.fmean, zip(*costs, strict=True)))
+
+
+def row_of(values: int, kind: str, repeats: list[dict[str, Cost]]) -> Row:
+    pairs = [(costs[kind], costs[SHARED]) for costs in repeats]
+    round_ms = 1000 * statistics.fmean(cost.wall_s for cost, _ in pairs)
+    return {
+        "values": f"{values:,}",
+        "key": kind,
+        "round in ms": f"{round_ms:.1f}",
+        "time": interval([cost.wall_s / shared.wall_s for cost, shared in pairs]),
+        "processor": interval([cost.processor_s / shared.processor_s for cost, shared in pairs]),
+    }
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--values", type=int, nargs="+", default=[10_000, 4_000_000])
+    parser.add_argument("--repeats", type=int, default=6)
+    parser.add_argument("--seconds", type=float, default=4.0, help="measured time of each team")
+    options = parser.parse_args()
+    if not all(number > 0 for number in (*options.values, options.repeats, options.seconds)):
+        parser.error("--values, --repeats and --seconds must be more than 0")
+    return options
+
+
+def main() -> None:
+    options = arguments()
+    rows = []
+    for values in options.values:
+        repeats = []
+        for repeat in range(options.repeats):
+            first = repeat % len(KEYS)
+            order = KEYS[first:] + KEYS[:first]
+            repeats.append({kind: measure(kind, values, options.seconds) for kind in order})
+        rows += [row_of(values, kind, repeats) for kind in (OWN, AGAIN)]
+    print(f"Machine: {machine()}.\n\n{markdown(rows)}")
+
+
+if __name__ == "__main__":
+    main()
