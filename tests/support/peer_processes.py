@@ -29,6 +29,7 @@ from healmpi.peer.checkpoint.folder import Snapshot, read_latest
 from healmpi.peer.status import Inquiry
 from healmpi.transport.tcp.framing import PIECE_BYTES
 from healmpi.transport.tcp.key import write_key
+from healmpi.transport.tcp.members.owner import create_team, invite
 
 PLACES = 10
 STEP_S = 0.04
@@ -66,18 +67,26 @@ class Processes(contextlib.ExitStack):
     """All are killed at the end of `with`.
 
     - saves: whether each place has a folder of checkpoints
+    - invites: whether each place has its own key
     - running, addresses, kinds: by place; the last two stay when a process has ended
     - frozen: places
     """
 
-    def __init__(self, folder: Path, saves: bool = False):
+    def __init__(self, folder: Path, saves: bool = False, invites: bool = False):
         super().__init__()
         self._folder = folder
         self._saves = saves
         self._key = folder / "team.key"
         self._ports = itertools.count(20000)
         self._expected_codes: dict[int, int] = {}
-        write_key(self._key)
+        self._keys = [self._key] * PLACES
+        if invites:
+            create_team(self._key)
+            self._keys = [folder / f"member-{place}.key" for place in range(PLACES)]
+            for path in self._keys:
+                invite(self._key, path.stem, path)
+        else:
+            write_key(self._key)
         self.board = np.frombuffer(mmap.mmap(-1, PLACES * BOARD.itemsize), BOARD)
         self.board["target"] = 1
         self.running: dict[int, multiprocessing.Process] = {}
@@ -112,7 +121,7 @@ class Processes(contextlib.ExitStack):
 
     def _serve(self, place: int, join: list[str]) -> None:
         command = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-m", "healmpi", "hub"]
-        command += ["--listen", self.addresses[place], "--key", self._key]
+        command += ["--listen", self.addresses[place], "--key", self._keys[place]]
         if join:
             command += ["--join", *join]
         if self._saves:
@@ -131,7 +140,7 @@ class Processes(contextlib.ExitStack):
             model,
             listen=self.addresses[place] if self.kinds[place] is Kind.LISTENER else None,
             join=join,
-            key=self._key,
+            key=self._keys[place],
             options={"learner.local_steps": 5},
             timeout=DEADLINE_S,
             linger=1,

@@ -5,7 +5,8 @@
 
 The team has peers that listen, peers that only dial out, and `healmpi hub`, all with checkpoints.
 After each few faults all peers that are awake must mix again, the hubs must follow, and none may end
-unasked. In between, the decoders get random bytes (peer_fuzz.py).
+unasked. In between, the decoders get random bytes (peer_fuzz.py). With an odd seed, each member has
+its own key.
 
 For the first two thirds of the time, one member of each kind is only frozen, and neither its memory
 nor its descriptors may grow. After that all die, again and again. Some return, in random order, and
@@ -69,7 +70,10 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**9))
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
-    with tempfile.TemporaryDirectory() as folder, Processes(Path(folder), saves=True) as team:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        Processes(Path(folder), saves=True, invites=options.seed % 2 == 1) as team,
+    ):
         Soak(team, random.Random(options.seed)).run(60 * options.minutes)
 
 
