@@ -9,6 +9,7 @@ needs a lock. Two counters tell stale entries from current ones:
 
 from __future__ import annotations
 
+import math
 import queue
 import threading
 from typing import NamedTuple
@@ -28,6 +29,7 @@ class Update(NamedTuple):
     - cost: the ticks that it has spent on the peer since it last submitted the first fragment
     - linger: None unless the loop has ended; then the ticks that it waits for others
     - is_last, is_awaited: no update of the fragment follows; the loop waits for its offer
+    - norm: the Euclidean norm of `values`, if it is known
     """
 
     epoch: int
@@ -41,6 +43,7 @@ class Update(NamedTuple):
     fragment: int = 0
     is_last: bool = False
     is_awaited: bool = False
+    norm: float = math.inf
 
     def change(self, trained: int) -> np.ndarray:
         """What the steps have changed. After so many values come buffers, which stay values."""
@@ -56,6 +59,13 @@ class Offer(NamedTuple):
     epoch: int
     serial: int
     model: np.ndarray
+
+
+class Reset(NamedTuple):
+    """The loop has diverged. It shall go on from these values, without its unsent steps."""
+
+    epoch: int
+    fragments: tuple[np.ndarray, ...]
 
 
 class SyncRequest(NamedTuple):
@@ -117,6 +127,7 @@ class SharedState:
 
     - offers, sync_request: the latest ones; an offer for each fragment
     - has_offered: set after each new offer, for a loop that waits. The loop clears it
+    - reset: set when steps are left out. The loop clears it
     - share: the loop's present share in the team's model; 1 if it trains alone, 0 if unknown
     - freshness: for the status and the log
     - portion: how many offers a step may take
@@ -141,6 +152,7 @@ class SharedState:
         self.offers: list[Offer] = []
         self.waits = False
         self.has_offered = threading.Event()
+        self.reset: Reset | None = None
         self.share = 0.0
         self.freshness = Freshness()
         self.portion = 1

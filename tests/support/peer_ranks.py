@@ -1,6 +1,7 @@
 """A user's script for mpirun. The argument is the scene. Rank 0 prints what all ranks have found."""
 
 import json
+import logging.handlers
 import signal
 import sys
 import threading
@@ -67,6 +68,23 @@ def together():
     assert anything.wait() == "mine"
     healmpi.Peer(Tally(), options=QUICK)  # it is still open in MPI.Finalize()
     return {"start": start} | summary(model)
+
+
+def diverged():
+    """One step of the last rank is huge."""
+    model = Tally()
+    log = logging.handlers.BufferingHandler(capacity=1000)
+    logging.getLogger("healmpi.peer").addHandler(log)
+
+    def warnings():
+        return [record.getMessage() for record in log.buffer if "left out" in record.msg]
+
+    with healmpi.Peer(model, options=QUICK) as peer:
+        learn(peer, model, lambda: is_common(peer, 0, 20) and is_common(peer, last, 20))
+        if rank == last:
+            model.counts.data += 1e12
+        learn(peer, model, warnings)
+    return {"warning": warnings()[0]} | summary(model)
 
 
 def mishaps():

@@ -11,6 +11,7 @@ heads.py         the name and history of a fragment's state, and the weights of 
 fragment.py      the values of a head, and all arithmetic on them
 client.py        sends a member's changes to the hubs, and follows their heads
   outbox.py      those changes, until the member's own head contains them
+  outliers.py    which of them are left out, because the loop has diverged
   link_meter.py  how fast they return
 hub.py           gathers the changes of one fragment, and makes its next head
 """

@@ -18,6 +18,9 @@ MOST_DILUTIONS = 16
 WHOLE = 2**30
 """Stands for 1 in a fraction that travels as a whole number."""
 
+SIZE_UNIT = 1e-3
+"""The size of a change travels as a whole number of these."""
+
 FULL_EFFORT = 0.6
 """An author counts fully in a merge with this part of the longest time that any has trained apart.
 
@@ -26,11 +29,18 @@ So all fragments get the same weights, although they have forked at different mo
 
 
 class Entry(NamedTuple):
-    """One change in a head. weight: its author's. effort: the milliseconds of training in it."""
+    """One change in a head. weight: its author's. effort: the milliseconds of training in it.
+
+    - size, steps: of the largest among its author's latest changes of all fragments (outliers.py)
+    - is_left_out: its author has dropped the steps that it should have had
+    """
 
     author: int
     weight: int
     effort: int
+    size: int = 0
+    steps: int = 0
+    is_left_out: bool = False
 
 
 class Dilution(NamedTuple):
@@ -107,7 +117,7 @@ class Head(NamedTuple):
         """The head that has the next change of these authors."""
         number = self.number + 1
         marks = dict(self.marks)
-        for author, weight, effort in entries:
+        for author, weight, effort, *_ in entries:
             last = marks.get(author, NO_MARK)
             marks[author] = Mark(
                 last.serial + 1,

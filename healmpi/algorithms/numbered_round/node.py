@@ -13,6 +13,7 @@ from healmpi.algorithms.numbered_round.hub import Hub
 from healmpi.algorithms.numbered_round.leadership import Leadership
 from healmpi.algorithms.numbered_round.messages import Message
 from healmpi.algorithms.numbered_round.outbox import Outbox, Steps
+from healmpi.algorithms.numbered_round.outliers import OutlierFilter
 from healmpi.algorithms.numbered_round.planning import Planner
 from healmpi.algorithms.numbered_round.views import Codec, Profile, View
 
@@ -56,6 +57,7 @@ class Node:
 
         self.fragments = fragments
         self.outboxes = [Outbox(fragment, profile.author) for fragment in fragments]
+        self.outliers = OutlierFilter(profile.id, fragments, self.outboxes)
         self.leadership = Leadership(profile, planner, self._send, now)
         self.client = Client(profile, fragments, self.outboxes, self._send)
         calls = planner.is_sparse and not planner.is_fixed
@@ -120,16 +122,26 @@ class Node:
         """
         if not (self.view.number and any(box.unsent for box in self.outboxes)):
             return []
+        self.outliers.screen(now)
         room = self.window - sum(box.sealed is not None for box in self.outboxes)
         sealed: list[int] = []
         for index in self._sealing_order():
             box = self.outboxes[index]
-            if len(sealed) < room and box.unsent and not box.sealed and (share := share_of(index)):
-                codec = self._last_codec if box.unsent.is_last else self.view.pace.codec
-                box.seal(codec, share, self._weight, self._next_turn(box.unsent))
+            is_ready = box.unsent and not box.sealed and self.outliers.may_seal(index)
+            if len(sealed) < room and is_ready and (share := share_of(index)):
+                self._seal_fragment(index, share)
                 sealed.append(index)
         self.client.send_changes(sealed, now)
         return sealed
+
+    def _seal_fragment(self, index: int, share: float) -> None:
+        box = self.outboxes[index]
+        assert box.unsent is not None
+        codec = self._last_codec if box.unsent.is_last else self.view.pace.codec
+        seal = box.seal_probe if self.outliers.is_in_doubt else box.seal
+        seal(codec, share, self._weight, self._next_turn(box.unsent))
+        assert box.sealed is not None
+        box.sealed = box.sealed._replace(entry=self.outliers.label(index, box.sealed.entry))
 
     def _sealing_order(self) -> list[int]:
         """A slow member sends its oldest steps first. In turn, it might always miss the same ones."""
@@ -185,6 +197,7 @@ class Node:
         for index, hub in self._serving.items():
             while hub.wake <= now and (move := hub.next_move(now)):
                 self.fragments[index].apply(move)
+                self.outliers.note_move(index, move.entries)
                 self._follow_head(index, now)
         self.client.review(now)
         self._never_level = {index for index in self._never_level if not self.is_level(index)}
@@ -204,6 +217,7 @@ class Node:
             hub.take_view(view, gone, now)
         self._serving = {index: hub for index, hub in enumerate(self._hubs) if hub.is_serving}
         self.client.take_view(view, gone, now)
+        self.outliers.take_view(view)
 
     def receive(self, sender: int, message: Message, now: int) -> None:
         """Handle a message. One that does not fit the model counts as lost."""
@@ -258,6 +272,7 @@ class Node:
         fragment = self.fragments[index]
         if move.parent == fragment.head.id and fragment.accepts(move.codec, move.payload):
             fragment.apply(move)
+            self.outliers.note_move(index, move.entries)
             self.client.note_head(sender, index, move, now)
             self._follow_head(index, now)
 
@@ -272,6 +287,7 @@ class Node:
             is_wanted = sender == self.view.hub_of(index) and state.head.contains(fragment.head)
         if is_wanted and fragment.accepts_state(state):
             fragment.install(state)
+            self.outliers.note_state(index)
             self._hubs[index].forget_copies()
             self.client.note_head(sender, index, None, now)
             self._follow_head(index, now)

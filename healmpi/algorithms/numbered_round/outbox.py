@@ -32,12 +32,17 @@ LEAST_CORRECTION = 1e-6
 
 
 class Steps(NamedTuple):
-    """The training that has led from `base` to `values`, in so many milliseconds."""
+    """The training that has led from `base` to `values`, in so many milliseconds and steps.
+
+    - norm: at least the Euclidean norm of `values`
+    """
 
     values: np.ndarray
     base: np.ndarray
     effort: int
     is_last: bool = False
+    steps: int = 0
+    norm: float = math.inf
 
 
 @dataclass(slots=True)
@@ -65,12 +70,16 @@ class _Record:
 
 
 class Outbox:
-    """See above. There is at most one sealed change; further steps add up in `unsent`."""
+    """See above. There is at most one sealed change; further steps add up in `unsent`.
+
+    - is_screened: outliers.py has decided on all of `unsent`
+    """
 
     def __init__(self, fragment: Fragment, author: int):
         self._fragment = fragment
         self._author = author
         self.unsent: Steps | None = None
+        self.is_screened = False
         self.sealed: Change | None = None
         self._sealed_share = 1.0
         self._has_ended = False
@@ -87,8 +96,37 @@ class Outbox:
             base = earlier.base
             if steps.base is not earlier.values:
                 base = steps.base - (earlier.values - earlier.base)
-            steps = steps._replace(base=base, effort=earlier.effort + steps.effort)
+            steps = steps._replace(
+                base=base,
+                effort=earlier.effort + steps.effort,
+                steps=earlier.steps + steps.steps,
+                norm=max(earlier.norm, steps.norm),
+            )
         self.unsent = steps
+        self.is_screened = False
+
+    def drop_steps(self) -> None:
+        """Empty the unsent steps. They keep their turn, so that no hub waits for them."""
+        assert self.unsent is not None
+        values = self._fragment.values
+        self.unsent = Steps(values, values, min(1, self.unsent.effort), self.unsent.is_last)
+
+    def drop_buffers(self) -> None:
+        """Give the unsent steps the head's buffers."""
+        assert self.unsent is not None
+        trained = self._fragment.trained
+        if len(buffers := self._fragment.values[trained:]):
+            values = np.concatenate((self.unsent.values[:trained], buffers))
+            self.unsent = self.unsent._replace(values=values)
+
+    def seal_probe(self, codec: Codec, share: float, weight: int, turn: int) -> None:
+        """Seal an empty change, and keep the unsent steps."""
+        kept = self.unsent
+        self.drop_steps()
+        self.seal(codec, share, weight, turn)
+        assert self.sealed is not None
+        self.sealed = self.sealed._replace(is_last=False)
+        self.unsent = kept
 
     def seal(self, codec: Codec, share: float, weight: int, turn: int) -> None:
         assert self.unsent is not None and self.sealed is None

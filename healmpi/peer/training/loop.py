@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable, Iterator
 
@@ -158,6 +159,7 @@ class Loop:
         due = sync_request.fragments if sync_request else ()
         not_due = [index for index in offers if index not in due]
         with self._syncing():
+            self._follow_reset()
             for index in not_due[: shared.portion]:
                 self._take(index, offers[index])
                 self._last_taken = index
@@ -176,6 +178,7 @@ class Loop:
                 if self._model.needs_pause():  # the next step loads it
                     self._awaited.discard(index)
                 elif index in self._awaited:
+                    self._follow_reset()
                     self._take(index, offer)
 
     def await_averages(self, is_cancelled: Callable[[], bool]) -> None:
@@ -384,6 +387,18 @@ class Loop:
         if not self._shared.steps and self.progress >= WARMUP_AFTER_STEPS:
             self._model.ease_in()
 
+    def _follow_reset(self) -> None:
+        """Drop the unsent steps if earlier ones were left out, since they build on those."""
+        reset = self._shared.reset
+        if reset is None:
+            return
+        self._shared.reset = None
+        if reset.epoch == self._team:
+            self._statistics = TeamStatistics(self._model, self._shared)
+            for index, values in enumerate(reset.fragments):
+                self._bases[index] = self._load(index, values, exactly=True)
+                self._seen[index] = None  # its last offer may be newer
+
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
         """Load an offer plus the unsent steps.
 
@@ -421,11 +436,13 @@ class Loop:
         elif values is None:
             values = self._model.read(self._layout.fragments[index])
         base = self._bases[index]
-        if self._diverges(values, base):
+        norm = math.sqrt(np.vdot(values, values))
+        if self._diverges(values, base, norm):
             values = self._reset(index)
+            norm = math.inf
         start, _ = self._layout.fragments[index]
         self._statistics.note_submission(start, values)
-        self._put(index, values, base, self._shared.steps, linger, is_awaited)
+        self._put(index, values, base, self._shared.steps, linger, is_awaited, norm)
         self._bases[index] = values
 
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
@@ -451,6 +468,7 @@ class Loop:
         step: int,
         linger: int | None,
         is_awaited: bool = False,
+        norm: float = math.inf,
     ) -> None:
         """Make an Update for the background thread."""
         if linger is not None:
@@ -468,6 +486,7 @@ class Loop:
             fragment=index,
             is_last=self._is_ending,
             is_awaited=is_awaited,
+            norm=norm,
         )
         self._serials[index] = self._serial
         self._seen[index] = None
@@ -486,9 +505,9 @@ class Loop:
                 self._shared.updates.put(self._batch.pop(0))
             self._wake()
 
-    def _diverges(self, values: np.ndarray, base: np.ndarray) -> bool:
+    def _diverges(self, values: np.ndarray, base: np.ndarray, norm: float) -> bool:
         with np.errstate(over="ignore", invalid="ignore"):
-            has_diverged = not is_finite(values) and is_finite(base)
+            has_diverged = not (math.isfinite(norm) or is_finite(values)) and is_finite(base)
         if has_diverged and not self._has_diverged:
             LOG.warning(
                 "this peer's model is not finite, so it is reset to the last average; "

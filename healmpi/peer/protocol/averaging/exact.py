@@ -6,6 +6,7 @@ share.py with which share.
 
 from __future__ import annotations
 
+import logging
 import zlib
 from collections.abc import Mapping, Sequence
 
@@ -36,8 +37,10 @@ from healmpi.peer.protocol.averaging.share import Share
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.shared_state import Freshness, SyncRequest, Update
+from healmpi.peer.shared_state import Freshness, Reset, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
 
 CYCLE_TICKS = TICKS_IN_S // 4
 
@@ -51,6 +54,14 @@ HISTORY_BYTES = 2**24
 
 SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
+
+WARNING_INTERVAL_TICKS = 60 * TICKS_IN_S
+"""The least time between two warnings of one member's outliers."""
+
+LEFT_OUT = (
+    "steps of %s are left out, since their change is vastly larger than the weights and than the "
+    "others' changes. It goes on from the team's model; check its learning rate and its data"
+)
 
 
 class ExactRunner(Runner):
@@ -89,6 +100,7 @@ class ExactRunner(Runner):
         self._heard_at = now
         self._effort = around.effort()
         self._digests: dict[int, int] = {}  # by the id of a head
+        self._quiet_until: dict[int, int] = {}  # by the id of a member with outliers
         # Fragments:
         self._open: dict[int, tuple[int, int]] = {}  # -> time and steps of the unanswered update
         self._unoffered: set[int] = set()
@@ -205,11 +217,12 @@ class ExactRunner(Runner):
         effort = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
         if is_empty and not self._share.weight:  # a watcher has no weight in a merge
             effort = 0
-        steps = Steps(update.values, update.base, effort, update.is_last)
+        steps = Steps(update.values, update.base, effort, update.is_last, update.steps, update.norm)
         is_expected = bool(self._share.weight and (update.steps or update.is_last))
         has_error = self.node.fragments[index].has_error
         is_on_head = self.node.outboxes[index].is_empty and index not in self._unoffered
-        if self.node.is_alone and is_on_head and not has_error:
+        is_next_head = self.node.is_alone and is_on_head and not has_error
+        if is_next_head and self.node.outliers.passes_alone(index, steps):
             self._train_alone(index, steps, is_empty, now)
         elif not is_empty or is_expected or (update.is_last and has_error):
             self.node.outboxes[index].add(steps)
@@ -263,6 +276,8 @@ class ExactRunner(Runner):
             if not self._seal(now):
                 break
         self._follow_heads(now)
+        if node.outliers.left_out:
+            self._follow_outliers(now)
         if self._shared.waits:  # the loop goes on as soon as it has the offers
             self._request_turn(now)
             self._make_offers()
@@ -306,8 +321,9 @@ class ExactRunner(Runner):
         """Returns whether any change has left."""
         share_of = (lambda index: 1.0) if self.node.is_alone else self._share.of_unsealed
         sealed = self.node.seal(share_of, now)
-        for index in sealed:
-            self._share.sealed(index)
+        if not self.node.outliers.is_in_doubt:  # or the steps still need their share
+            for index in sealed:
+                self._share.sealed(index)
         return bool(sealed)
 
     def _follow_heads(self, now: int) -> None:
@@ -334,6 +350,21 @@ class ExactRunner(Runner):
             self._count_average(now)
             if not self.has_finished:
                 self._record(is_average=True)
+
+    def _follow_outliers(self, now: int) -> None:
+        """Warn of the members whose steps are left out. If this is one, reset its loop."""
+        left_out = self.node.outliers.left_out
+        own_id = self._around.node
+        if own_id in left_out and not self._is_closing:
+            self._shared.reset = Reset(self._epoch, tuple(self.common))
+        self._quiet_until = {
+            member: until for member, until in self._quiet_until.items() if now < until
+        }
+        for member in sorted(left_out - self._quiet_until.keys()):
+            self._quiet_until[member] = now + WARNING_INTERVAL_TICKS
+            name = self._around.name_of(member)
+            LOG.warning(LEFT_OUT, f"this peer ({name})" if member == own_id else name)
+        left_out.clear()
 
     def _freshness(self) -> Freshness:
         if self.node.is_alone or not (self._share.weight and self._schedule.interval):
