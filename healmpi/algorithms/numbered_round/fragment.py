@@ -97,7 +97,9 @@ class Fragment:
         return has_buffers and codecs.is_sound(codec, packed, self.trained)
 
     def accepts_state(self, state: State) -> bool:
-        """Whether it has the right length, and does not spoil finite values."""
+        """Whether it has the right length and a sound head, and does not spoil finite values."""
+        if not state.head.is_within_reach_of(self.head):
+            return False
         sizes = len(state.values), len(state.momentum)
         if sizes != (self.values.nbytes, self.momentum.nbytes):
             return False

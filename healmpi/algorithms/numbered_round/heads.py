@@ -15,6 +15,10 @@ MOST_MARKS = 4096
 MOST_DILUTIONS = 16
 """A mark lists at most so many, and forgets the oldest."""
 
+LARGEST_TURN_STEP = 2**16
+LARGEST_LEAP = 2**44
+"""How far a move may raise a head's turn, and a state its counts. They would stop at 2**60."""
+
 WHOLE = 2**30
 """Stands for 1 in a fraction that travels as a whole number."""
 
@@ -113,9 +117,22 @@ class Head(NamedTuple):
     def contains(self, other: Head) -> bool:
         return not other.authors_beyond(self)
 
+    def is_within_reach_of(self, ours: Head) -> bool:
+        """Whether its counts and lengths are those of a head that a team may have made."""
+        leap = max(self.number - ours.number, self.turn - ours.turn)
+        if leap > LARGEST_LEAP or self.forgotten > self.number or len(self.marks) > MOST_MARKS:
+            return False
+        return all(
+            mark.number <= self.number
+            and mark.serial <= self.number + LARGEST_LEAP
+            and len(mark.dilutions) <= MOST_DILUTIONS
+            for mark in self.marks.values()
+        )
+
     def child(self, id: int, turn: int, entries: Iterable[Entry]) -> Head:
         """The head that has the next change of these authors."""
         number = self.number + 1
+        turn = min(turn, self.turn + LARGEST_TURN_STEP)
         marks = dict(self.marks)
         for author, weight, effort, *_ in entries:
             last = marks.get(author, NO_MARK)
@@ -196,6 +213,6 @@ def _pruned(head: Head) -> Head:
     if len(head.marks) <= MOST_MARKS:
         return head
     numbers = sorted(mark.number for mark in head.marks.values())
-    forgotten = max(head.forgotten, numbers[len(numbers) // 2] - 1)
+    forgotten = max(head.forgotten, numbers[len(numbers) // 2] - 1, numbers[-MOST_MARKS - 1])
     marks = {author: mark for author, mark in head.marks.items() if mark.number > forgotten}
     return head._replace(marks=marks, forgotten=forgotten)

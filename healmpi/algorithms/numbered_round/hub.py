@@ -80,6 +80,8 @@ class Hub:
         self._named_at = 0
         self._former: int | None = None  # the hub before this one
         self._source: int | None = None  # the member whose head is being fetched
+        self._fetch_deadline = 0
+        self._ids: dict[int, int] = {}  # by author
         self._all_wait = False
         self._leaving: set[int] = set()
         self._finished: set[int] = set()
@@ -103,6 +105,7 @@ class Hub:
                 self._followers = {}
                 self._held = {}
         self._view = view
+        self._ids = {member.author: member.id for member in view.members}
         self._leaving = {other.id for other in view.members if other.is_leaving and other.weight}
         self._all_wait = all(other.waits for other in view.members if other.weight)
         self._finished -= gone
@@ -118,6 +121,8 @@ class Hub:
     # A round.
 
     def on_change(self, sender: int, change: Change, now: int) -> None:
+        if self._ids.get(change.entry.author, sender) != sender:
+            return  # it would take the place of another member's change
         self.on_position(sender, change.position)
         if change.serial <= self._fragment.head.serial_of(change.entry.author):
             return
@@ -212,7 +217,7 @@ class Hub:
             follower.confirmed = max(follower.confirmed, min(position.number, follower.number))
             if self._id in self._held and self._is_ahead_of_all():
                 self.wake = 0
-            self.copied = max(self.copied, position.number)
+            self.copied = max(self.copied, min(position.number, self._fragment.head.number))
             if self.is_serving:
                 self._feed(sender)
 
@@ -231,8 +236,11 @@ class Hub:
     # Recovery.
 
     def _settle(self, now: int) -> bool:
-        if self.is_settled or self._source is not None:
-            return self.is_settled
+        if self.is_settled:
+            return True
+        if self._is_fetching(now):
+            self.wake = self._fetch_deadline
+            return False
         others = self._view.authors.keys() - {self._id}
         unheard = {member for member in others if not self._is_level(member)}
         wait = HANDOVER_TICKS if self._former in unheard else SUSPICION_TICKS
@@ -241,6 +249,10 @@ class Hub:
         if not self.is_settled:
             self.wake = deadline
         return self.is_settled
+
+    def _is_fetching(self, now: int) -> bool:
+        """A head that comes after the deadline is merged."""
+        return self._source is not None and now < self._fetch_deadline
 
     def _is_level(self, member: int) -> bool:
         """Whether a member follows this hub, and is not ahead of it."""
@@ -270,7 +282,10 @@ class Hub:
             return
         if not head.contains(theirs):
             self._followers.pop(sender, None)
-            if self._source in (None, sender) and sender in self._view.authors:
+            may_fetch = self._source == sender or not self._is_fetching(now)
+            if may_fetch and sender in self._view.authors:
+                if self._source != sender:
+                    self._fetch_deadline = now + HANDOVER_TICKS + 2 * self._longest_lag([sender])
                 self._source = sender
                 self._send(sender, Fetch(fragment.index, head.id))
             return

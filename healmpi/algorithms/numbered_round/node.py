@@ -50,6 +50,7 @@ class Node:
         self._waits = profile.waits
         self._turn = 0
         self._never_level = set() if profile.is_current else {*range(len(fragments))}
+        self._requests: set[tuple[int, type, int]] = set()  # since the last `run`
         self.view = View()
         self.renewed: set[int] = set()
         self.averaged: set[int] = set()
@@ -201,6 +202,7 @@ class Node:
                 self._follow_head(index, now)
         self.client.review(now)
         self._never_level = {index for index in self._never_level if not self.is_level(index)}
+        self._requests.clear()
         outgoing = self._queues.outgoing
         self._queues.outgoing = []
         return outgoing
@@ -244,12 +246,21 @@ class Node:
             case messages.Call(index, number):
                 if self.outboxes[index].is_empty or number > self.fragments[index].head.number:
                     self.called.add(index)
-            case messages.Pull(index, head):
-                self._hubs[index].on_pull(sender, head, now)
-            case messages.Fetch(index, head_id):
-                self.client.on_fetch(sender, index, head_id, now)
+            case messages.Pull() | messages.Fetch():
+                self._on_request(sender, message, now)
             case messages.State():
                 self._on_state(sender, message, now)
+
+    def _on_request(self, sender: int, request: messages.Pull | messages.Fetch, now: int) -> None:
+        """The answer may be a whole fragment, so a heap of equal requests gets only one."""
+        subject = sender, type(request), request.fragment
+        if subject in self._requests:
+            return
+        self._requests.add(subject)
+        if isinstance(request, messages.Pull):
+            self._hubs[request.fragment].on_pull(sender, request.head, now)
+        else:
+            self.client.on_fetch(sender, request.fragment, request.id, now)
 
     def _on_change(self, sender: int, change: messages.Change, now: int) -> None:
         index = change.position.fragment

@@ -131,3 +131,27 @@ def test_a_new_view_drops_the_changes_of_strangers():
     driven.change(1, 9)
     driven.hub.take_view(VIEW._replace(number=2), set(), 0)
     assert [driven.poll(member).serial for member in (1, 9)] == [1, 0]
+
+
+def test_a_change_under_another_members_author_is_ignored():
+    driven = Driven()
+    driven.hub.on_change(2, change_of(driven.fragment, 1, 1), 0)
+    assert driven.move(GATHERING) == []
+
+
+def test_no_member_has_copied_heads_that_do_not_exist():
+    driven = Driven()
+    driven.hub.on_position(1, driven.fragment.position._replace(number=2**60 - 1))
+    assert driven.hub.copied == 0
+
+
+def test_a_new_hub_waits_a_minute_for_a_head_that_never_comes():
+    minute = 60_000_000
+    driven = Driven()
+    further = fragment_of(0)
+    advance(further, change_of(further, 2, 1))
+    driven.change(1)
+    for now in 0, minute - 1:
+        driven.hub.on_pull(2, further.head, now)
+        assert driven.move(now) == []
+    assert driven.move(minute) == [1]

@@ -39,7 +39,7 @@ DEFECTS = [
     (2, Fragment.install, "state.head.contains(self.head)", "True"),
     (3, Hub.next_move, "in ready.values()]", "in ready.values()] * 2"),
     (3, Fragment._payload, "codec == NONE", "True"),
-    (3, Outbox.add, "base=base, ", ""),
+    (3, Outbox.add, "base=base,", ""),
     (3, Outbox._correct, "np.float32(shortfall)", "np.float32(2 * shortfall)"),
     (3, Outbox.seal, "self._correct(mark)", "self._balanced = mark.dilutions"),
     (4, Outbox.follow_head, "mark.serial >= self.sealed.serial", "True"),
@@ -48,7 +48,7 @@ DEFECTS = [
     (6, Node.seal, "len(sealed) < room", "True"),
     (6, Client.on_reply, "route.sent_after < reply.serial", "True"),
     (7, Client.on_reply, "self._send_change(index)", "pass"),
-    (7, Hub.on_pull, "self._source in (None, sender)", "False"),
+    (7, Hub.on_pull, "self._source == sender or not self._is_fetching(now)", "False"),
 ]
 
 
