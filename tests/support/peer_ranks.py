@@ -75,6 +75,7 @@ def diverged():
     model = Tally()
     log = logging.handlers.BufferingHandler(capacity=1000)
     logging.getLogger("healmpi.peer").addHandler(log)
+    logging.getLogger("healmpi.peer").propagate = False
 
     def warnings():
         return [record.getMessage() for record in log.buffer if "left out" in record.msg]

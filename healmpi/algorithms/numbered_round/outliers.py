@@ -43,7 +43,10 @@ ON_PROBATION = Factors(weights=0.1, others=10)
 
 PROBATION_ROUNDS = 10
 
-DOUBT_TICKS = 10 * TICKS_IN_S
+SHORTEST_DOUBT_TICKS = TICKS_IN_S
+"""Loops are out of step, so the others get this time, and that of a round, to show equal growth."""
+
+LONGEST_DOUBT_TICKS = 10 * TICKS_IN_S
 """How long a member in doubt waits for the first size of another trainer."""
 
 LEAST_WEIGHTS = 1.0
@@ -82,7 +85,8 @@ class _Weights:
 
 @dataclass(slots=True)
 class _Doubt:
-    deadline: int
+    since: int
+    largest: _Measure
     probed: set[int] = field(default_factory=set)
 
 
@@ -100,6 +104,7 @@ class OutlierFilter:
         self._doubt: _Doubt | None = None
         self._probation = 0  # the changes that must still pass
         self._has_other_trainers = False
+        self._doubt_ticks = 0
         # By fragment:
         self._weights = [_Weights() for _ in fragments]
         self._own = [_Measure()] * len(fragments)
@@ -114,6 +119,11 @@ class OutlierFilter:
         others = [member for member in view.members if member.id != self._id]
         self._ids = {member.author: member.id for member in others}
         self._has_other_trainers = any(member.weight for member in others)
+        if all(member.waits for member in others if member.weight):
+            self._doubt_ticks = 0  # no further change would come
+        else:
+            round_ticks = view.pace.gathering + view.pace.pause
+            self._doubt_ticks = min(SHORTEST_DOUBT_TICKS + round_ticks, LONGEST_DOUBT_TICKS)
 
     def note_move(self, index: int, entries: Sequence[Entry]) -> None:
         for entry in entries:
@@ -152,7 +162,7 @@ class OutlierFilter:
         has_outlier = any(map(self._is_outlier, new.values()))
         can_compare = self._others or self._has_other_trainers
         if has_outlier and can_compare and not (self._doubt or self._probation):
-            self._doubt = _Doubt(now + DOUBT_TICKS)
+            self._doubt = _Doubt(now, max(new.values()))
             return
         self._doubt = None
         if has_outlier and self._others:
@@ -186,7 +196,9 @@ class OutlierFilter:
     def _may_decide(self, doubt: _Doubt, now: int) -> bool:
         if all(self._outboxes[index].sealed for index in doubt.probed):
             return False
-        return bool(self._others) or not self._has_other_trainers or now >= doubt.deadline
+        awaits_first_size = self._has_other_trainers and not self._others
+        duration = LONGEST_DOUBT_TICKS if awaits_first_size else self._doubt_ticks
+        return now >= doubt.since + duration or not self._is_outlier(doubt.largest)
 
     def _leave_out(self) -> None:
         """Drop the unsent steps of all fragments, since they come from the same model."""

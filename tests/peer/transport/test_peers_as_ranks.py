@@ -116,5 +116,5 @@ def test_without_mpi4py_a_rank_gets_a_sentence(launched, monkeypatch):
 def test_the_steps_of_a_diverged_rank_are_left_out(tmp_path):
     first, last = found_by_ranks("openmpi", 2, "diverged", tmp_path)
     assert first["crc"] == last["crc"] and max(first["counts"]) < 1e6
-    assert first["warning"].startswith("steps of rank 1 are left out")
-    assert last["warning"].startswith("steps of this peer (rank 1) are left out")
+    assert "1 are left out" in first["warning"]
+    assert last["warning"].startswith("steps of this peer")

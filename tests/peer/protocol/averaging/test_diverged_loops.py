@@ -34,11 +34,12 @@ def assert_ends_well(team):
 
 
 def counting_team(increments, waits=False, start=0):
-    """Each step of a peer adds its increment to a fragment of its own."""
+    """Each step of a peer adds its increment to a fragment of its own, and a little to the others."""
     team = Network(size=400, fragments=4)
 
     def count(number):
         team.models[number][100 * number] += increments[number]
+        team.models[number][1::100] += 1e-4 * increments[number]
 
     team.learn = count
     for number in range(len(increments)):
