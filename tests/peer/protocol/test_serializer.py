@@ -99,9 +99,9 @@ def test_a_piece_has_the_head_of_its_fragment_or_is_rejected():
 
 def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
     payload = np.frombuffer(b"abcd", np.uint8)
-    move = numbered.Move(1, 2, 3, 5, (Entry(6, 7, 8),), 9, "none", payload, 10)
+    move = numbered.Move(1, 2, 3, 5, (Entry(6, 7, 8, 13, 14, True),), 9, "none", payload, 10)
     batch = messages.Batch([move, numbered.Call(11, 12)], ["b"])
-    rows = [[6, [1, 2, 3, 5, [[6, 7, 8]], 9, "none", 4, 10]], [3, [11, 12]]]
+    rows = [[6, [1, 2, 3, 5, [[6, 7, 8, 13, 14, True]], 9, "none", 4, 10]], [3, [11, 12]]]
     data = framed(short_head(13, [0, ["b"], {}])) + framed(rows) + b"abcd"
     assert bytes_of(Envelope(Header("a", "hash"), batch)) == data
     assert bytes_of(deserialize(data)) == data

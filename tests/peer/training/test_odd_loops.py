@@ -34,13 +34,13 @@ def test_a_peer_that_pauses_or_is_ten_times_slower_holds_up_nobody_and_counts(te
     team.callback(slow.__exit__, Exception, None, None)
     others = [team.models[one].counts for one in team.peers]
     for _ in range(3):  # a change of hubs may cost any peer a round
-        team.models[number].counts.data[100] += 1000
+        team.models[number].counts.data[100] += 10
         slow.step()
         team.rounds(10)
         slow.step()
         slow.step()
         team.rounds(2)
-    team.until(lambda: slow.step() or all(one[100] > 10 for one in others))
+    team.until(lambda: slow.step() or all(one[100] > 0.1 for one in others))
 
 
 @pytest.mark.slow

@@ -222,13 +222,13 @@ def test_a_loop_whose_steps_change_nothing_has_no_share():
 @pytest.mark.parametrize("fragments", [1, 4])
 def test_changes_whose_messages_were_lost_are_repeated_and_count_once(fragments):
     team = team_of(2, ALL_HUBS, fragments=fragments)
-    team.models[1][2:] = 8
+    team.models[1][2:] = 0.5
     team.loss = 1
     team.run(0.4)
     team.loss = 0
     team.close_all()
     assert team.ended == {0: "", 1: ""}
-    assert team.models[0][2:] == pytest.approx(4)
+    assert team.models[0][2:] == pytest.approx(0.25)
     assert team.models[0].tolist() == team.models[1].tolist()
 
 

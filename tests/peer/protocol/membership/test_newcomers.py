@@ -16,6 +16,6 @@ def test_the_first_steps_of_a_newcomer_are_kept(tmp_path, local_steps):
         team.until_mixed()
         team.rounds(2)
         team.add(3, [0])
-        team.models[3].counts.data[-1] += 1000
+        team.models[3].counts.data[-1] += 10
         team.until_mixed()
-        assert team.models[0].counts[-1] > 10
+        assert team.models[0].counts[-1] > 0.1
