@@ -19,6 +19,10 @@ from healmpi.algorithms.numbered_round.views import (
 )
 from healmpi.node import NEVER
 
+LARGEST_LEAP = 2**32
+LAST_VIEW = 2**59
+"""Numbers of views beyond these come from a broken member. No message could carry one of 2**60."""
+
 
 class Leadership:
     """One member's part in that. Times are ticks.
@@ -102,7 +106,7 @@ class Leadership:
         if view.leader != sender or authors.get(self._id) != self.profile.author or not has_hubs:
             return
         self._note(view.members[0], now)
-        if sender == self._leader and view.number > self.view.number:
+        if sender == self._leader and self.view.number < view.number < LAST_VIEW:
             self.view = view
             self._profiles |= {other.id: other for other in view.members if other.id != self._id}
 
@@ -114,8 +118,9 @@ class Leadership:
             self._elect(now)
 
     def _outnumber(self, number: int) -> None:
-        self._highest_view = max(self._highest_view, number)
-        self._has_news = True
+        if number <= self.view.number + LARGEST_LEAP:
+            self._highest_view = max(self._highest_view, number)
+            self._has_news = True
 
     # Deciding.
 

@@ -35,6 +35,15 @@ def test_a_follower_gets_a_view_beyond_its_own_until_it_has_it():
     assert [view.number for _, view in sent.take(View)] == [8, 8]
 
 
+def test_an_absurd_number_of_a_view_is_neither_outbid_nor_followed():
+    leader, _ = connected_to(2)
+    leader.on_heartbeat(2, Heartbeat(trainer(2), 1, 2**60 - 1), 0)
+    leader.review(0)
+    follower, _ = connected_to(0)
+    follower.on_view(0, view_of(0, 1, number=2**60 - 1), 0)
+    assert (leader.view.number, follower.view.number) == (2, 1)
+
+
 def test_an_older_member_that_dials_out_does_not_lead():
     member, _ = connected_to(0)
     member.on_heartbeat(0, Heartbeat(trainer(0, dials_out=True), 1, 0), 0)
