@@ -222,7 +222,7 @@ class OutlierFilter:
         elif is_calm and any(own.size for own in self._own):
             return _Measure()
         trained = fragment.trained
-        size = _distance(steps.values[:trained], steps.base[:trained])
+        size = distance(steps.values[:trained], steps.base[:trained])
         measure = _Measure(size, max(1, steps.steps))
         if size or not self._probation:  # the change after a reset is empty
             self._own[index] = measure
@@ -260,7 +260,7 @@ class OutlierFilter:
         return max(factors.weights * self._largest_weights, factors.others * usual)
 
 
-def _distance(values: np.ndarray, base: np.ndarray) -> float:
+def distance(values: np.ndarray, base: np.ndarray) -> float:
     chunks = (slice(start, start + CHUNK) for start in range(0, len(values), CHUNK))
     with np.errstate(over="ignore", invalid="ignore"):
         return _capped_root(sum(_squares(values[chunk] - base[chunk]) for chunk in chunks))

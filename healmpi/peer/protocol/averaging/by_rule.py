@@ -15,6 +15,7 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
+from healmpi.algorithms.numbered_round.outliers import LEAST_WEIGHTS, distance
 from healmpi.messages import Message
 from healmpi.node import (
     HUBS,
@@ -50,6 +51,12 @@ LAST_ROUNDS_WITHOUT_HUBS = 12
 PATIENT_TRAININGS = 4
 """Trainings that a message and its answer may take, since rules answer between them."""
 
+OUTLIER_FACTOR = 100
+"""A change is left out if it is so many times the weights, and what the last average has moved.
+
+These rules send no sizes of changes, so that move stands for those of the others.
+"""
+
 
 class RuleRunner(Runner):
     """See Runner. node: None while the peer is alone."""
@@ -60,6 +67,7 @@ class RuleRunner(Runner):
         self.node: Node | None = None
         self._held = self.common[0]  # the model from which the loop continues
         self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
+        self._last_move = 0.0  # of the last average that has changed `_held`
         self._last_work = self._period
         self._begun: int | None = None  # when the training began; None: there is none
         self._last_step = 0
@@ -199,12 +207,22 @@ class RuleRunner(Runner):
             self._held = update.values
             self._begin_training(now)
             return
+        if self._is_outlier(update):
+            self._warn_of_outliers({self._around.node}, now)
+            update = update._replace(values=self._held, base=self._held)
         change = update.change(self._around.layout.trained_in(0))
         if self.node.training:
             self._end_training(self._moved(self._held, change), update.steps, now)
         else:  # the node of a newcomer waits for the global model, or the loop has ended early
             self._unsent = change if self._unsent is None else self._moved(self._unsent, change)
             self._begun = None
+
+    def _is_outlier(self, update: Update) -> bool:
+        trained = self._around.layout.trained_in(0)
+        size = distance(update.values[:trained], update.base[:trained])
+        if not self._last_move or size <= OUTLIER_FACTOR * max(LEAST_WEIGHTS, self._last_move):
+            return False
+        return size > OUTLIER_FACTOR * float(np.linalg.norm(self._held[:trained]))
 
     def _moved(self, vector: np.ndarray, change: np.ndarray) -> np.ndarray:
         trained = len(vector) - self._around.layout.buffers
@@ -243,6 +261,8 @@ class RuleRunner(Runner):
         self._updated_in = updated_in
         if is_average:
             self._count_average(now)
+            trained = self._around.layout.trained_in(0)
+            self._last_move = distance(model[:trained], self._held[:trained]) or self._last_move
         if self._unsent is not None:
             model = self._moved(model, self._unsent)
             self._unsent = None

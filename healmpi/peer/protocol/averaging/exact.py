@@ -6,7 +6,6 @@ share.py with which share.
 
 from __future__ import annotations
 
-import logging
 import zlib
 from collections.abc import Mapping, Sequence
 
@@ -40,8 +39,6 @@ from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.shared_state import Freshness, Reset, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 
-LOG = logging.getLogger("healmpi.peer")
-
 CYCLE_TICKS = TICKS_IN_S // 4
 
 LONGEST_ROUND_TICKS = 600 * TICKS_IN_S
@@ -54,14 +51,6 @@ HISTORY_BYTES = 2**24
 
 SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
-
-WARNING_INTERVAL_TICKS = 60 * TICKS_IN_S
-"""The least time between two warnings of one member's outliers."""
-
-LEFT_OUT = (
-    "steps of %s are left out, since their change is vastly larger than the weights and than the "
-    "others' changes. It goes on from the team's model; check its learning rate and its data"
-)
 
 
 class ExactRunner(Runner):
@@ -100,7 +89,6 @@ class ExactRunner(Runner):
         self._heard_at = now
         self._effort = around.effort()
         self._digests: dict[int, int] = {}  # by the id of a head
-        self._quiet_until: dict[int, int] = {}  # by the id of a member with outliers
         # Fragments:
         self._open: dict[int, tuple[int, int]] = {}  # -> time and steps of the unanswered update
         self._unoffered: set[int] = set()
@@ -354,16 +342,9 @@ class ExactRunner(Runner):
     def _follow_outliers(self, now: int) -> None:
         """Warn of the members whose steps are left out. If this is one, reset its loop."""
         left_out = self.node.outliers.left_out
-        own_id = self._around.node
-        if own_id in left_out and not self._is_closing:
+        if self._around.node in left_out and not self._is_closing:
             self._shared.reset = Reset(self._epoch, tuple(self.common))
-        self._quiet_until = {
-            member: until for member, until in self._quiet_until.items() if now < until
-        }
-        for member in sorted(left_out - self._quiet_until.keys()):
-            self._quiet_until[member] = now + WARNING_INTERVAL_TICKS
-            name = self._around.name_of(member)
-            LOG.warning(LEFT_OUT, f"this peer ({name})" if member == own_id else name)
+        self._warn_of_outliers(left_out, now)
         left_out.clear()
 
     def _freshness(self) -> Freshness:

@@ -35,6 +35,14 @@ FROZEN_AFTER_TICKS = 2 * TICKS_IN_S
 WARN_AFTER_TICKS = 60 * TICKS_IN_S
 """After this time without an average, a peer that trains warns. The time then doubles."""
 
+WARNING_INTERVAL_TICKS = 60 * TICKS_IN_S
+"""The least time between two warnings of one member's outliers."""
+
+LEFT_OUT = (
+    "steps of %s are left out, since their change is vastly larger than the weights and than the "
+    "others' changes. It goes on from the team's model; check its learning rate and its data"
+)
+
 SEED_BITS = 31
 """Peers share no seed, so each draws its own."""
 
@@ -120,6 +128,7 @@ class Runner:
         self._serials = [0] * len(self.common)  # by fragment
         self._waiting_since: int | None = None  # of the first update after the last average
         self._long = WARN_AFTER_TICKS
+        self._quiet_until: dict[int, int] = {}  # by the id of a member with outliers
         around.shared.offers = [Offer(self._epoch, 0, values) for values in self.common]
 
     # For the member. The user's thread may read `common`, `is_hub` and `round`.
@@ -285,6 +294,15 @@ class Runner:
         self.round = max(self.round + 1, self.heard_round)
         self._waiting_since = None
         self._long = WARN_AFTER_TICKS
+
+    def _warn_of_outliers(self, left_out: set[int], now: int) -> None:
+        self._quiet_until = {
+            member: until for member, until in self._quiet_until.items() if now < until
+        }
+        for member in sorted(left_out - self._quiet_until.keys()):
+            self._quiet_until[member] = now + WARNING_INTERVAL_TICKS
+            name = self._around.name_of(member)
+            LOG.warning(LEFT_OUT, f"this peer ({name})" if member == self._around.node else name)
 
     def _compare(self, values: np.ndarray, index: int = 0) -> None:
         """Note for the log with which values a fragment goes on after its round."""

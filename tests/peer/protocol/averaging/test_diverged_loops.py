@@ -59,6 +59,28 @@ def test_a_huge_learning_rate_wrecks_a_team_only_without_the_rule(factors):
         assert accuracy_after("sgd", factors) < 0.5
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"run": {"algorithm": "gossip"}},
+        {"run": {"algorithm": "epidemic"}},
+        {"run": {"algorithm": "heal"}, "rule": {"fanout": 1}},
+    ],
+    ids=["gossip", "epidemic", "published"],
+)
+def test_other_rounds_leave_out_a_diverged_peer_but_no_honest_one(caplog, options):
+    team = LearningTeam(options=options, fragments=1)
+    for number, step_s in enumerate((0.02, 0.05, 0.5)):
+        team.start(number, step_s)
+    team.data[2] = range(2), 4, 3
+    team.run(25)
+    assert named(caplog) == []
+    team.learn = lambda number: team.models[number].fill(1e6) if number == 1 else None
+    team.run(25)
+    assert named(caplog) == ["this peer (1)"]
+    assert accuracy_of(team.nets[0]) > 0.8
+
+
 @waiting_or_not
 @pytest.mark.parametrize(("size", "codec"), [(2, "int2"), (3, "none")])
 def test_each_member_warns_once_of_a_diverged_leader_and_hub(caplog, size, codec, waits):
