@@ -121,6 +121,7 @@ def _new_hub(
 
 
 def _run(hub: DedicatedHub, transport: BlockingTransport, must_stop: Callable[[], bool]) -> None:
+    transport.limit_queues(hub.replica.model.layout.size)
     thread = MemberThread(hub, transport)
     thread.start()
     try:

@@ -175,6 +175,7 @@ class Session:
         transport = self._ranks or _tcp_transport(given, plan, key, largest)
         self._transport = transport
         undo.callback(transport.close)
+        transport.limit_queues(config.chosen.vector_size(own.layout.size))
         log, spent, checkpoint = _paths(given, transport.address)
         neighbours = _neighbours(given, checkpoint)
         self._folder = None

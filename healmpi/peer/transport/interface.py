@@ -10,6 +10,9 @@ from healmpi.peer.protocol.environment import Transport
 class BlockingTransport(Transport, Protocol):
     """A transport on which a thread can sleep."""
 
+    def limit_queues(self, values: int) -> None:
+        """Fit the limit of each connection's queues to a model with so many values."""
+
     def wait(self, seconds: float) -> None:
         """Sleep until bytes arrive or `wake` is called, but at most so long."""
 

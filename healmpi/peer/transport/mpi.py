@@ -80,6 +80,9 @@ class MpiTransport:
         self._states.setdefault(int(address), None)
         self._box.send(int(address), data, lane)
 
+    def limit_queues(self, values: int) -> None:
+        """Do nothing. The ranks are one job of one user, and MPI cannot disconnect one of them."""
+
     def rename(self, seed: str, address: str) -> None:
         """Do nothing, since a rank has only one number."""
 

@@ -29,9 +29,10 @@ from healmpi.transport.identity import (
     place_in,
 )
 from healmpi.transport.tcp.address import PORT, PORTS, Address
+from healmpi.transport.tcp.lane import Callee
 from healmpi.transport.tcp.links import Links
 from healmpi.transport.tcp.members.keyring import Keyring
-from healmpi.transport.tcp.members.links import Callee, MemberLinks
+from healmpi.transport.tcp.members.links import MemberLinks
 from healmpi.transport.tcp.names import Names
 from healmpi.transport.tcp.sockets import Sockets
 
@@ -46,6 +47,13 @@ PORT_TIMEOUT_S = 8.0
 PORT_POLL_S = 0.2
 
 CLOSE_TIMEOUT_S = 1.0
+
+QUEUE_BYTES = 2**28
+QUEUE_BYTES_PER_VALUE = 8 * 4
+"""What may wait on one connection in each direction: a fixed part, and eight models as float32.
+
+A member that has fallen behind is sent two at once: the weights and their momentum.
+"""
 
 REMEMBERED_ADDRESSES = 1024
 LONGEST_ADDRESS = 300
@@ -100,6 +108,7 @@ class TcpTransport:
         self._renew_seeds()
         self.has_join = not all(map(self._is_own, self._joined))
         self._links = _links(listen, bound, self.address, key, largest)
+        self.limit_queues(0)
         self._warned: set[str] = set()  # names that mean loopback
         if bound is not None:
             self._warn_of_loopback(address_in("listen", listen), bound, LISTENS_ON_LOOPBACK)
@@ -157,6 +166,9 @@ class TcpTransport:
 
     # Connections.
 
+    def limit_queues(self, values: int) -> None:
+        self._links.limit_queues(QUEUE_BYTES + QUEUE_BYTES_PER_VALUE * values)
+
     def id_of(self, address: str) -> int | None:
         """A hash of the address, so a peer that restarts there has its id again."""
         is_proper = len(address) <= LONGEST_ADDRESS and _is_member_address(address)
@@ -175,18 +187,23 @@ class TcpTransport:
         if not is_reachable(address):
             return address
         place = self._routes.get(address) or self._place_of(address)
-        if place is not None and isinstance(self._links, MemberLinks):
-            return Callee(place, name_in(address))
-        return place
+        if place is None:
+            return None
+        # A seed may speak under another address before it has answered. The reply needs a connection
+        # of its own. One that only dials out is never asked, and must have one way back.
+        is_alias = address not in self._routes and place in self._routes.values()
+        if is_alias and not is_reachable(self.address):
+            return None
+        if isinstance(self._links, MemberLinks):
+            return Callee(place, name_in(address)) if name_in(address) or not is_alias else None
+        return Callee(place, address_in("address", address).name) if is_alias else place
 
     def _place_of(self, address: str) -> Address | None:
         written = address_in("address", address)
         self._names.doubt(written)
         place = self._names.place_of(written)
         self._warn_of_loopback(written, place, CALLS_LOOPBACK)
-        # A seed is called under one address, unless a name tells the two connections apart.
-        may_differ = name_in(address) and is_reachable(self.address)
-        return place if may_differ or place not in self._routes.values() else None
+        return place
 
     @property
     def sender(self) -> Identity | None:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import socket
 import struct
-from collections.abc import Iterator
+import sys
 from typing import NamedTuple
 
 TCP_RTO_MAX_MS = 44
@@ -14,6 +14,15 @@ TCP_RTO_MAX_MS = 44
 
 TCP_INFO = struct.Struct("=52xI12xII")
 """Of Linux's tcp_info: last_data_recv in ms, then rtt and rttvar in microseconds."""
+
+TCP_COUNTS = struct.Struct("=120xQQ")
+"""Of the same: bytes_acked and bytes_received."""
+
+SO_COOKIE = 57
+"""Linux's option for a number that no other socket ever has."""
+
+UNTOUCHED_STREAM = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+"""With this type, Python leaves the flags of a socket alone."""
 
 ROUND_TRIPS = 3
 """A sender waits this many beyond its timeout, since a queue grows before TCP can measure it."""
@@ -36,41 +45,73 @@ class Hearing(NamedTuple):
     round_trip_s: float
 
 
-@contextlib.contextmanager
-def borrow(file: int) -> Iterator[socket.socket]:
+class _Borrowed(socket.socket):
+    def __exit__(self, *error: object) -> None:
+        self.detach()
+
+
+def borrow(file: int) -> contextlib.AbstractContextManager[socket.socket, None]:
     """The socket with this descriptor, which stays open. Raises OSError if there is none."""
-    # With SOCK_NONBLOCK, Python leaves the flags alone.
-    borrowed = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=file)
+    return _Borrowed(type=UNTOUCHED_STREAM, proto=socket.IPPROTO_TCP, fileno=file)
+
+
+class Traffic(NamedTuple):
+    """The kernel's counts for one connection. A byte is sent once it is acknowledged."""
+
+    bytes_sent: int
+    bytes_received: int
+
+
+def cookie_of(connection: socket.socket) -> int:
+    """Tells a socket from all others. Unlike `fstat`, the option needs no wait for the GIL."""
     try:
-        yield borrowed
-    finally:
-        borrowed.detach()
+        return int.from_bytes(connection.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder)
+    except OSError:  # before Linux 4.12
+        return os.fstat(connection.fileno()).st_ino
 
 
 class Descriptor(NamedTuple):
-    """That of one socket. The inode tells it from a later socket that gets the same number."""
+    """That of one socket. The cookie tells it from a later socket that gets the same number."""
 
     file: int
-    inode: int
+    cookie: int
 
     @staticmethod
     def of(file: int) -> Descriptor | None:
-        """None if the number is free."""
-        with contextlib.suppress(OSError):
-            return Descriptor(file, os.fstat(file).st_ino)
+        """None if no socket has the number."""
+        with contextlib.suppress(OSError), borrow(file) as connection:
+            return Descriptor(file, cookie_of(connection))
         return None
 
     @property
     def is_open(self) -> bool:
         return Descriptor.of(self.file) == self
 
+    def other_host(self) -> str:
+        with contextlib.suppress(OSError), borrow(self.file) as connection:
+            if cookie_of(connection) == self.cookie and connection.family != socket.AF_UNIX:
+                return str(connection.getpeername()[0])
+        return "an unknown host"
+
+    def traffic(self) -> Traffic | None:
+        """None if the socket is closed, or if the kernel does not count, as before Linux 4.1."""
+        with contextlib.suppress(OSError, struct.error), borrow(self.file) as connection:
+            facts = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_COUNTS.size)
+            traffic = Traffic(*TCP_COUNTS.unpack(facts))
+            if any(traffic) and cookie_of(connection) == self.cookie:
+                return traffic
+        return None
+
     def shut_down(self) -> None:
         """End the connection, which ZeroMQ cannot be told to do."""
         with contextlib.suppress(OSError), contextlib.ExitStack() as undo:
-            pinned = os.dup(self.file)
-            undo.callback(os.close, pinned)
-            if os.fstat(pinned).st_ino == self.inode:
-                undo.enter_context(borrow(pinned)).shutdown(socket.SHUT_RDWR)
+            file = self.file
+            with contextlib.suppress(OSError):  # it must also work without a free descriptor
+                file = os.dup(file)  # this number cannot pass to another socket
+                undo.callback(os.close, file)
+            connection = undo.enter_context(borrow(file))
+            if cookie_of(connection) == self.cookie:
+                connection.shutdown(socket.SHUT_RDWR)
 
 
 def hearing(file: int) -> Hearing | None:

@@ -1,6 +1,6 @@
 """The way back to processes that do not listen. It is the connection that they have opened.
 
-Such a *caller* has a connection for each lane, which ZeroMQ knows by its *route*.
+Such a *caller* has a connection for each lane.
 """
 
 from __future__ import annotations
@@ -8,60 +8,46 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-import zmq
-
-from healmpi.transport.tcp.borrowed import has_fallen_silent, hearing
+from healmpi.transport.tcp.borrowed import has_fallen_silent
+from healmpi.transport.tcp.incoming import Incoming
 
 
 class Callers:
-    """inbox: the ROUTER that they connect to, before it is bound."""
+    """Those of one process, by their names."""
 
-    def __init__(self, inbox: zmq.Socket):
-        self._inbox = inbox
-        inbox.router_mandatory = True
-        inbox.router_handover = True  # a new connection replaces one whose end has gone unnoticed
-        self._files: dict[str, int] = {}  # the descriptors over which they were last heard
-        self._routes: dict[str, dict[int, bytes]] = {}  # by name and lane
+    def __init__(self) -> None:
+        self._latest: dict[str, Incoming] = {}  # over which they were last heard
+        self._lanes: dict[str, dict[int, Incoming]] = {}
         self._heard: set[str] = set()  # they have not been forgotten since
         self._watched: set[str] = set()  # they have been sent to, and not forgotten since
         self._news: dict[str, bool] = {}
 
-    def hear(self, name: str, lane: int, route: bytes, file: int) -> None:
+    def hear(self, name: str, lane: int, connection: Incoming) -> None:
         """Note over which connection a message has come."""
         self._heard.add(name)
-        self._files[name] = file
-        self._routes.setdefault(name, {})[lane] = route
+        self._latest[name] = connection
+        self._lanes.setdefault(name, {})[lane] = connection
 
     def send(self, name: str, frames: Sequence[Any], lane: int) -> None:
         """The first lane stands in for one that is not connected yet."""
         if name not in self._heard:
             return
-        routes = filter(None, map(self._routes[name].get, (lane, 0)))
-        if not any(self.has_sent(route, frames) for route in routes):
+        connections = filter(None, map(self._lanes[name].get, (lane, 0)))
+        if not any(connection.send(frames) for connection in connections):
             self._lose(name)
         elif name not in self._watched:
             self._watched.add(name)
             self._news[name] = True
 
-    def has_sent(self, route: bytes, frames: Sequence[Any]) -> bool:
-        """Queue frames on any connection. Returns whether that is open."""
-        try:
-            self._inbox.send_multipart([route, *frames], zmq.NOBLOCK, copy=False)
-        except zmq.ZMQError as error:
-            if error.errno not in (zmq.EHOSTUNREACH, zmq.EAGAIN):
-                raise
-            return False
-        return True
-
-    def drop_route(self, name: str, route: bytes) -> None:
+    def drop(self, connection: Incoming) -> None:
         """Count a caller as lost if it is answered on this connection."""
-        if route in self._routes.get(name, {}).values():
-            self._lose(name)
+        if connection in self._lanes.get(connection.who, {}).values():
+            self._lose(connection.who)
 
     def _lose(self, name: str) -> None:
         self._heard.discard(name)
-        self._files.pop(name, None)
-        self._routes.pop(name, None)
+        self._latest.pop(name, None)
+        self._lanes.pop(name, None)
         if name in self._watched:
             self._watched.remove(name)
             self._news[name] = False
@@ -73,8 +59,9 @@ class Callers:
         self._news.pop(name, None)
 
     def drop_silent(self, patience_s: float) -> None:
-        for name, file in [*self._files.items()]:
-            if hearing(file) is None or has_fallen_silent(file, patience_s):
+        for name, connection in [*self._latest.items()]:
+            descriptor = None if connection.has_ended else connection.backlog.descriptor
+            if descriptor is None or has_fallen_silent(descriptor.file, patience_s):
                 self._lose(name)
 
     def changes(self) -> Iterator[tuple[str, bool]]:

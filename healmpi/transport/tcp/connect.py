@@ -278,7 +278,9 @@ class _Start:
         seat, self._key = self._seat, key
         # After an outage, a connection stays silent until TCP tries again.
         silent_s = seat.silent_s + RESEND_S
-        links = Links(seat.places[self._rank], key.encode(), silent_s, LARGEST_BYTES, seat.listener)
+        links = Links[Address](
+            seat.places[self._rank], key.encode(), silent_s, LARGEST_BYTES, seat.listener
+        )
         self._connections = Connections(links, self._rank, seat.places, seat.members, seat.silent_s)
         self._connections.greet(self._greeting())
 

@@ -3,6 +3,9 @@
 ZeroMQ accepts all that come, and cannot be told to close one. So a thread watches the listener, and
 shuts strangers down when they are too many. A member begins as a stranger too, so those go first
 whose host has the most, and of these the oldest.
+
+If members have their own keys, a revoked one still passes CURVE. A connection is then a stranger
+until it has introduced itself. incoming.py limits its time and its bytes.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import NamedTuple
 
 import zmq
@@ -24,7 +27,7 @@ from zmq.utils.monitor import recv_monitor_message
 
 from healmpi.machine.open_files import count_open_files
 from healmpi.transport.identity import Access, AccessEvent
-from healmpi.transport.tcp.borrowed import borrow
+from healmpi.transport.tcp.borrowed import Descriptor, borrow, cookie_of
 
 LOG = logging.getLogger("healmpi.peer.gate")
 
@@ -70,7 +73,7 @@ CROWDED = "many connections at port %d have not proved the key; the oldest are b
 
 
 class _Stranger(NamedTuple):
-    """waited_ms: since it was last sent something."""
+    """waited_ms: since it was last sent something; once it gets heartbeats, since it came."""
 
     file: int
     host: str
@@ -80,11 +83,21 @@ class _Stranger(NamedTuple):
 class Gate:
     """Binds a socket, and guards it. It must be closed before that socket. Raises zmq.ZMQError.
 
-    record: its thread calls this for each caller that has another key
+    - record: its thread calls this for each caller that has another key
+    - introduced: the cookies of the connections that are no strangers; None: all that passed CURVE
     """
 
-    def __init__(self, inbox: zmq.Socket, endpoint: str, record: Callable[[AccessEvent], None]):
+    def __init__(
+        self,
+        inbox: zmq.Socket,
+        endpoint: str,
+        record: Callable[[AccessEvent], None],
+        introduced: Container[int] | None,
+    ):
         self._record = record
+        self._introduced = introduced
+        self._accepted_at: dict[int, float] = {}  # by descriptor
+        self._arrivals: set[int] = set()
         with contextlib.ExitStack() as undo:
             self._monitor = undo.enter_context(inbox.context.socket(zmq.PAIR))
             inbox.monitor("inproc://gate", EVENTS)
@@ -121,6 +134,27 @@ class Gate:
         os.eventfd_write(self._stop, 1)
         self._thread.join()  # its other waits have deadlines
         self._resources.close()
+
+    def arrivals(self) -> Iterator[Descriptor]:
+        """The open connections that were accepted since the last call."""
+        for _ in range(len(self._arrivals)):
+            if descriptor := self.descriptor_at(self._arrivals.pop()):
+                yield descriptor
+
+    def descriptor_at(self, file: int) -> Descriptor | None:
+        """None unless the number is still that of a connection to this port."""
+        with contextlib.suppress(OSError), borrow(file) as connection:
+            descriptor = Descriptor(file, cookie_of(connection))
+            if self._is_at_port(connection):
+                return descriptor
+        return None
+
+    def _is_at_port(self, connection: socket.socket) -> bool:
+        address = connection.getsockname()
+        if connection.family != self._family or not isinstance(address, tuple):
+            return False
+        host, port = address[:2]
+        return port == self._port and self._host in (host, "0.0.0.0", "::")
 
     @contextlib.contextmanager
     def without_strangers(self) -> Iterator[None]:
@@ -163,6 +197,10 @@ class Gate:
         except zmq.Again:
             return False
         self._uncounted += 1
+        if report["event"] == zmq.EVENT_ACCEPTED:
+            file = int(report["value"])
+            self._accepted_at[file] = time.monotonic()
+            self._arrivals.add(file)
         cannot_be_decrypted = report["value"] == zmq.PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC
         if cannot_be_decrypted or report["event"] == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
             self._record(AccessEvent(Access.REFUSED, "", "a caller with another key is refused"))
@@ -210,10 +248,7 @@ class Gate:
     def _stranger_at(self, file: int) -> _Stranger | None:
         # The error says that it is no TCP connection, or no longer.
         with contextlib.suppress(OSError), borrow(file) as connection:
-            if connection.family != self._family:
-                return None
-            host, port = connection.getsockname()[:2]
-            if port != self._port or self._host not in (host, "0.0.0.0", "::"):
+            if not self._is_at_port(connection):
                 return None
             facts = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO.size)
             if len(facts) < TCP_INFO.size:  # before Linux 4.1
@@ -221,6 +256,10 @@ class Gate:
             waited_ms, bytes_sent = TCP_INFO.unpack(facts)
             if bytes_sent <= UNPROVED_BYTES:
                 return _Stranger(file, connection.getpeername()[0], waited_ms)
+            if self._introduced is not None and cookie_of(connection) not in self._introduced:
+                now = time.monotonic()
+                age_s = now - self._accepted_at.get(file, now)
+                return _Stranger(file, connection.getpeername()[0], round(1000 * age_s))
         return None
 
     def _evict(self, strangers: list[_Stranger]) -> None:

@@ -9,6 +9,8 @@ receiver to the sender. So they never wait behind a piece or in a full buffer, h
 They do wait in the queues of routers, so the sender's patience grows with the round trip.
 Only a process that does not listen is answered on its own connections (callers.py). Any byte counts
 as a heartbeat there.
+
+The queues have no limit until `limit_queues` sets one. A connection that passes it ends (backlog.py).
 """
 
 from __future__ import annotations
@@ -23,24 +25,26 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from collections.abc import Iterator
+from typing import Any, ClassVar, Generic
 
 import zmq
 from zmq.utils import z85
-from zmq.utils.monitor import recv_monitor_message
 
 from healmpi.machine.open_files import allow_open_files, count_open_files
 from healmpi.settings import UsageError
 from healmpi.transport.connection_state import State
-from healmpi.transport.identity import AccessEvent, Identity
+from healmpi.transport.identity import Access, AccessEvent, Identity
+from healmpi.transport.tcp.access_events import AccessEvents
 from healmpi.transport.tcp.address import Address
+from healmpi.transport.tcp.backlog import Limits
 from healmpi.transport.tcp.borrowed import RESEND_S, has_fallen_silent, resend_within
 from healmpi.transport.tcp.callers import Callers
 from healmpi.transport.tcp.forks import NOT_INHERITED
-from healmpi.transport.tcp.framing import FRAMING_BYTES, PIECE_BYTES
+from healmpi.transport.tcp.framing import FRAMING_BYTES, PIECE_BYTES, frames_of, skip_message
 from healmpi.transport.tcp.gate import Gate
+from healmpi.transport.tcp.incoming import Incoming, IncomingTable
+from healmpi.transport.tcp.lane import EVENTS, Lane, Listener, place_of
 
 STALLED_S = 600.0
 """ZeroMQ's own timeout, which only whole pieces and heartbeats put off.
@@ -56,62 +60,11 @@ SPARE_FILES = 64
 WANTED_FILES = 2**16
 """The soft limit of open files is raised to this at once, since callers come unasked."""
 
-MOST_ACCESS_EVENTS = 4096
+AT_A_TIME = 1024
+"""After so many notes or dropped messages, `receive` lets its caller do what else is due."""
 
 HANDSHAKE_S = 60.0
 """A connection that has not proved the key within this time is closed. It takes five round trips."""
-
-Listener = TypeVar("Listener")
-"""What names a process that listens. One that does not has a text as its name."""
-
-EVENTS: dict[int, State] = {
-    zmq.EVENT_HANDSHAKE_SUCCEEDED: State.UP,
-    zmq.EVENT_DISCONNECTED: State.LOST,
-    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL: State.REFUSED,
-    zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: State.REFUSED,
-    zmq.EVENT_HANDSHAKE_FAILED_AUTH: State.REFUSED,
-}
-
-
-@dataclass(slots=True)
-class Lane:
-    """A connection to another process.
-
-    - monitor: reports the events of `sender`
-    - file: the descriptor of its latest TCP socket
-    - must_redial: a call has failed or ended, and the next one has not got through
-    """
-
-    sender: zmq.Socket
-    monitor: zmq.Socket
-    file: int = -1
-    is_up: bool = False
-    must_redial: bool = False
-
-    def send(self, frames: Sequence[Any]) -> None:
-        # There is no queue after the other end has refused this one for good.
-        with contextlib.suppress(zmq.Again):
-            self.sender.send_multipart(frames, zmq.NOBLOCK, copy=False)
-
-    def changes(self) -> Iterator[State]:
-        while not self.monitor.closed and self.monitor.get(zmq.EVENTS) == zmq.POLLIN | zmq.POLLOUT:
-            report = recv_monitor_message(self.monitor)
-            if report["event"] == zmq.EVENT_CONNECTED:
-                self.file = int(report["value"])
-                self.must_redial = False
-                resend_within(self.file, RESEND_S)
-            elif report["event"] == zmq.EVENT_CONNECT_RETRIED:
-                self.must_redial = True
-            else:
-                state = EVENTS[report["event"]]
-                self.is_up = state is State.UP
-                yield state
-
-    def close(self, linger_s: float) -> None:
-        self.is_up = False
-        self.sender.monitor(None, 0)
-        self.sender.close(round(1000 * linger_s))
-        self.monitor.close(0)
 
 
 class Sockets(Generic[Listener]):
@@ -128,6 +81,8 @@ class Sockets(Generic[Listener]):
 
     Raises OSError if it cannot listen. It raises the process's soft limit of open files.
     """
+
+    _needs_introduction: ClassVar[bool] = False
 
     def __init__(
         self,
@@ -147,17 +102,21 @@ class Sockets(Generic[Listener]):
         self._public = zmq.curve_public(self._secret)
         self._context = zmq.Context()
         self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))
-        self._outgoing: dict[Listener, dict[int, Lane]] = {}
+        self._outgoing: dict[Listener, dict[int, Lane[Listener]]] = {}
+        self._polled: dict[zmq.Socket, Lane[Listener]] = {}  # the lanes that `receive` reads
+        self._readable = collections.deque[zmq.Socket]()
+        self._limits = Limits()
         self._numbers = itertools.count()
         self._woken = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         requests = self._context.socket(zmq.REP)
         requests.bind("inproc://zeromq.zap.01")
         threading.Thread(target=self._admit, args=(requests,), name="keys", daemon=True).start()
         self._inbox = self._socket(zmq.ROUTER)
-        self._callers = Callers(self._inbox)
+        self._callers = Callers()
+        self._incoming = IncomingTable(self._inbox, self._limits, self._needs_introduction)
         self.sender: Identity | None = None
         self._gate: Gate | None = None
-        self._access_events = collections.deque[AccessEvent](maxlen=MOST_ACCESS_EVENTS)
+        self._access_events = AccessEvents()
         self._poller = zmq.Poller()
         self._poller.register(self._woken, zmq.POLLIN)
         self._name = listen if isinstance(listen, str) else None
@@ -176,7 +135,13 @@ class Sockets(Generic[Listener]):
             self._inbox.set(zmq.USE_FD, os.dup(listener.fileno()))
         try:
             if listener is None:
-                self._gate = Gate(self._inbox, f"tcp://{listen}", self._access_events.append)
+                self._gate = Gate(
+                    self._inbox,
+                    f"tcp://{listen}",
+                    self._access_events.record,
+                    self._incoming.introduced,
+                )
+                self._incoming.gate = self._gate
             else:
                 self._inbox.bind(f"tcp://{listen}")
         except (zmq.ZMQError, OSError) as error:
@@ -203,14 +168,19 @@ class Sockets(Generic[Listener]):
     def _admit(self, requests: zmq.Socket) -> None:
         """Answer ZeroMQ's question whether a caller may connect (its RFC 27), until `close`."""
         with requests, contextlib.suppress(zmq.ContextTerminated):
-            while True:
+            for serial in itertools.count(1):
                 version, number, _, _, _, mechanism, *keys = requests.recv_multipart()
                 is_member = mechanism == b"CURVE" and self._admits(keys[0])
                 status = b"200" if is_member else b"400"
-                user_id = z85.encode(keys[0]) if is_member else b""
+                user_id = b"%d %s" % (serial, z85.encode(keys[0])) if is_member else b""
                 requests.send_multipart([version, number, status, b"", user_id, b""])
 
-    # What each kind of key does in its own way.
+    def limit_queues(self, most_bytes: int) -> None:
+        """From now on, `changes` ends a connection on which more bytes wait in one direction."""
+        self._limits.unsent_bytes = most_bytes
+        self._limits.unread_bytes = most_bytes
+
+    # Messages.
 
     def send(self, target: Listener | str, data: Any, lane: int = 0) -> None:
         """Queue a message. It waits until it can be sent, or until `forget`.
@@ -221,11 +191,62 @@ class Sockets(Generic[Listener]):
 
         Raises UsageError if the hard limit of open files allows no further connection.
         """
-        raise NotImplementedError
+        frames = frames_of(data)
+        if isinstance(target, str):
+            self._callers.send(target, frames, lane)
+            return
+        lanes = self._outgoing.setdefault(target, {})
+        if lane not in lanes:
+            lanes[lane] = self._dial(target, lane)
+        lanes[lane].send(frames)
 
     def receive(self) -> memoryview | None:
         """Return the next message, aligned for any number; None if there is none at present."""
+        for _ in range(AT_A_TIME):
+            source = self._next_readable() if self._polled else self._inbox
+            if source is None:
+                return None
+            try:
+                message = self._read(source)
+            except zmq.Again:
+                return None
+            if message is not None:
+                return message
+        return None
+
+    def _next_readable(self) -> zmq.Socket | None:
+        """The sockets take turns, so a flood on one holds up no other."""
+        if not self._readable:
+            ready = (source for source, _ in self._poller.poll(0))
+            self._readable.extend(source for source in ready if isinstance(source, zmq.Socket))
+        return self._readable.popleft() if self._readable else None
+
+    def _read(self, source: zmq.Socket) -> memoryview | None:
+        """Take one message. None: it is dropped, or a note. Raises zmq.Again."""
+        if source is not self._inbox:
+            return self._take(self._polled[source], source, source.recv(zmq.NOBLOCK, copy=False))
+        route = source.recv(zmq.NOBLOCK)
+        first = source.recv(copy=False)
+        connection = self._incoming.connection_of(route, first)
+        if connection.is_refused:
+            skip_message(source, first, connection.backlog)
+            return None
+        return self._take(connection, source, first)
+
+    # What each kind of key does in its own way.
+
+    def _dial(self, target: Listener, number: int) -> Lane[Listener]:
+        """Connect the lane with this number."""
         raise NotImplementedError
+
+    def _take(
+        self, connection: Lane[Listener] | Incoming, source: zmq.Socket, first: zmq.Frame
+    ) -> memoryview | None:
+        """Read the rest of a message from `source`. None: it is not for the user."""
+        raise NotImplementedError
+
+    def _discard(self, connection: Lane[Listener] | Incoming) -> None:
+        """Forget what is known of a connection that will not be read again."""
 
     def _admits(self, public_key: bytes) -> bool:
         """Whether a caller that has proved this key may connect. Another thread calls this."""
@@ -233,17 +254,17 @@ class Sockets(Generic[Listener]):
 
     # Connections to others.
 
-    def _new_lane(self, place: Address) -> Lane:
+    def _new_lane(self, target: Listener) -> Lane[Listener]:
         """One that is ready to connect. Raises UsageError if no further file may be opened."""
         try:
-            return self._open_lane(place)
+            return self._open_lane(target)
         except UsageError:
             if self._gate is None:
                 raise
         with self._gate.without_strangers():
-            return self._open_lane(place)
+            return self._open_lane(target)
 
-    def _open_lane(self, place: Address) -> Lane:
+    def _open_lane(self, target: Listener) -> Lane[Listener]:
         connections = 1 + sum(map(len, self._outgoing.values()))
         # ZeroMQ's thread says nothing if it cannot connect or accept, so it must find files left.
         taken = count_open_files()
@@ -255,7 +276,7 @@ class Sockets(Generic[Listener]):
             with contextlib.ExitStack() as undo:
                 monitor = undo.enter_context(self._context.socket(zmq.PAIR))
                 sender = undo.enter_context(self._socket(zmq.DEALER))
-                sender.monitor(name, sum(EVENTS) | zmq.EVENT_CONNECTED | zmq.EVENT_CONNECT_RETRIED)
+                sender.monitor(name, EVENTS)
                 undo.pop_all()
         except zmq.ZMQError as error:
             if error.errno == errno.EMFILE:  # callers or the user's own files have taken the rest
@@ -264,8 +285,17 @@ class Sockets(Generic[Listener]):
         monitor.rcvhwm = 0
         monitor.connect(name)
         sender.curve_serverkey = self._public
-        sender.ipv6 = place.ip.version == 6
-        return Lane(sender, monitor)
+        sender.ipv6 = place_of(target).ip.version == 6
+        return Lane(target, sender, monitor, self._limits)
+
+    def _start_reading(self, lane: Lane[Listener]) -> None:
+        self._polled[lane.sender] = lane
+        self._poller.register(lane.sender, zmq.POLLIN)
+
+    def _stop_reading(self, lane: Lane[Listener]) -> None:
+        if self._polled.pop(lane.sender, None):
+            self._poller.unregister(lane.sender)
+            self._readable.clear()
 
     def _lack_of_files(self) -> UsageError:
         return UsageError(
@@ -282,18 +312,22 @@ class Sockets(Generic[Listener]):
         for lane in self._outgoing.pop(target, {}).values():
             self._close_lane(lane, linger_s)
 
-    def _close_lane(self, lane: Lane, linger_s: float) -> None:
-        if lane.sender in self._poller:
-            self._poller.unregister(lane.sender)
+    def _close_lane(self, lane: Lane[Listener], linger_s: float) -> None:
+        self._stop_reading(lane)
+        self._discard(lane)
         lane.close(linger_s)
 
     def changes(self) -> Iterator[tuple[Listener | str, State]]:
-        """What has happened to each lane since the last call. A silent process is forgotten."""
+        """What has happened to each lane since the last call.
+
+        A process is forgotten if it is silent, or if its backlog has passed the limit.
+        """
         now = time.monotonic()
         is_due = now >= self._next_hearing
         patience_s = self._silent_s + self._heartbeat_s
         if is_due:
             self._next_hearing = now + self._heartbeat_s / 8
+            self._review_incoming()
             self._callers.drop_silent(patience_s)
         for name, is_up in self._callers.changes():
             yield name, State.UP if is_up else State.LOST
@@ -301,14 +335,34 @@ class Sockets(Generic[Listener]):
             for lane in [*lanes.values()]:
                 for state in lane.changes():
                     yield target, state
-                if is_due and lane.is_up and has_fallen_silent(lane.file, patience_s):
+                if is_due and not lane.sender.closed and self._must_end(lane, patience_s):
                     self.forget(target)
                     yield target, State.LOST
 
+    def _review_incoming(self) -> None:
+        for connection in self._incoming.review():
+            self._record_excess(connection)
+            self._callers.drop(connection)
+        for connection in self._incoming.remove_ended():
+            self._discard(connection)
+
+    def _must_end(self, lane: Lane[Listener], patience_s: float) -> bool:
+        lane.backlog.measure()
+        if lane.backlog.excess:
+            self._record_excess(lane)
+            return True
+        return lane.is_up and has_fallen_silent(lane.file, patience_s)
+
+    def _record_excess(self, connection: Lane[Listener] | Incoming) -> None:
+        who = connection.who
+        self._record(Access.REFUSED, who, f"{who} is disconnected: {connection.backlog.excess}")
+
+    def _record(self, kind: Access, who: str, text: str) -> None:
+        self._access_events.record(AccessEvent(kind, who, text))
+
     def access_events(self) -> Iterator[AccessEvent]:
         """The refusals since the last call, and what else a member records of its connections."""
-        while self._access_events:
-            yield self._access_events.popleft()
+        return iter(self._access_events.take())
 
     # Waiting and closing.
 

@@ -99,3 +99,34 @@ def test_an_advertised_host_gets_the_port_of_listen_and_must_be_specific(opened)
     with pytest.raises(UsageError, match="under which the other peers reach this one"):
         opened(own, advertise="0.0.0.0")
     assert opened(own, advertise="localhost").address == own.replace("127.0.0.1", "localhost")
+
+
+def test_a_seed_is_answered_under_its_advertised_name_before_it_has_answered(opened):
+    """Otherwise two members that name each other would wait for each other's address."""
+    places = [free_address(), free_address()]
+    first, second = (opened(own, join=places, advertise="localhost") for own in places)
+    first.send(first.seeds[0], b"who is there?", SMALL)
+    assert next_message(second, first, []) == b"who is there?"
+    changes = []
+
+    def has_answered():
+        changes.extend(first.changes())  # the name is looked up meanwhile
+        first.send(second.address, b"reply", SMALL)
+        return (second.address, State.UP) in changes
+
+    wait_until(has_answered, DEADLINE_S, "a connection")
+    assert next_message(second, first, []) == b"reply"
+
+
+@pytest.mark.parametrize(("values", "most_bytes"), [(None, 2**28), (2**23, 2**29)])
+def test_the_limit_of_a_queue_grows_with_the_model(opened, values, most_bytes):
+    transport = opened()
+    if values:
+        transport.limit_queues(values)
+    below, above = free_address(), free_address()
+    piece = bytes(2**24)
+    for address, extra in (below, -1), (above, 1):
+        for _ in range(most_bytes // len(piece) + extra):
+            transport.send(address, piece, LARGE)
+    assert [*transport.changes()] == [(above, State.LOST)]
+    assert [event.who for event in transport.access_events()] == [above]
