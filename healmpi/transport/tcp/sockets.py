@@ -63,6 +63,9 @@ WANTED_FILES = 2**16
 AT_A_TIME = 1024
 """After so many notes or dropped messages, `receive` lets its caller do what else is due."""
 
+ZERO_COPY_RECV = 10
+"""An option of ZeroMQ since 4.3. Unless it is off, a waiting message of 100 bytes can hold 8 kB."""
+
 HANDSHAKE_S = 60.0
 """A connection that has not proved the key within this time is closed. It takes five round trips."""
 
@@ -102,6 +105,8 @@ class Sockets(Generic[Listener]):
         self._public = zmq.curve_public(self._secret)
         self._context = zmq.Context()
         self._context.set(zmq.MAX_SOCKETS, self._context.get(zmq.SOCKET_LIMIT))
+        with contextlib.suppress(zmq.ZMQError):
+            self._context.set(ZERO_COPY_RECV, False)
         self._outgoing: dict[Listener, dict[int, Lane[Listener]]] = {}
         self._polled: dict[zmq.Socket, Lane[Listener]] = {}  # the lanes that `receive` reads
         self._readable = collections.deque[zmq.Socket]()
