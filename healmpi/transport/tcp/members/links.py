@@ -10,6 +10,7 @@ import collections
 import secrets
 import time
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import zmq
 
@@ -77,6 +78,22 @@ class MemberLinks(Sockets[Callee]):
         return True
 
     # Calling.
+
+    def send(self, target: Callee | str, data: Any, lane: int = 0) -> None:
+        """Where nobody has listened, each further message causes another call."""
+        if self._channel_keys and isinstance(target, Callee):
+            self._redial(target)
+        super().send(target, data, lane)
+
+    def _redial(self, callee: Callee) -> None:
+        lanes = self._outgoing.get(callee, {})
+        for number, lane in [*lanes.items()]:
+            if lane.must_redial and lane.held is not None and not lane.backlog.excess:
+                self._close_lane(lanes.pop(number), 0)
+                lanes[number] = self._dial(callee, number)
+                lanes[number].opened_at = lane.opened_at
+                for frames in lane.held:
+                    lanes[number].send(frames)
 
     def _dial(self, target: Callee, number: int) -> Lane[Callee]:
         lane = self._new_lane(target)
@@ -278,7 +295,9 @@ class MemberLinks(Sockets[Callee]):
             elif state is not State.UP:  # a connection is up only once it is proved
                 self._end_lanes(target, state)
         self._end_unproved()
-        self._redial()
+        for lane in self._channel_keys:
+            if lane.must_redial:
+                self._stop_reading(lane)
         while self._news:
             callee, states = self._news.popitem()
             for state in states:
@@ -298,17 +317,6 @@ class MemberLinks(Sockets[Callee]):
         overdue_at = time.monotonic() - INTRODUCTION_S
         for callee in {lane.target for lane in self._channel_keys if lane.opened_at < overdue_at}:
             self._end_lanes(callee, State.LOST)
-
-    def _redial(self) -> None:
-        """Call again where nobody has listened."""
-        for callee, lanes in self._outgoing.items():
-            for number, lane in [*lanes.items()]:
-                if lane.must_redial and not lane.backlog.excess:
-                    self._close_lane(lanes.pop(number), 0)
-                    lanes[number] = self._dial(callee, number)
-                    lanes[number].opened_at = lane.opened_at
-                    for frames in lane.held or ():
-                        lanes[number].send(frames)
 
 
 def _tell(connection: _Connection, note: Note) -> None:

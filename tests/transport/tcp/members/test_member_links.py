@@ -134,11 +134,11 @@ def test_both_directions_name_the_sender(team, place, role):
 def test_a_listener_may_start_late_and_restart(team):
     ann = team.member("ann")
     callee = Callee(Address.parse(free_address()), "hub")
-    for message in b"one", b"two":
-        ann.links.send(callee, message)
+    ann.links.send(callee, b"one")
     first_call = ann.links._outgoing[callee][0]
-    drive(ann, until=lambda: first_call.sender.closed)
+    drive(ann, until=lambda: first_call.must_redial)
     hub = team.member("hub", callee.place)
+    ann.links.send(callee, b"two")
     drive(ann, hub, until=lambda: hub.messages == [b"one", b"two"])
     hub.life.close()
     drive(ann, until=lambda: len(ann.changes) == 2)
