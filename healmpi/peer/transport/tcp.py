@@ -92,12 +92,14 @@ class TcpTransport:
     def __init__(self, listen: Any, join: Any, key: Any, largest: int, advertise: Any = None):
         key = key if isinstance(key, Key) else open_key(key)
         self._joined = _joined(join)
+        if any(self._joined.values()) and not isinstance(key, Keyring):
+            raise UsageError("join", join, "expected HOST:PORT, since a shared key proves no name")
         bound = None if listen is None else _resolved("listen", listen)
         shown = bound if advertise is None else _advertised(advertise, bound)
         self._names = Names(filter(None, (*self._joined, shown)))
         self._own = [*filter(None, (bound, shown))]
         if bound is not None and advertise is None:
-            _check_reach(listen, bound, self._seed_places())
+            _check_reach(listen, bound, [seed.place for seed in self._seed_callees()])
         self.address = _new_name() if shown is None else str(shown)
         if isinstance(key, Keyring):
             self.address = f"{key.key.certificate.name}@{self.address}"
@@ -138,18 +140,20 @@ class TcpTransport:
         """The entries of `join` whose hosts have not been found so far."""
         return [str(written) for written in self._joined if not self._names.place_of(written)]
 
-    def _seed_places(self) -> list[Address]:
-        others = (written for written in self._joined if not self._is_own(written))
-        return [*filter(None, map(self._names.place_of, others))]
+    def _seed_callees(self) -> Iterator[Callee]:
+        for written, name in self._joined.items():
+            if not self._is_own(written) and (place := self._names.place_of(written)):
+                yield Callee(place, name)
 
     def _renew_seeds(self) -> None:
-        places = self._seed_places()
-        self._routes = {self._answering.get(place, str(place)): place for place in places}
+        self._routes = {
+            self._answering.get(seed.place, str(seed)): seed.place for seed in self._seed_callees()
+        }
         self.seeds = [*self._routes]
 
     def rename(self, seed: str, address: str) -> None:
         """Note a seed's own address. It is still called as in `join`, which may be a tunnel."""
-        if seed in self._routes:
+        if seed in self._routes and name_in(seed) in ("", name_in(address)):
             self._answering[self._routes[seed]] = address
             self._keep_connection(seed, address)
             self._renew_seeds()
@@ -289,11 +293,12 @@ def _is_address(text: str) -> bool:
     return not (address.is_in_numbers and address.ip.is_unspecified)
 
 
-def _joined(join: Any) -> list[Address]:
+def _joined(join: Any) -> dict[Address, str]:
+    """The places, each with the name of the member that must answer there, or ''."""
     texts = [*filter(None, join.split(","))] if isinstance(join, str) else join or ()
     if not isinstance(texts, list | tuple):
         raise UsageError("join", join, "expected a list of addresses")
-    return [address_in("join", text) for text in texts]
+    return {address_in("join", text): name_in(text) for text in texts}
 
 
 def _advertised(advertise: Any, bound: Address | None) -> Address:
