@@ -84,7 +84,7 @@ class TeamStatus(dict[str, Any]):
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         saves = [_saves_of(member) for member in members if member["has_checkpoint"]]
-        return "\n".join([head, *(_line(row, widths) for row in rows), *saves, *self._accesses()])
+        return "\n".join([head, *(_line(row, widths) for row in rows), *self._accesses(), *saves])
 
     def _accesses(self) -> list[str]:
         """The last entries of the member that has answered, and the counts of the others."""
