@@ -117,4 +117,4 @@ def test_the_steps_of_a_diverged_rank_are_left_out(tmp_path):
     first, last = found_by_ranks("openmpi", 2, "diverged", tmp_path)
     assert first["crc"] == last["crc"] and max(first["counts"]) < 1e6
     assert "1 are left out" in first["warning"]
-    assert last["warning"].startswith("steps of this peer")
+    assert last["warning"].startswith("steps of member 1 (this peer)")

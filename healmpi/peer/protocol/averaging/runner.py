@@ -39,7 +39,7 @@ WARNING_INTERVAL_TICKS = 60 * TICKS_IN_S
 """The least time between two warnings of one member's outliers."""
 
 LEFT_OUT = (
-    "steps of %s are left out, since their change is vastly larger than the weights and than the "
+    "steps of member %s are left out, since their change is vastly larger than the weights and the "
     "others' changes. It goes on from the team's model; check its learning rate and its data"
 )
 
@@ -302,7 +302,7 @@ class Runner:
         for member in sorted(left_out - self._quiet_until.keys()):
             self._quiet_until[member] = now + WARNING_INTERVAL_TICKS
             name = self._around.name_of(member)
-            LOG.warning(LEFT_OUT, f"this peer ({name})" if member == self._around.node else name)
+            LOG.warning(LEFT_OUT, f"{name} (this peer)" if member == self._around.node else name)
 
     def _compare(self, values: np.ndarray, index: int = 0) -> None:
         """Note for the log with which values a fragment goes on after its round."""

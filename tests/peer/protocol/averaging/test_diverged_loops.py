@@ -77,7 +77,7 @@ def test_other_rounds_leave_out_a_diverged_peer_but_no_honest_one(caplog, option
     assert named(caplog) == []
     team.learn = lambda number: team.models[number].fill(1e6) if number == 1 else None
     team.run(25)
-    assert named(caplog) == ["this peer (1)"]
+    assert named(caplog) == ["1 (this peer)"]
     assert accuracy_of(team.nets[0]) > 0.8
 
 
@@ -92,7 +92,7 @@ def test_each_member_warns_once_of_a_diverged_leader_and_hub(caplog, size, codec
     team.run(4)
     assert runner.round > first_round + 5
     assert_ends_well(team)
-    assert named(caplog) == ["0"] * (size - 1) + ["this peer (0)"]
+    assert named(caplog) == ["0"] * (size - 1) + ["0 (this peer)"]
 
 
 @waiting_or_not
