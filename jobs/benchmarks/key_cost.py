@@ -3,8 +3,8 @@
     python jobs/benchmarks/key_cost.py
 
 Three peers on loopback do nothing but wait for their averages, so a step lasts one round. One of
-them only dials out. Each repeat runs both kinds of keys, and the shared one again to show the noise,
-in an order that rotates. This needs scipy, and takes 4 minutes.
+them only dials out. Three such teams run at the same time, so that the machine's noise hits all
+alike: one for each kind of key, and a second with a shared key. This needs scipy, and takes 4 minutes.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import socket
 import statistics
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,7 +30,7 @@ from healmpi.transport.tcp.members.owner import create_team, invite
 
 PEERS = 3
 OPTIONS = {"rule.codec": "none"}
-WARM_UP_S = 1.0
+WARM_UP_S = 2.0
 DEADLINE_S = 120
 
 SHARED = "shared"
@@ -91,15 +92,23 @@ def _reserve_address(undo: contextlib.ExitStack) -> str:
     return f"127.0.0.1:{holder.getsockname()[1]}"
 
 
-def measure(kind: str, values: int, seconds: float) -> Cost:
-    """The mean over the peers of one team."""
+def measure(kinds: Sequence[str], values: int, seconds: float) -> dict[str, Cost]:
+    """The mean over the peers of each team."""
     with contextlib.ExitStack() as undo:
-        keys = _write_keys(Path(undo.enter_context(tempfile.TemporaryDirectory())), kind)
-        founder = _reserve_address(undo)
-        places = [(founder, None), (_reserve_address(undo), founder), (None, founder)]
-        pool = undo.enter_context(multiprocessing.get_context("fork").Pool(PEERS))
-        tasks = [(key, *place, values, seconds) for key, place in zip(keys, places, strict=True)]
-        costs = pool.starmap_async(_peer, tasks, chunksize=1).get(DEADLINE_S + seconds)
+        pool = undo.enter_context(multiprocessing.get_context("fork").Pool(len(kinds) * PEERS))
+        running = {}
+        for kind in kinds:
+            keys = _write_keys(Path(undo.enter_context(tempfile.TemporaryDirectory())), kind)
+            founder = _reserve_address(undo)
+            places = [(founder, None), (_reserve_address(undo), founder), (None, founder)]
+            tasks = [
+                (key, *place, values, seconds) for key, place in zip(keys, places, strict=True)
+            ]
+            running[kind] = pool.starmap_async(_peer, tasks, chunksize=1)
+        return {kind: _mean(team.get(DEADLINE_S + seconds)) for kind, team in running.items()}
+
+
+def _mean(costs: list[Cost]) -> Cost:
     return Cost(*map(statistics.fmean, zip(*costs, strict=True)))
 
 
@@ -117,9 +126,9 @@ def row_of(values: int, kind: str, repeats: list[dict[str, Cost]]) -> Row:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--values", type=int, nargs="+", default=[10_000, 4_000_000])
+    parser.add_argument("--values", type=int, nargs="+", default=[10_000, 1_000_000])
     parser.add_argument("--repeats", type=int, default=6)
-    parser.add_argument("--seconds", type=float, default=4.0, help="measured time of each team")
+    parser.add_argument("--seconds", type=float, default=12.0, help="measured time of each team")
     options = parser.parse_args()
     if not all(number > 0 for number in (*options.values, options.repeats, options.seconds)):
         parser.error("--values, --repeats and --seconds must be more than 0")
@@ -134,7 +143,7 @@ def main() -> None:
         for repeat in range(options.repeats):
             first = repeat % len(KEYS)
             order = KEYS[first:] + KEYS[:first]
-            repeats.append({kind: measure(kind, values, options.seconds) for kind in order})
+            repeats.append(measure(order, values, options.seconds))
         rows += [row_of(values, kind, repeats) for kind in (OWN, AGAIN)]
     print(f"Machine: {machine()}.\n\n{markdown(rows)}")
 
