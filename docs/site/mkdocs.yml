@@ -27,6 +27,7 @@ nav:
       - How a team works: docs/teams.md
       - Restarts and spot machines: docs/restarts.md
       - Firewalls, hubs and the status: docs/firewalls.md
+      - Security and keys: docs/security.md
       - Sites, Lightning and the Trainer: docs/sites.md
   - Compare algorithms:
       - A first experiment: docs/guide.md

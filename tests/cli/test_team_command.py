@@ -63,7 +63,7 @@ def test_openssl_verifies_a_certificate_as_the_manual_describes_it():
     statement, signature = certificate.rsplit(" ", 1)
     Path("signed").write_text(f"healmpi {team_line} {statement}")
     Path("signature").write_bytes(bytes.fromhex(signature))
-    ed25519_prefix = "302a300506032b6570032100"  # RFC 8410
+    ed25519_prefix = "302a300506032b6570032100"  # of a public key in DER
     Path("public").write_bytes(bytes.fromhex(ed25519_prefix + team_line.split()[1]))
     verify = (
         "pkeyutl -verify -rawin -in signed -sigfile signature -pubin -keyform DER -inkey public"

@@ -103,6 +103,15 @@ def test_a_download_with_the_shared_key_is_recorded_too(team):
     assert [*entries(team.ask(0, team.key), "download")] == [team.addresses[1]]
 
 
+@pytest.mark.slow
+def test_a_training_with_the_shared_key_goes_on_with_a_key_for_each_member(team, tmp_path):
+    before = team.add(0, key=team.key, checkpoint=tmp_path / "{peer}")
+    team.until(lambda: before.progress == 5)
+    before.close()
+    team.add(0, checkpoint=tmp_path / "{peer}")
+    assert team.add(1, through=[0]).progress == team.models[1].counts[0] == 5
+
+
 def test_files_keep_their_names_when_a_team_leaves_the_shared_key(tmp_path):
     for address, name in ("ada@alpha:7460", "alpha-7460"), ("ada@alpha~0123abcd", "alpha"):
         assert path_for(tmp_path / "{peer}.spent", address, False).name == f"{name}.spent"

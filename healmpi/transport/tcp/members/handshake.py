@@ -4,8 +4,7 @@ CURVE needs the listener's public key in advance, which a caller cannot know of 
 invited later. So all listeners of a team have one CURVE key, and that proves nothing about them.
 Instead, a caller makes a new CURVE key for each TCP connection, and ZAP shows it to the listener.
 Both ends sign this *channel key* with their own keys, and send their certificates. A signature is
-worthless on any other connection, so nobody can stand between the two. That is channel binding, as
-described in RFC 5056.
+worthless on any other connection, so nobody can stand between the two. That is *channel binding*.
 """
 
 from __future__ import annotations
