@@ -79,7 +79,7 @@ class _Story:
         folder = undo.enter_context(tempfile.TemporaryDirectory(prefix="healmpi-demo-"))
         self._key = Path(folder) / "team.key"
         write_key(self._key)
-        self._addresses = [_reserve_address(undo) for _ in range(PEERS)]
+        self._addresses = [reserve_address(undo) for _ in range(PEERS)]
         self._share_done = FORKING.RawValue("d", 0.0)
         self._lives: list[Life] = []
         self._team: dict[int, Life] = {}
@@ -180,7 +180,7 @@ def _state(report: Report) -> str:
     return f"at step {report.steps} and loss {report.loss:.2f}"
 
 
-def _reserve_address(undo: contextlib.ExitStack) -> str:
+def reserve_address(undo: contextlib.ExitStack) -> str:
     """A free port on loopback. A peer can listen there, but the system gives it to nobody else."""
     holder = undo.enter_context(socket.socket())
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

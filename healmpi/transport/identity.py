@@ -43,6 +43,11 @@ class AccessEvent(NamedTuple):
     who: str
     text: str
 
+    @property
+    def subject(self) -> tuple[Access, str]:
+        """Its kind and its member. Events with the same subject share their limits."""
+        return self.kind, name_in(self.who) or self.who
+
 
 def name_in(address: str) -> str:
     """The member's name; '' if the address has none."""

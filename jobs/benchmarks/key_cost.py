@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import multiprocessing
-import socket
 import statistics
 import tempfile
 import time
@@ -25,6 +24,7 @@ from costs.common import machine
 from learners.tables import Row, interval, markdown
 
 import healmpi
+from healmpi.demo.story import reserve_address
 from healmpi.transport.tcp.key import write_key
 from healmpi.transport.tcp.members.owner import create_team, invite
 
@@ -85,13 +85,6 @@ def _write_keys(folder: Path, kind: str) -> list[Path]:
     return paths
 
 
-def _reserve_address(undo: contextlib.ExitStack) -> str:
-    holder = undo.enter_context(socket.socket())
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    return f"127.0.0.1:{holder.getsockname()[1]}"
-
-
 def measure(kinds: Sequence[str], values: int, seconds: float) -> dict[str, Cost]:
     """The mean over the peers of each team."""
     with contextlib.ExitStack() as undo:
@@ -99,8 +92,8 @@ def measure(kinds: Sequence[str], values: int, seconds: float) -> dict[str, Cost
         running = {}
         for kind in kinds:
             keys = _write_keys(Path(undo.enter_context(tempfile.TemporaryDirectory())), kind)
-            founder = _reserve_address(undo)
-            places = [(founder, None), (_reserve_address(undo), founder), (None, founder)]
+            founder = reserve_address(undo)
+            places = [(founder, None), (reserve_address(undo), founder), (None, founder)]
             tasks = [
                 (key, *place, values, seconds) for key, place in zip(keys, places, strict=True)
             ]

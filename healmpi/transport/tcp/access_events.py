@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from healmpi.transport.identity import Access, AccessEvent, name_in
+from healmpi.transport.identity import Access, AccessEvent
 
 MOST_OF_MEMBER = 1024
 """Further events of one kind and one member are dropped. So a flood hides nobody else's."""
@@ -19,7 +19,7 @@ class AccessEvents:
 
     def record(self, event: AccessEvent) -> None:
         with self._lock:
-            alike = self._events.setdefault((event.kind, name_in(event.who) or event.who), [])
+            alike = self._events.setdefault(event.subject, [])
             if len(alike) < MOST_OF_MEMBER:
                 alike.append(event)
 

@@ -17,7 +17,7 @@ from healmpi.peer.options import printable
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.identity import Access, AccessEvent, name_in
+from healmpi.transport.identity import Access, AccessEvent
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -60,12 +60,11 @@ class AccessLog:
 
     def record(self, event: AccessEvent, now: int) -> None:
         self._now = now
-        key = event.kind, name_in(event.who) or event.who
-        entry = self._entries.pop(key, None) or _Entry(event, now, quiet_until=now)
+        entry = self._entries.pop(event.subject, None) or _Entry(event, now, quiet_until=now)
         entry.last = event._replace(text=printable(event.text[:LONGEST_TEXT]))
         entry.last_at = now
         entry.events += 1
-        self._entries[key] = entry
+        self._entries[event.subject] = entry
         self.totals[event.kind] += 1
         if now >= entry.quiet_until:
             self._log(entry)
