@@ -139,13 +139,14 @@ class Loop:
         self._statistics.after_step()
         if self._guard:
             self._guard.step(self._bases[0])
+        # A later request could be for the step after this one, or newer than the offers.
+        sync_request = shared.sync_request
         shared.samples += samples
         shared.steps += 1
         if shared.steps <= FIRST_CAPTURED_STEPS:
             self._model.captured.renew(self._model)
         if shared.awaits_step:
             self._wake()
-        sync_request = shared.sync_request  # first, or it could be newer than the offers
         offers = self._offers()
         if sync_request and (
             not self._is_current(sync_request) or shared.steps < sync_request.step

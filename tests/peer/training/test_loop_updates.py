@@ -161,6 +161,19 @@ def test_a_request_is_not_answered_without_the_offer_that_came_before_it(peer):
     assert peer.submitted() == [101, 201]
 
 
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_due_step_submits_although_the_thread_at_once_asks_for_the_next_one(peer, waits):
+    class Prompt(SharedState):
+        @property
+        def sync_request(self):
+            return SyncRequest(epoch=1, serial=0, step=self.steps + 1, waits=waits)
+
+    peer.shared.__class__ = Prompt
+    peer.step()
+    assert peer.submitted() == [11, 21]
+    assert peer.loop.is_waiting == waits
+
+
 def test_rounding_to_16_bits_is_not_submitted_as_a_change():
     with LoneLoop(dtype=torch.bfloat16) as peer:
         peer.loop.join(0)
