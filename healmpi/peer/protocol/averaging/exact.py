@@ -49,6 +49,9 @@ AUTHOR_BITS = 44
 HISTORY_BYTES = 2**24
 """However small a model is, its recent moves may take so much memory, and so may its changes."""
 
+LEAST_EFFORT = 1
+"""With these milliseconds, an empty change counts as a step and takes its turn."""
+
 SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
 
@@ -204,9 +207,11 @@ class ExactRunner(Runner):
 
         effort = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
         if is_empty and not self._share.weight:  # a watcher has no weight in a merge
-            effort = 0
+            effort = LEAST_EFFORT if update.is_awaited else 0
         steps = Steps(update.values, update.base, effort, update.is_last, update.steps, update.norm)
-        is_expected = bool(self._share.weight and (update.steps or update.is_last))
+        # Before it has a weight, a loop may wait for another fragment while hubs wait for this one.
+        takes_part = bool(self._share.weight) or update.is_awaited
+        is_expected = takes_part and bool(update.steps or update.is_last)
         has_error = self.node.fragments[index].has_error
         is_on_head = self.node.outboxes[index].is_empty and index not in self._unoffered
         is_next_head = self.node.is_alone and is_on_head and not has_error

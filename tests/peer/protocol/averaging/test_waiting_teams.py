@@ -45,6 +45,36 @@ def test_each_step_begins_at_the_mean_of_the_last_steps_of_all(fragments):
     assert len({model.tobytes() for model in team.models.values()}) == 1
 
 
+@pytest.mark.parametrize("pause_s", [0, 12])
+def test_peers_that_change_different_fragments_do_not_wait_for_each_other_in_vain(pause_s):
+    """As with sparse embeddings. At first and after a pause, nobody counts as a trainer yet."""
+    team = Network(fragments=4)
+
+    def raise_own_row(number):
+        team.models[number][number * SIZE // 3] += 0.01
+
+    team.learn = raise_own_row
+    for number in range(3):
+        team.add(number, [0][:number], step_s=None, waits=True)
+    team.run(2)
+    for _ in range(2):
+        goal = team.members[0].shared.steps + 8
+        team.step_s = dict.fromkeys(range(3), 0.1)
+        team.run(3)
+        assert min(member.shared.steps for member in team.members.values()) >= goal
+        team.step_s = dict.fromkeys(range(3))
+        team.run(pause_s)
+
+
+@pytest.mark.parametrize("fragments", [1, 4])
+def test_a_waiting_peer_that_only_watches_holds_up_nobody_and_gets_no_share(fragments):
+    team = WaitingTeam(fragments)
+    team.watchers.add(3)
+    team.add(3, [0], waits=True)
+    team.assert_synchronous(range(3))
+    assert team.members[3].shared.steps >= 10
+
+
 def test_a_pause_of_one_peer_holds_up_the_others():
     team = WaitingTeam()
     team.step_s[1] = None
