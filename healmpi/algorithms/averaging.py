@@ -19,12 +19,30 @@ import numpy as np
 from healmpi.settings import Misuse, NoSettings, Section
 from healmpi.state import Configured
 
+CACHED_VALUES = 2**15
+"""So many differences stay in the processor's cache."""
+
 
 def is_finite(vector: np.ndarray) -> bool:
     """Whether float32 [size] has no NaN or infinity."""
     # This is one pass without a temporary array. Squares of large numbers can overflow, so if the
     # dot product is not finite, each element is checked.
     return math.isfinite(vector.dot(vector)) or bool(np.isfinite(vector).all())
+
+
+def squared_norm(vector: np.ndarray) -> float:
+    """The sum of the squares of float32 [size], also if it overflows in float32."""
+    quick = float(np.vdot(vector, vector))
+    return quick if math.isfinite(quick) else float(np.square(vector, dtype=np.float64).sum())
+
+
+def squared_distance(first: np.ndarray, second: np.ndarray) -> float:
+    """The squared Euclidean distance, computed in blocks so that no vector is copied."""
+    if first is second:
+        return 0.0
+    blocks = (slice(start, start + CACHED_VALUES) for start in range(0, len(first), CACHED_VALUES))
+    with np.errstate(over="ignore", invalid="ignore"):
+        return sum(squared_norm(first[block] - second[block]) for block in blocks)
 
 
 def with_buffers(model: np.ndarray, buffers: np.ndarray) -> np.ndarray:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from healmpi.algorithms.averaging import squared_distance
 from healmpi.peer.shared_state import Freshness
 from healmpi.plugins.finding import path_of
 from healmpi.results import ResultsError
@@ -61,9 +62,6 @@ PATH_EXAMPLES = {
     "spent": 'file, such as "{peer}.spent"',
     "checkpoint": 'folder, such as "state/{peer}"',
 }
-
-_BLOCK_VALUES = 2**16
-"""Values that are subtracted at a time."""
 
 
 def path_for(log: Any, address: str, is_shared: bool, argument: str = "log") -> Path:
@@ -166,7 +164,7 @@ class EventLog:
     def offered(self, values: np.ndarray, fragment: int = 0) -> None:
         """Note the team's answer to a submitted fragment, and how far it is from that."""
         if (sent := self._sent.pop(fragment, None)) is not None:
-            self._squares.append(_squared_distance(values, sent))
+            self._squares.append(squared_distance(values, sent))
 
     def ended(self, round: int, is_average: bool, is_hub: bool) -> None:
         """Log the end of a round, if any submitted fragment was answered in it."""
@@ -289,18 +287,3 @@ def _writer_of(path: Path) -> LogWriter:
         raise UsageError("log", str(path), f"{error}; choose another name") from None
     except OSError as error:
         raise UsageError("log", str(path), f"it cannot be written ({error.strerror})") from None
-
-
-def _squared_distance(offered: np.ndarray, sent: np.ndarray) -> float:
-    """The squared Euclidean distance, computed in blocks so that no fragment is copied."""
-    if offered is sent:
-        return 0.0
-    blocks = (
-        slice(start, start + _BLOCK_VALUES) for start in range(0, len(offered), _BLOCK_VALUES)
-    )
-    return sum(_squared_length(offered[block] - sent[block]) for block in blocks)
-
-
-def _squared_length(vector: np.ndarray) -> float:
-    quick = float(vector.dot(vector))
-    return quick if math.isfinite(quick) else float(np.square(vector, dtype=np.float64).sum())

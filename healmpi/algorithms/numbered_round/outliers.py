@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.averaging import squared_distance, squared_norm
 from healmpi.algorithms.numbered_round.fragment import Fragment
 from healmpi.algorithms.numbered_round.heads import SIZE_UNIT, Entry
 from healmpi.algorithms.numbered_round.outbox import Outbox, Steps
@@ -59,9 +60,6 @@ MEASURING_INTERVAL = 16
 CALM_GROWTH = 2
 """Measuring costs as much as packing. So a trusted member measures a fragment only after so many
 heads, or if its values exceed the weights by this factor. Below that, no change is an outlier."""
-
-CHUNK = 2**15
-"""So many differences stay in the processor's cache."""
 
 
 class _Measure(NamedTuple):
@@ -232,7 +230,7 @@ class OutlierFilter:
         fragment = self._fragments[index]
         known = self._weights[index]
         if fragment.head.number != known.number:
-            size = _capped_root(_squares(fragment.values[: fragment.trained]))
+            size = _capped_root(squared_norm(fragment.values[: fragment.trained]))
             if self._others:
                 size = min(size, known.ceiling)
             self._weights[index] = _Weights(size, fragment.head.number, ceiling=size)
@@ -261,13 +259,7 @@ class OutlierFilter:
 
 
 def distance(values: np.ndarray, base: np.ndarray) -> float:
-    chunks = (slice(start, start + CHUNK) for start in range(0, len(values), CHUNK))
-    with np.errstate(over="ignore", invalid="ignore"):
-        return _capped_root(sum(_squares(values[chunk] - base[chunk]) for chunk in chunks))
-
-
-def _squares(vector: np.ndarray) -> float:
-    return float(np.vdot(vector, vector))
+    return _capped_root(squared_distance(values, base))
 
 
 def _capped_root(squares: float) -> float:
