@@ -117,7 +117,7 @@ def of_rank(threads: int) -> dict[str, str | int | float]:
     }
     return known | {
         "binding": cores.as_text(),
-        "cpu_model": _cpu_model(),
+        "cpu_model": cpu_model(),
         "cpu_capability": capability(),
     }
 
@@ -128,7 +128,8 @@ def capability() -> str:
     return "" if torch is None else str(torch.backends.cpu.get_cpu_capability())
 
 
-def _cpu_model() -> str:
+def cpu_model() -> str:
+    """Name of this machine's processor, such as 'AMD EPYC 7B13'."""
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="ascii", errors="replace").splitlines()
     except OSError:

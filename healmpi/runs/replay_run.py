@@ -10,6 +10,7 @@ from healmpi.clocks.realtime.journal import entries
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
 from healmpi.datasets import uncorrected_data
+from healmpi.engine import provenance
 from healmpi.faults.kinds import Byzantine
 from healmpi.files.nesting import parse_json
 from healmpi.messages import KIND_OF, named
@@ -33,6 +34,25 @@ class Report(NamedTuple):
     text: str
 
 
+class Processor(NamedTuple):
+    """A type of processor. Another type can round differently.
+
+    - model: its name
+    - capability: the vector instructions that torch uses on it; empty without torch
+    """
+
+    model: str
+    capability: str
+
+    def __str__(self) -> str:
+        return f"{self.model} ({self.capability})" if self.capability else self.model
+
+    def differs_from(self, other: Processor) -> bool:
+        """Whether the types are known to differ. An empty capability is unknown."""
+        known_capabilities = {self.capability, other.capability} - {""}
+        return self.model != other.model or len(known_capabilities) > 1
+
+
 def replay(out: Path) -> Report:
     """Recompute a run.
 
@@ -46,6 +66,7 @@ def replay(out: Path) -> Report:
             raise UsageError("OUT.h5", str(out), allowed)
         crc, cycles = file["cycles/model_crc32"][:], file["cycles/cycle"][:].tolist()
         facts = dict(file["provenance"].attrs)
+        processors = _processors(file["ranks"])
     if has_secret_noise(facts):
         allowed = "a run whose noise came from the operating system cannot be replayed"
         raise UsageError("OUT.h5", str(out), f"{allowed}; see privacy.randomness")
@@ -69,7 +90,7 @@ def replay(out: Path) -> Report:
             f"it, and this version computes it differently ({why})"
         )
         raise UsageError("OUT.h5", str(out), allowed)
-    return _report(findings, wrong)
+    return _report(findings, wrong, processors)
 
 
 def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
@@ -95,12 +116,37 @@ def _head(folder: PartsFolder) -> dict[str, Any]:
         raise UsageError("OUT.h5", str(folder.out), f"{allowed} {folder.journals}") from None
 
 
-def _report(findings: Findings, wrong: list[tuple[int, int]]) -> Report:
+def _processors(ranks: Any) -> list[Processor]:
+    """The types of processor in a file's group /ranks, as far as it records them."""
+    if "cpu_model" not in ranks or "cpu_capability" not in ranks:
+        return []
+    rows = zip(ranks["cpu_model"].asstr()[:], ranks["cpu_capability"].asstr()[:], strict=True)
+    # A rank that has died has an empty row.
+    return sorted({Processor(model, capability) for model, capability in rows if model})
+
+
+def other_processor_lines(processors: list[Processor]) -> list[str]:
+    """Lines that name the run's processors and this one; none if they are of the same type."""
+    here = Processor(provenance.cpu_model(), provenance.capability())
+    if not any(processor.differs_from(here) for processor in processors):
+        return []
+    return [
+        "The likely cause is another type of processor, which can round differently.",
+        f"  the run:     {', '.join(map(str, processors))}",
+        f"  this replay: {here}",
+        "To rule that out, use one type of processor for all ranks and for the replay.",
+    ]
+
+
+def _report(
+    findings: Findings, wrong: list[tuple[int, int]], processors: list[Processor]
+) -> Report:
     lines = [f"{findings.events} events played, {len(findings.models)} models compared"]
     if wrong:
         cycle, node = wrong[0]
         first = f"the first is the model of node {node} in cycle {cycle}"
         lines.append(f"WRONG: {len(wrong)} models differ from those of the run; {first}")
+        lines += other_processor_lines(processors)
     if findings.left:
         why = "because earlier events were not recorded"
         lines.append(f"INCOMPLETE: {findings.left} events cannot be replayed, {why}")
