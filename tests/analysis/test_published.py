@@ -70,7 +70,7 @@ def test_measured_accuracy_is_compared_with_the_published_one(tmp_path):
         "published to 0.85/0.90",
         "common: to 0.85/0.90",
     ]
-    assert rows["heal"] == ["0.9001", "0.9700 +- 0.0141 (2)", "4/339", "2 / 2"]
+    assert rows["heal"] == ["0.9001", "0.9700 (s.d. 0.0141; 2)", "4/339", "2 / 2"]
     assert rows["gaia"] == ["0.8826", "-", "6/-", ""]
     assert list(rows)[1:] == [
         "federated",
@@ -391,7 +391,7 @@ def test_pages_include_the_runs_of_earlier_calls(tmp_path, capsys):
     assert set(written) == {"", "spambase.md", "digits.md", "runs.csv"}
     assert (
         "[Spambase](page/spambase.md): 2 runs" in page.read_text()
-        and b"0.9600 +- 0.0000 (2)" in written["spambase.md"]
+        and b"0.9600 (s.d. 0.0000; 2)" in written["spambase.md"]
     )
     # Without new runs, or with the same ones, nothing changes.
     for places in ([str(first)], []):

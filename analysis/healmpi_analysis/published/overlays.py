@@ -141,6 +141,6 @@ def _cells(runs: Sequence[Run]) -> list[str]:
     return [
         _middle(again) if again else "",
         over_runs("hubs", 0),
-        f"{degree:.1f} +- {deviation:.1f}",
+        f"{degree:.1f} (s.d. {deviation:.1f})",
         *(over_runs(name, digits) for name, digits in rest),
     ]

@@ -1,7 +1,7 @@
 """The tables of learning runs, with published and measured numbers.
 
-0.9012 +- 0.0034 (5) is mean and standard deviation of 5 runs. Each function returns the Markdown
-lines of a section for a task, or no lines if there are no runs.
+0.9012 (s.d. 0.0034; 5) is mean and standard deviation of 5 runs. Each function returns the
+Markdown lines of a section for a task, or no lines if there are no runs.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ def spread(values: Iterable[float], digits: int = 4) -> str:
     known = statistics.finite(list(values)).tolist()
     if not known:
         return DASH
-    deviation = f" +- {statistics.spread(known):.{digits}f}" if len(known) > 1 else ""
-    return f"{statistics.mean(known):.{digits}f}{deviation} ({len(known)})"
+    deviation = f"s.d. {statistics.spread(known):.{digits}f}; " if len(known) > 1 else ""
+    return f"{statistics.mean(known):.{digits}f} ({deviation}{len(known)})"
 
 
 def accuracies(runs: Iterable[Run]) -> str:
