@@ -31,7 +31,7 @@ def experiments_in(folder: Path) -> dict[str, list[Figures]]:
 
 
 def print_table(experiments: dict[str, list[Figures]], figure: str) -> None:
-    print(f"| {figure} | runs | mean +- deviation | median | range |")
+    print(f"| {figure} | runs | mean | median | range |")
     print("|---|---|---|---|---|")
     for name, runs in experiments.items():
         values = [run[figure] for run in runs if figure in run]
@@ -45,7 +45,7 @@ def summary(values: list[float]) -> list[str]:
         return ["-", "-", "-"]
     mean = f"{statistics.mean(values):.4g}"
     if len(values) > 1:
-        mean += f" +- {statistics.stdev(values):.2g}"
+        mean += f" (s.d. {statistics.stdev(values):.2g})"
     return [mean, f"{statistics.median(values):.4g}", f"{min(values):.4g} to {max(values):.4g}"]
 
 

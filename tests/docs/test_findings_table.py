@@ -34,9 +34,9 @@ def test_only_valid_runs_with_the_figure_are_summarized(table, tmp_path, capsys)
     write_run(tmp_path / "sgp-s1.h5", None)
     table(tmp_path, "cycles_to_0.85")
     assert capsys.readouterr().out.splitlines() == [
-        "| cycles_to_0.85 | runs | mean +- deviation | median | range |",
+        "| cycles_to_0.85 | runs | mean | median | range |",
         "|---|---|---|---|---|",
-        "| heal | 3 of 5 | 5 +- 4.4 | 3 | 2 to 10 |",
+        "| heal | 3 of 5 | 5 (s.d. 4.4) | 3 | 2 to 10 |",
         "| ring-s5-none | 1 of 1 | 7 | 7 | 7 to 7 |",
         "| sgp | 0 of 1 | - | - | - |",
         "",
