@@ -59,7 +59,7 @@ MODULES = {
     "algorithms.exchange": "algorithms.heal.exchange",
     "algorithms.fedasync": "algorithms.asynchronous_server",
     "algorithms.fedbuff": "algorithms.asynchronous_server",
-    "algorithms.largest_changes": "algorithms.codecs.topk",
+    "algorithms.largest_changes": "algorithms.codecs.common_model algorithms.codecs.steps",
     "algorithms.outer": "algorithms.outer_optimizers",
     "algorithms.packing": "algorithms.codecs.packing",
     "algorithms.robust": "algorithms.averages.robust_base",

@@ -131,7 +131,8 @@ def load_of(
     chosen = config.chosen
     whole, vectors = chosen.vector_size(model_size), len(chosen.rule.message_vectors)
     each = whole // vectors
-    usual, largest = floats_sent(config.rule, each, exact_floats(each, model_size, buffers))
+    exact = exact_floats(each, model_size, buffers)
+    usual, largest = floats_sent(config.rule, each, exact, chosen.rule.packs_itself)
     samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
     if rehearsed:
         return Load(whole, rehearsed, rehearsed, samples, handover=model_size)

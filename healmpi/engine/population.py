@@ -11,8 +11,9 @@ import numpy as np
 from healmpi import streams
 from healmpi.algorithms.ask_for_model import Asker, AskingNode
 from healmpi.algorithms.averaging import Counts
-from healmpi.algorithms.codecs.codec import NONE, TOPK, Codec, rounding
-from healmpi.algorithms.codecs.topk import LargestChanges
+from healmpi.algorithms.codecs.codec import FEW_BITS, NONE, TOPK, Codec, rounding
+from healmpi.algorithms.codecs.common_model import CommonModel
+from healmpi.algorithms.codecs.steps import LargestChanges, RoundedChanges, StepFormat
 from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
@@ -67,12 +68,15 @@ class Population:
         if self._learner is None or settings.codec == NONE or self._config.chosen.rule.packs_itself:
             return None
         size, buffers = self._learner.size, self._learner.buffers
-        if settings.codec != TOPK:
+        step_format: StepFormat
+        if settings.codec == TOPK:
+            step_format = LargestChanges(size, settings.codec_share)
+        elif settings.codec in FEW_BITS:
+            step_format = RoundedChanges(settings.codec, size, buffers)
+        else:
             vectors = len(self._config.chosen.rule.message_vectors)
             return rounding(settings.codec, size, buffers, vectors)
-        return LargestChanges(
-            size, settings.codec_share, lambda node: self.nodes[node].model, buffers
-        )
+        return CommonModel(size, step_format, lambda node: self.nodes[node].model, buffers)
 
     def unpacked(self, node: int, event: Event) -> Event:
         """Return the event with the models of its messages unpacked."""

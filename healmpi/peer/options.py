@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.algorithms import outer_optimizers
-from healmpi.algorithms.codecs.changes import CODECS, INT2, INT4
-from healmpi.algorithms.codecs.codec import TOPK
+from healmpi.algorithms.codecs.changes import CODECS
+from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
 from healmpi.algorithms.numbered_round.views import Codec
 from healmpi.config.effects.table import notes_on_options

@@ -29,7 +29,7 @@ from healmpi.messages import GROUP_REDUCTION
 from healmpi.node import EnterGroup
 
 CODECS = pytest.mark.parametrize("codec", ["bf16", "int8"])
-SHARES = {"none": 1, "bf16": 1 / 2, "int8": 1 / 4}
+SHARES = {"none": 1, "bf16": 1 / 2, "int8": 1 / 4, "int4": 1 / 8 + 1 / 256}
 WIDE = [*SMALL, "data.features=300"]
 
 
@@ -59,7 +59,7 @@ def test_both_halves_have_only_values_that_the_packed_bytes_can_hold(codec):
     assert nodes[0].packed == {"bf16": 1 + 500, "int8": 2 + 250}[codec] + 5
 
 
-@CODECS
+@pytest.mark.parametrize("codec", ["bf16", "int8", "int4"])
 def test_after_many_rounds_the_model_is_off_by_one_rounding_of_each_half(codec):
     """Errors that are not carried over would add up like a random walk, to 20 steps."""
     generator = np.random.default_rng(0)
@@ -71,7 +71,7 @@ def test_after_many_rounds_the_model_is_off_by_one_rounding_of_each_half(codec):
         _, (model, other) = average_in_a_group(nodes, model + changes)
         exact += changes.mean(axis=0)
         assert model.tobytes() == other.tobytes()
-    step = {"bf16": 1 / 256, "int8": 1 / 127}[codec]
+    step = {"bf16": 1 / 256, "int8": 1 / 127, "int4": 1 / 13}[codec]
     assert abs(model - exact).max() < 2 * step
 
 
@@ -119,8 +119,8 @@ def shares_by_cycle(run, members):
     return sent[sent > 0] / (2 * (members - 1) / members * 4 * run.learner.size)
 
 
-@CODECS
-def test_a_reduction_takes_a_half_or_a_quarter_of_the_time_and_the_bytes(codec):
+@pytest.mark.parametrize("codec", ["bf16", "int8", "int4"])
+def test_a_reduction_takes_the_codecs_share_of_the_time_and_the_bytes(codec):
     """Training, two small messages, two latencies, and 2 (n - 1) / n packed models at 1 MB/s."""
     network = simulated("uniform", *STEADY, "network.rate_mbit=8", "clock.period_s=0.31")
     run = simulate(*WIDE, *network, "run.nodes=20", "run.cycles=73", f"rule.codec={codec}")
@@ -230,11 +230,14 @@ def test_members_of_a_group_adopt_the_same_bits_under_random_faults(number, monk
 PACKED_RUNS = [
     *([*options, "rule.codec=int8"] for options in HARD_RUNS),
     [*HARD_RUNS[1], "rule.codec=bf16", "rule.trains_on=true"],
+    [*HARD_RUNS[0], "rule.codec=int2"],
 ]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", PACKED_RUNS, ids=["lockstep", "aws", "phones", "trains on"])
+@pytest.mark.parametrize(
+    "options", PACKED_RUNS, ids=["lockstep", "aws", "phones", "trains on", "int2"]
+)
 def test_a_resumed_run_has_the_same_bits(options):
     assert_same(reference_bits(*options), bits(options, stops=(1, 3, 6, 7)), str(options))
 

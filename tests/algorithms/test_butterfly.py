@@ -55,7 +55,10 @@ def round_lengths(averages: list) -> np.ndarray:
     return np.diff([second for second, _ in averages])
 
 
-@pytest.mark.parametrize(("codec", "error"), [("none", 2e-6), ("bf16", 0.02), ("int8", 0.05)])
+@pytest.mark.parametrize(
+    ("codec", "error"),
+    [("none", 2e-6), ("bf16", 0.02), ("int8", 0.05), ("int4", 0.02), ("int2", 0.1)],
+)
 def test_the_models_are_those_of_diloco_with_torchs_optimizer(codec, error):
     options = "rule.outer=nesterov", f"rule.codec={codec}", "run.cycles=6", "results.audit=on"
     run = simulate(*SKEWED, *RUN, *options)
@@ -110,6 +113,53 @@ def test_lost_slices_part_the_models_only_until_the_next_round():
     different = [len(set(row)) for row in run.column("model_crc32")]
     assert run.of_kinds("messages_dropped", PART, MEAN).sum() > 5
     assert different[0] == different[-1] == 1 < different[2]
+
+
+def bits_of_slices(run, kind) -> list[int]:
+    """For each cycle, the bits of a value in the messages of a kind, without scales and headers."""
+    sent = run.of_kinds("bytes_out", kind).sum(axis=(1, 2))
+    messages = run.of_kinds("messages_out", kind).sum(axis=(1, 2))
+    reducers = (run.of_kinds("messages_out", MEAN).sum(axis=2) > 0).sum(axis=1)
+    return (8 * sent * reducers // (messages * run.learner.size)).tolist()
+
+
+@pytest.mark.parametrize(
+    ("codec", "fault", "parts", "means"),
+    [
+        ("int2", plan({"kind": "crash", "cycle": 2, "nodes": [4]}), [2, 2, 2], [2, 2, 2]),
+        ("int4", plan({"kind": "churn", "cycle": 2, "last_cycle": 2, "nodes": [4]}), [4, 4, 4], [4, 8, 4]),
+        ("int4", plan({"kind": "churn", "cycle": 2, "last_cycle": 2, "nodes": [3, 4, 5]}), [4, 8, 4], [4, 8, 4]),
+        ("int4", plan({"kind": "loss", "cycle": 1, "last_cycle": 1, "fraction": 0.1}), [4, 8, 4], [4, 8, 4]),
+        ("int4", "model.initial=independent", [8, 4, 4], [8, 4, 4]),
+    ],
+    ids=["crash", "newcomer", "many newcomers", "loss", "no common start"],
+)  # fmt: skip
+def test_slices_have_8_bits_only_for_members_without_the_reference(codec, fault, parts, means):
+    run = simulate(*SMALL, *RUN, "data.features=600", "run.cycles=3", f"rule.codec={codec}", fault)
+    assert (bits_of_slices(run, PART), bits_of_slices(run, MEAN)) == (parts, means)
+    assert len({*run.column("model_crc32")[-1, run.column("alive")[-1]]}) == 1
+
+
+def test_with_4_bits_a_reduction_takes_an_eighth_of_the_time(averages):
+    simulate(*EQUAL, "network.model_mb=8", "rule.codec=int4", "run.seconds=10.5")
+    reducing = round_lengths(averages[3]) - 1
+    assert len(reducing) == 2 and reducing.min() > 2 * (NODES - 1) / NODES
+    assert reducing.max() < 2.05 * 14 / 12.5, "100 values take 13 words and a scale"
+
+
+def test_a_node_does_not_join_a_group_that_assumes_another_reference(averages, monkeypatch):
+    """The coordinator may have a status that the node has sent before it was restarted."""
+    join = Butterfly._join
+
+    def join_with_another_mark(rule, tick, group):
+        if (rule.node, group.cycle) == (4, 2):
+            group = group._replace(payload=(*group.payload[:-1], group.payload[-1] ^ 1))
+        return join(rule, tick, group)
+
+    monkeypatch.setattr(Butterfly, "_join", join_with_another_mark)
+    simulate(*SMALL, *RUN, "run.cycles=4", "rule.codec=int4")
+    assert len(averages[4]) < len(averages[3])
+    assert len({seen[-1][1].tobytes() for seen in averages.values()}) == 1
 
 
 def test_members_with_slow_uplinks_can_be_left_out(averages, tmp_path):
@@ -170,6 +220,7 @@ RUNS = [
     [*SMALL, *RUN, *HARD],
     [*SLOW, "network.profile=phones", "network.unreachable=0.5", "rule.codec=int8"],
     [*SLOW, "network.profile=aws", "rule.trains_on=true", "clock.phases=random"],
+    [*SLOW, "network.profile=phones", "rule.trains_on=true", "rule.codec=int4"],
 ]
 
 

@@ -49,7 +49,7 @@ from healmpi.algorithms.allreduce.quorum import (
 )
 from healmpi.algorithms.allreduce.rounding import RoundedRecord, Rounding
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.codec import BF16, INT8, NONE, TOPK, codec_option
+from healmpi.algorithms.codecs.codec import NONE, TOPK, codec_option
 from healmpi.algorithms.eager import Eager, trains_on_option
 from healmpi.algorithms.outer_optimizers import (
     ADAM,
@@ -114,7 +114,7 @@ def resolved(name: str, settings: Any, topology: Any) -> Any:
         allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {name!r}"
         raise settings.refusal("outer", f"{allowed}, whose members need a linear outer step")
     if settings.codec == TOPK:
-        allowed = f"expected {NONE!r}, {BF16!r} or {INT8!r} with rule.name = {name!r}"
+        allowed = f"expected 'none', 'bf16', 'int8', 'int4' or 'int2' with rule.name = {name!r}"
         why = "the largest changes of its members are in different places, so their mean is dense"
         raise settings.refusal("codec", f"{allowed}: {why}")
     return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])

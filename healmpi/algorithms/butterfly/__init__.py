@@ -7,4 +7,5 @@ rule        when a node trains and reports
 coordinator who is in a group, and who has died
 plan        who averages which slice
 reduction   the slices of one member
+reference   with 4 or 2 bits, the model from which slices are differences
 """

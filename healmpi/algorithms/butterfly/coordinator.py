@@ -7,6 +7,7 @@ Their models count in the group after it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -17,10 +18,13 @@ from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 STATUS = kind("member_status")
-"""payload: the sender's stage and its `newness`. number: the epoch of its last group; 0: none."""
+"""payload: the sender's stage, `newness`, and any `mark`. number: its last epoch; 0: none."""
 
 GROUP = kind("member_group")
-"""payload: a bitmap of the members, and one of those with a current model. number: the epoch."""
+"""payload: a bitmap of the members, and one of those with a current model. number: the epoch.
+
+If nodes report marks, a bitmap of the members with the most usual one follows, and then that mark.
+"""
 
 PRESENT = kind("member_present")
 """payload: a bitmap of the live nodes that have got as far as a group. number: its epoch."""
@@ -32,6 +36,8 @@ REDUCING, IDLE, TRAINING, READY = range(4)
 
 CURRENT = 2**31 - 1
 
+NO_MARK = -1
+
 COPIES = 3
 """Copies of a STATUS or a GROUP. At 5 % loss all are lost once in 8,000."""
 
@@ -41,7 +47,8 @@ EPOCHS_IN_TICK = 1024
 class Status(NamedTuple):
     """What a node has said. A later status compares as greater.
 
-    newness: CURRENT, or the last cycle in which its outdated model was averaged
+    - newness: CURRENT, or the last cycle in which its outdated model was averaged
+    - mark: that of its reference (reference.py), if it has one
     """
 
     tick: int
@@ -49,6 +56,7 @@ class Status(NamedTuple):
     stage: int
     newness: int
     cycle: int
+    mark: int = NO_MARK
 
 
 class Coordinator(Stateful):
@@ -80,8 +88,8 @@ class Coordinator(Stateful):
 
     def hear(self, tick: int, message: Message, pace: Pace) -> None:
         node = message.source
-        stage, newness = message.payload
-        status = Status(message.tick, message.number, stage, newness, message.cycle)
+        stage, newness, *mark = message.payload
+        status = Status(message.tick, message.number, stage, newness, message.cycle, *mark)
         if node in self._heard:
             known = Status(*self._heard[node])
             if status <= known:
@@ -156,4 +164,8 @@ class Coordinator(Stateful):
         for node, status in members.items():
             self._heard[node] = tuple(status._replace(epoch=self._epoch, stage=REDUCING))
         group = bitmap_of(members, self._nodes) + bitmap_of(current, self._nodes)
+        mark, _ = Counter(members[node].mark for node in current).most_common(1)[0]
+        if mark != NO_MARK:
+            holders = [node for node, status in members.items() if status.mark == mark]
+            group += (*bitmap_of(holders, self._nodes), mark)
         return to_each([*members] * COPIES, GROUP, self._node, cycle, tick, group, self._epoch)

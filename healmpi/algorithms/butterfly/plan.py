@@ -9,10 +9,14 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.algorithms.bitmaps import ids_in
+from healmpi.algorithms.codecs.codec import FEW_BITS
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.node.capacities import Capacities
 
 HALVINGS = 40
+
+LEAST_HOLDERS = 2 / 3
+"""With so few of the possible reducers, means of 8 bits lose the time that parts of 4 bits save."""
 
 
 class Plan(NamedTuple):
@@ -22,19 +26,23 @@ class Plan(NamedTuple):
     - givers: those whose models count
     - spans: each *reducer*, with the slice that it averages
     - ticks: how long the links need for all of it, without a codec
+    - holders: if parts are differences, the members that have the reference (reference.py)
     """
 
     members: tuple[int, ...]
     givers: frozenset[int]
     spans: tuple[tuple[int, Span], ...]
     ticks: int
+    holders: frozenset[int] = frozenset()
 
 
 @functools.lru_cache(maxsize=4)
 def plan_of(group: tuple[int, ...], size: int, links: Capacities, settings: Any) -> Plan:
     """group: the payload of coordinator.GROUP. size: the floats in a model."""
-    members = ids_in(group[: len(group) // 2])
-    current = ids_in(group[len(group) // 2 :])
+    words = (len(group) - 1) // 3 if settings.codec in FEW_BITS else len(group) // 2
+    members = ids_in(group[:words])
+    current = ids_in(group[words : 2 * words])
+    holders = frozenset(ids_in(group[2 * words : 3 * words]))
     up = np.array(links.up or [0.0] * (members[-1] + 1))
     down = np.array(links.down or [0.0] * (members[-1] + 1))
 
@@ -43,6 +51,11 @@ def plan_of(group: tuple[int, ...], size: int, links: Capacities, settings: Any)
     givers = frozenset(node for node in current if up[node] <= slowest_up)
 
     reachable = [node for node in members if node not in links.unreachable]
+    reachable_holders = [node for node in reachable if node in holders]
+    if givers <= holders and len(reachable_holders) > LEAST_HOLDERS * len(reachable):
+        reachable = reachable_holders
+    else:
+        holders = frozenset()
     reachable.sort(key=lambda node: up[node] + down[node])
     reducers = sorted(reachable[: settings.most_reducers])
     if not reducers:
@@ -54,7 +67,7 @@ def plan_of(group: tuple[int, ...], size: int, links: Capacities, settings: Any)
     spans = zip(reducers, itertools.pairwise([0, *ends]), strict=True)
     filled = tuple((node, span) for node, span in spans if span[0] < span[1])
     per_float = max(per_float, slowest_up + down[list(members)].max())
-    return Plan(members, givers, filled, int(size * per_float))
+    return Plan(members, givers, filled, int(size * per_float), holders)
 
 
 def _shares(gather: np.ndarray, scatter: np.ndarray, earliest: float) -> tuple[np.ndarray, float]:

@@ -5,6 +5,7 @@ passed. Where a mean is missing, the member keeps its own values. Members averag
 changes, so the next round makes them equal again.
 
 With a codec both are rounded, and each error is added to what the node sends next in that place.
+With 4 or 2 bits they are differences: see reference.py.
 
 Nothing is sent twice. Attacks alter a slice as if it were an update.
 """
@@ -19,8 +20,10 @@ import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.butterfly.plan import Plan
+from healmpi.algorithms.butterfly.reference import Reference
+from healmpi.algorithms.codecs.codec import FEW_BITS, codec_of_values
 from healmpi.algorithms.heal_fast.piecewise import Span
-from healmpi.algorithms.heal_fast.slice_codec import joined, no_error, slice_codec
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, joined, no_error, slice_codec
 from healmpi.messages import CLIENTS, Message, kind, message_of, to_each
 from healmpi.node import NEVER, Setup
 from healmpi.state import Stateful
@@ -42,11 +45,16 @@ class Reduction(Stateful):
     - wake: when `due` must be called
     """
 
+    reference: Reference | None = None  # without one, a checkpoint has nothing about it
+
     def __init__(self, setup: Setup):
         self._node = setup.node
         self._average = setup.average
         trained = len(setup.model) - setup.buffers
-        self._codec = slice_codec(setup.settings.codec, trained)
+        codec = setup.settings.codec
+        self._codec = slice_codec(codec_of_values(codec), trained)
+        if codec in FEW_BITS:
+            self.reference = Reference(SliceCodec(codec, trained), setup.model)
         self._part_error = no_error(trained if self._codec else 0)
         self._mean_error = self._part_error.copy()
         self.leave()
@@ -96,6 +104,8 @@ class Reduction(Stateful):
         if self._node in self._spans:
             self._awaited_givers = set(plan.givers)
             self._reduce_at = all_begun + patience
+        if self.reference:
+            self.reference.kinds = _kinds_with_differences(plan)
         early = self._early
         self._early = {}
         for message in early.values():
@@ -104,7 +114,7 @@ class Reduction(Stateful):
             return []
         sent = []
         for reducer, span in self._in_turn(plan.spans):
-            part = self._packed(model[slice(*span)], span, self._part_error)
+            part = self._packed(PART, model[slice(*span)], span, self._part_error)
             sent.append(
                 message_of((PART, self._node, reducer, group.cycle, tick, part, self.epoch))
             )
@@ -123,12 +133,12 @@ class Reduction(Stateful):
         elif message.number < self.epoch:
             return
         elif message.kind == PART and self._reduce_at != NEVER:
-            if (part := self._unpacked(message.payload, self._spans[self._node])) is not None:
+            if (part := self._unpacked(message, self._spans[self._node])) is not None:
                 self._parts[source] = part
             self._awaited_givers.discard(source)
         elif message.kind == MEAN and source in self._spans:
             span = self._spans[source]
-            mean = self._unpacked(message.payload, span)
+            mean = self._unpacked(message, span)
             if mean is not None and self._average.takes(mean):
                 self._values[slice(*span)] = mean
                 self._averaged.append(span)
@@ -148,7 +158,7 @@ class Reduction(Stateful):
         mean, _ = self._average.sift([self._parts[giver] for giver in sorted(self._parts)])
         self._parts = {}
         if mean is not None:
-            mean = self._packed(mean, self._spans[self._node], self._mean_error)
+            mean = self._packed(MEAN, mean, self._spans[self._node], self._mean_error)
         targets = self._in_turn(self._members)
         return to_each(targets, MEAN, self._node, cycle, tick, mean, self.epoch)
 
@@ -157,20 +167,47 @@ class Reduction(Stateful):
         values = self._values
         values.flags.writeable = False
         averaged = self._averaged if is_finite(values) else []
+        if self.reference:
+            self.reference.take(values, averaged)
         self._clear()
         return values, averaged
 
-    def _packed(self, values: np.ndarray, span: Span, errors: np.ndarray) -> np.ndarray:
+    def _reference_for(self, kind: int) -> Reference | None:
+        """What slices of this kind are differences from; None if they have values."""
+        return self.reference if self.reference and kind in self.reference.kinds else None
+
+    def _packed(self, kind: int, values: np.ndarray, span: Span, errors: np.ndarray) -> np.ndarray:
         if self._codec is not None:
-            count = self._codec.differences_in(span)
-            packed, _ = self._codec.rounded(values[:count].copy(), errors[slice(*span)])
+            codec = self._codec
+            count = codec.differences_in(span)
+            weights = values[:count].copy()
+            if reference := self._reference_for(kind):
+                codec = reference.codec
+                with np.errstate(over="ignore"):
+                    weights -= reference.weights_in(span)
+            packed, _ = codec.rounded(weights, errors[slice(*span)])
             values = joined(packed, values[count:])
         values.flags.writeable = False
         return values
 
-    def _unpacked(self, payload: np.ndarray | None, span: Span) -> np.ndarray | None:
+    def _unpacked(self, message: Message, span: Span) -> np.ndarray | None:
+        payload = message.payload
         if payload is None:
             return None
-        if self._codec is not None:
+        if self._codec is None:
+            return payload if len(payload) == span[1] - span[0] else None
+        reference = self._reference_for(message.kind)
+        if reference is None:
             return self._codec.unpacked(payload, span)
-        return payload if len(payload) == span[1] - span[0] else None
+        values = reference.codec.unpacked(payload, span)
+        if values is not None:
+            weights = reference.weights_in(span)
+            with np.errstate(over="ignore"):
+                values[: len(weights)] += weights
+        return values
+
+
+def _kinds_with_differences(plan: Plan) -> set[int]:
+    if not plan.holders:
+        return set()
+    return {int(PART), int(MEAN)} if len(plan.holders) == len(plan.members) else {int(PART)}

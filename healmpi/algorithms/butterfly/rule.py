@@ -229,10 +229,16 @@ class Butterfly(Rule):
         self._told = self._cycle, epoch, self._stage
         newness = (self.updated_in or 0) if self._is_outdated else CURRENT
         targets = self.overlay.hubs()[:1] * COPIES
-        return to_each(targets, STATUS, self.node, self._cycle, tick, (self._stage, newness), epoch)
+        status: tuple[int, ...] = self._stage, newness
+        if reference := self._reduction.reference:
+            status += (reference.mark,)
+        return to_each(targets, STATUS, self.node, self._cycle, tick, status, epoch)
 
     def _join(self, tick: int, group: Message) -> list[Message]:
         plan = plan_of(group.payload, len(self.model), self._capacities, self.settings)
+        reference = self._reduction.reference
+        if reference and self.node in plan.holders and reference.mark != group.payload[-1]:
+            return []  # it answers a status that the node has sent before a restart
         model = self._eager.to_send(self.model)
         self._eager.sent_at = tick
         if self.outer and not self._is_outdated:

@@ -18,11 +18,9 @@ from types import ModuleType
 import numpy as np
 
 from healmpi.algorithms.codecs import numpy_kernel
-from healmpi.algorithms.codecs.codec import BF16, INT8, NONE
+from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, INT8, NONE
 
-INT4, INT2 = "int4", "int2"
-
-BITS = {NONE: 32, BF16: 16, INT8: 8, INT4: 4, INT2: 2}
+BITS = {NONE: 32, BF16: 16, INT8: 8, **FEW_BITS}
 """Bits for each value, without the scales."""
 
 CODECS = tuple(BITS)

@@ -5,10 +5,10 @@ when another node handles the message. So rules see only whole float32 models, a
 between two nodes, such as links, counters and MPI, sees only what is sent. An average in an MPI
 communicator of hubs is not a message and stays float32.
 
-`Rounding` packs each number into fewer bits. `LargestChanges` sends only the largest changes since
-the last global model (topk.py).
+`Rounding` packs each number into fewer bits. `CommonModel` sends only the changes since the last
+global model (common_model.py).
 
-With 'int8' and 'topk', buffers such as BatchNorm's statistics travel as float32. A large variance
+Except with 'bf16', buffers such as BatchNorm's statistics travel as float32. A large variance
 would round the weights beside it to zero, and a rounded change could make a variance negative.
 For the same reason 'int8' packs the named vectors of a message one by one.
 """
@@ -27,13 +27,17 @@ from healmpi.algorithms.codecs.packing import (
     shape_of,
     unpack_bfloat16,
     unpack_int8,
+    words_of_few_bits,
     words_of_int8,
 )
 from healmpi.messages import Message, numbered
 from healmpi.node import Action
 from healmpi.settings import option
 
-NONE, BF16, INT8, TOPK = "none", "bf16", "int8", "topk"
+NONE, BF16, INT8, INT4, INT2, TOPK = "none", "bf16", "int8", "int4", "int2", "topk"
+
+FEW_BITS = {INT4: 4, INT2: 2}
+"""The codecs that are too coarse for anything but differences, and their bits for each value."""
 
 ANSWER = 4
 """With 'topk', how many times more changes an answer has than a client's message."""
@@ -44,9 +48,10 @@ def codec_option() -> Any:
     return option(
         NONE,
         "How models are packed for messages between nodes. 'none': float32. 'bf16': half the "
-        "bytes. 'int8': a quarter. 'topk': only the largest changes since the last global model, "
-        "for rules with hubs or servers.",
-        choices=(NONE, BF16, INT8, TOPK),
+        "bytes. 'int8': a quarter. 'int4', 'int2': the changes since the last global model with 4 "
+        "or 2 bits, for all-reduces and rules with hubs or servers. 'topk': only the largest of "
+        "these changes, for rules with hubs or servers.",
+        choices=(NONE, BF16, INT8, INT4, INT2, TOPK),
     )
 
 
@@ -61,6 +66,11 @@ def share_option() -> Any:
     )
 
 
+def codec_of_values(codec: str) -> str:
+    """Return the codec for values that are no differences, such as a whole model."""
+    return INT8 if codec in FEW_BITS else codec
+
+
 def exact_floats(length: int, model_size: int, buffers: int) -> int:
     """Number of floats at the end of a vector that are not packed, because they may be buffers.
 
@@ -70,17 +80,23 @@ def exact_floats(length: int, model_size: int, buffers: int) -> int:
     return buffers if length == model_size or not buffers else length
 
 
-def floats_sent(settings: Any, size: int, exact: int = 0) -> tuple[int, int]:
+def floats_sent(
+    settings: Any, size: int, exact: int = 0, packs_itself: bool = False
+) -> tuple[int, int]:
     """Usual and largest length of a packed model, in floats.
 
     settings: has `codec` and `codec_share`
     size: number of floats in the model
     exact: see `exact_floats`
+    packs_itself: see `Rule`
     """
     if settings.codec == BF16:
         usual = 1 + -(-size // 2)
     elif settings.codec == INT8:
         usual = words_of_int8(size - exact) + exact
+    elif settings.codec in FEW_BITS:
+        usual = words_of_few_bits(FEW_BITS[settings.codec], size - exact) + exact
+        return usual, words_of_int8(size - exact) + exact if packs_itself else size
     elif settings.codec == TOPK and size:
         blocks, length = shape_of(size)
         changes = blocks * max(1, round(min(1.0, ANSWER * settings.codec_share) * length))

@@ -21,6 +21,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.codecs import numpy_kernel
+
 BLOCK = 1024
 """Number of floats with a common scale."""
 
@@ -137,6 +139,11 @@ def unpack_int8(packed: np.ndarray) -> np.ndarray:
     return vector
 
 
+def words_of_few_bits(bits: int, size: int) -> int:
+    """Number of words that few_bits.py needs for this many differences."""
+    return -(-size // numpy_kernel.BLOCK) + -(-size * bits // 32)
+
+
 # Changes: the largest ones of each block, with their places.
 
 MOST_PLACES = 4096
@@ -151,12 +158,6 @@ class Changes(NamedTuple):
 
     places: np.ndarray
     values: np.ndarray
-
-    def subtract_from(self, vector: np.ndarray) -> np.ndarray:
-        """Return a copy of float32 [size] from which the values are subtracted."""
-        found = vector.copy()
-        found[self.places] -= self.values
-        return found
 
 
 def shape_of(size: int) -> tuple[int, int]:

@@ -3,7 +3,8 @@
 This is error feedback (Seide et al. 2014, 1-bit SGD), in both directions (Tang et al. 2019,
 DoubleSqueeze). So a sum of many differences is off by one rounding, and not by one for each.
 
-A packed slice has the differences in a format of codecs/packing.py, then the buffers as float32.
+A packed slice has the differences in a format of codecs/packing.py or codecs/few_bits.py, then the
+buffers as float32. Without error feedback a slice has at least 8 bits; its length tells which.
 """
 
 from __future__ import annotations
@@ -11,17 +12,17 @@ from __future__ import annotations
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs import packing
-from healmpi.algorithms.codecs.codec import BF16, INT8, NONE
+from healmpi.algorithms.codecs import few_bits, packing
+from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, INT2, INT4, INT8, NONE, codec_of_values
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.state import Configured
 
-SHRINKAGE = {NONE: 1, BF16: 2, INT8: 4}
+SHRINKAGE = {NONE: 1, BF16: 2, INT8: 4, INT4: 8, INT2: 16}
 """The codecs for slices, and how many values each puts into the bytes of a float32."""
 
 
 class SliceCodec(Configured):
-    """name: BF16 or INT8. trained: the number of values in the model before its buffers."""
+    """name: any codec of SHRINKAGE but NONE. trained: the number of values before the buffers."""
 
     def __init__(self, name: str, trained: int):
         self._name = name
@@ -34,35 +35,16 @@ class SliceCodec(Configured):
         return max(0, min(stop, self._trained) - start)
 
     def words(self, span: Span) -> int:
-        """The length of a packed slice."""
+        """The length of a packed slice of differences."""
         start, stop = span
         differences = self.differences_in(span)
         buffers = stop - start - differences
-        return self._words_of(differences) + buffers
-
-    def _words_of(self, differences: int) -> int:
-        if not differences:
-            return 0
-        return packing.words_of_int8(differences) if self._name == INT8 else (differences + 3) // 2
-
-    def pack(self, differences: np.ndarray) -> np.ndarray:
-        """Pack float32 [size], without buffers."""
-        if not len(differences):
-            return differences
-        pack = packing.pack_int8 if self._name == INT8 else packing.pack_bfloat16
-        return pack(differences)
+        return _words_of(self._name, differences) + buffers
 
     def pack_with_buffers(self, vector: np.ndarray, span: Span) -> np.ndarray:
         """Pack the values of a span, and forget the error. `unpacked` reads them."""
         count = self.differences_in(span)
-        return joined(self.pack(vector[:count]), vector[count:])
-
-    def _unpack(self, packed: np.ndarray) -> np.ndarray:
-        if not len(packed):
-            return packed.copy()
-        unpack = packing.unpack_int8 if self._name == INT8 else packing.unpack_bfloat16
-        with np.errstate(over="ignore", invalid="ignore"):  # receivers look for infinity and NaN
-            return unpack(packed)
+        return joined(_pack(codec_of_values(self._name), vector[:count]), vector[count:])
 
     def rounded(self, differences: np.ndarray, error: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """The differences plus the error so far: packed, and as they will be unpacked.
@@ -71,8 +53,8 @@ class SliceCodec(Configured):
         - error: see `no_error`; it becomes the error of this rounding
         """
         differences += widened(error)
-        packed = self.pack(differences)
-        rounded = self._unpack(packed)
+        packed = _pack(self._name, differences)
+        rounded = _unpack(self._name, packed, len(differences))
         with np.errstate(invalid="ignore"):
             differences -= rounded
         if is_finite(differences):
@@ -83,11 +65,40 @@ class SliceCodec(Configured):
 
     def unpacked(self, payload: np.ndarray, span: Span) -> np.ndarray | None:
         """A new float32 vector with the differences and buffers; None if it does not fit the span."""
+        start, stop = span
         count = self.differences_in(span)
-        if len(payload) != self.words(span) or (count and payload.view(np.uint32)[0] != count):
+        name = self._name if len(payload) == self.words(span) else codec_of_values(self._name)
+        words = _words_of(name, count)
+        if len(payload) - words != stop - start - count:
             return None
-        words = self._words_of(count)
-        return joined(self._unpack(payload[:words]), payload[words:])
+        if count and name not in FEW_BITS and payload.view(np.uint32)[0] != count:
+            return None
+        return joined(_unpack(name, payload[:words], count), payload[words:])
+
+
+def _words_of(name: str, count: int) -> int:
+    if not count:
+        return 0
+    if name in FEW_BITS:
+        return packing.words_of_few_bits(FEW_BITS[name], count)
+    return packing.words_of_int8(count) if name == INT8 else (count + 3) // 2
+
+
+def _pack(name: str, values: np.ndarray) -> np.ndarray:
+    if not len(values):
+        return values
+    if name in FEW_BITS:
+        return few_bits.pack(name, values)
+    return packing.pack_int8(values) if name == INT8 else packing.pack_bfloat16(values)
+
+
+def _unpack(name: str, packed: np.ndarray, count: int) -> np.ndarray:
+    if not count:
+        return packed.copy()
+    with np.errstate(over="ignore", invalid="ignore"):  # receivers look for infinity and NaN
+        if name in FEW_BITS:
+            return few_bits.unpack(name, packed, count)
+        return packing.unpack_int8(packed) if name == INT8 else packing.unpack_bfloat16(packed)
 
 
 def slice_codec(name: str, trained: int) -> SliceCodec | None:

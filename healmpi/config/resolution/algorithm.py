@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from healmpi.algorithms import participation
-from healmpi.algorithms.codecs.codec import BF16, INT8, NONE, TOPK
+from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, INT8, NONE
 from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, RULES, TOPOLOGIES, Choice
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.messages import GROUP_REDUCTION, Kind
@@ -93,7 +93,7 @@ def _check_codec(draft: Draft, choice: Choice, settings: Any) -> None:
         return
     if not any(one.carries_model and one != GROUP_REDUCTION for one in rule.kinds):
         raise section.refusal("codec", f"expected {NONE!r} with {label}, which sends no models")
-    if section.codec != TOPK:
+    if section.codec in (BF16, INT8) or (section.codec in FEW_BITS and rule.packs_itself):
         return
     others = f"{NONE!r}, {BF16!r} or {INT8!r}"
     if not rule.common_model:

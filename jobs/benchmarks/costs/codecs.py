@@ -11,7 +11,8 @@ import time
 import numpy as np
 
 from healmpi.algorithms.codecs.codec import TOPK, rounding
-from healmpi.algorithms.codecs.topk import LargestChanges
+from healmpi.algorithms.codecs.common_model import CommonModel
+from healmpi.algorithms.codecs.steps import LargestChanges
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.machine import allocator
 from healmpi.messages import MODEL, Message
@@ -29,9 +30,8 @@ def _codec(name: str, rounds: int) -> dict[str, list[float]]:
     allocator.keep_freed_memory()  # as in a run
     size = 1_200_000
     models = np.random.default_rng(1).normal(0, 0.05, (4, size)).astype(np.float32)
-    codec = (
-        LargestChanges(size, 0.02, lambda node: models[0]) if name == TOPK else rounding(name, size)
-    )
+    largest_changes = CommonModel(size, LargestChanges(size, 0.02), lambda node: models[0])
+    codec = largest_changes if name == TOPK else rounding(name, size)
     codec.join(0, models[0])
     codec.join(1, models[0])
     alone = GroupReport(0, 0, 0, "solo", False, 1, (0,))

@@ -8,6 +8,7 @@ from compare import assert_same, bits_on_ranks
 from simulate import bits, simulate
 
 from healmpi.algorithms.codecs.codec import floats_sent
+from healmpi.algorithms.codecs.common_model import PATIENCE, CommonModel
 from healmpi.algorithms.codecs.packing import (
     pack_bfloat16,
     pack_changes,
@@ -17,7 +18,7 @@ from healmpi.algorithms.codecs.packing import (
     unpack_changes,
     unpack_int8,
 )
-from healmpi.algorithms.codecs.topk import DECAY, PATIENCE, LargestChanges
+from healmpi.algorithms.codecs.steps import DECAY, LargestChanges, RoundedChanges
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.config.configuration import Config
 from healmpi.messages import MODEL, Message
@@ -108,9 +109,12 @@ def test_of_equal_changes_the_first_ones_are_packed():
 class Star:
     """A server, node 0, with client 1."""
 
-    def __init__(self, size: int = 9000, share: float = 0.02, buffers: int = 0):
+    def __init__(self, codec: str = "topk", size: int = 9000, buffers: int = 0):
         self.size, self.models = size, {0: vector(size)}
-        self.codec = LargestChanges(size, share, self.models.get, buffers)
+        step_format = (
+            LargestChanges(size, 0.02) if codec == "topk" else RoundedChanges(codec, size, buffers)
+        )
+        self.codec = CommonModel(size, step_format, self.models.get, buffers)
         for node in (0, 1):
             self.codec.join(node, self.models[0])
 
@@ -149,13 +153,27 @@ def test_client_and_server_send_later_what_they_have_not_sent_yet():
         common = following
 
 
-def test_a_client_that_has_missed_answers_gets_their_changes_too():
-    star = Star()
+@pytest.mark.parametrize(("codec", "most"), [("int4", 2 / 12), ("int2", 2)])
+def test_after_200_rounds_a_client_is_off_by_one_rounding_of_each_direction(codec, most):
+    """Errors that are not carried over would add up like a random walk, to 14 roundings."""
+    star = Star(codec, size=1000)
+    common = star.models[0]
+    moves = np.random.default_rng(0).uniform(-1, 1, (200, 2, 1000)).astype(np.float32) / 2
+    exact = common + moves.sum(axis=(0, 1), dtype=float)
+    for of_client, of_others in 2 * moves:
+        mean = (star.offer(common + of_client) + common + of_others) / 2
+        common = star.deliver(star.answer(mean))
+    assert np.abs(common - exact).max() < most
+
+
+@pytest.mark.parametrize("codec", ["topk", "int4"])
+def test_a_client_that_has_missed_answers_gets_their_changes_too(codec):
+    star = Star(codec)
     star.offer(vector(9000, 2))
     star.answer(vector(9000, 3))
     star.offer(vector(9000, 4))
     message = star.answer(vector(9000, 5))
-    one = floats_sent(options("topk"), 9000)[0]
+    one = floats_sent(options(codec), 9000)[0]
     assert one < len(message.payload) <= 2 * one + 1
     assert star.deliver(message) is not None
     versions = [star.codec.state()[node]["own"]["versions"][-1] for node in (0, 1)]
@@ -177,6 +195,17 @@ def test_learning_goes_on_with_a_server_that_does_not_know_the_global_model():
     assert 0 < np.count_nonzero(star.offer(vector(9000, 4)) != common) <= 180
 
 
+def test_with_few_bits_a_new_server_gets_and_sends_whole_models_with_8_bits():
+    star, trained = Star("int2"), vector(9000, 2)
+    star.codec.forget(0)
+    star.codec.forget(1)
+    step = np.abs(trained).max() / 127
+    np.testing.assert_allclose(star.offer(trained), trained, atol=step)
+    message = star.answer(trained)
+    assert len(message.payload) == 2 + 9 + 9000 // 4
+    np.testing.assert_allclose(star.deliver(message), trained, atol=step)
+
+
 # Buffers.
 
 
@@ -190,12 +219,13 @@ def test_large_buffers_arrive_exactly_and_do_not_coarsen_the_weights(exact):
     assert len(packed) == floats_sent(options("int8"), 1500, exact)[0]
 
 
-def test_buffers_follow_the_largest_changes_exactly():
-    star = Star(buffers=10)
+@pytest.mark.parametrize(("codec", "words"), [("topk", 1000), ("int2", 1250)])
+def test_buffers_follow_the_changes_exactly(codec, words):
+    star = Star(codec, buffers=10)
     for seed in (2, 4):
         assert np.array_equal(star.offer(vector(9000, seed))[-10:], vector(9000, seed)[-10:])
         message = star.answer(vector(9000, seed + 1))  # the first one is lost
-    assert len(message.payload) < 1000
+    assert len(message.payload) < words
     assert np.array_equal(star.deliver(message)[-10:], vector(9000, 5)[-10:])
 
 
@@ -218,7 +248,8 @@ def test_a_network_with_large_running_variances_learns_with_packed_models(codec,
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("codec", "most"), [("none", 1.0), ("bf16", 0.51), ("int8", 0.27), ("topk", 0.03)]
+    ("codec", "most"),
+    [("none", 1.0), ("bf16", 0.51), ("int8", 0.27), ("int4", 0.13), ("int2", 0.07), ("topk", 0.03)],
 )
 def test_results_have_the_bytes_that_were_sent(codec, most):
     run = simulate(*MLP, "run.algorithm=federated", f"rule.codec={codec}")
@@ -243,6 +274,7 @@ RUNS = [
     [*MLP, "run.algorithm=epidemic", "rule.fanout=3", "rule.codec=int8", "clock.kind=virtual",
      "network.profile=lan"],
     [*MLP, "run.algorithm=gaia", "topology.servers=2", "rule.hub_exchange=p2p", "rule.codec=bf16"],
+    [*MLP, "run.algorithm=heal", "run.nodes=9", "rule.codec=int2", "faults.loss_fraction=0.05"],
 ]  # fmt: skip
 
 
@@ -252,8 +284,9 @@ def test_packed_models_give_the_same_results_on_three_ranks(tmp_path):
         assert_same(bits(run), found, run[-1])
 
 
-def test_a_stopped_run_continues_with_the_same_errors():
-    run = [*MLP, "run.algorithm=federated", "rule.codec=topk", "rule.participation=0.5"]
+@pytest.mark.parametrize("codec", ["topk", "int4"])
+def test_a_stopped_run_continues_with_the_same_errors(codec):
+    run = [*MLP, "run.algorithm=federated", f"rule.codec={codec}", "rule.participation=0.5"]
     assert_same(bits(run), bits(run, stops=[2, 4]), "the resumed run")
 
 
@@ -268,7 +301,10 @@ def test_a_stopped_run_continues_with_the_same_errors():
           "learner.optimizer=sgd"], "(control variates, for example)"),
         (["rule.codec=int8", "rule.codec_share=0.1"], "0.02 unless rule.codec is 'topk'"),
         (["rule.codec=topk", "rule.average=median"], "most clients send no change"),
-        (["rule.codec=zip"], "'none', 'bf16', 'int8', 'topk'"),
+        (["rule.codec=zip"], "'none', 'bf16', 'int8', 'int4', 'int2', 'topk'"),
+        (["rule.codec=int4", "run.algorithm=epidemic"], "'none', 'bf16' or 'int8' with rule.name"),
+        (["rule.codec=int2", "run.algorithm=gossip"], "do not continue from a common model"),
+        (["rule.codec=topk", "run.algorithm=butterfly"], "'int8', 'int4' or 'int2' with rule.name"),
     ],
 )  # fmt: skip
 def test_codecs_that_a_rule_cannot_use_are_rejected(overrides, words):

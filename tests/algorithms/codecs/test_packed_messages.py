@@ -7,8 +7,9 @@ import pytest
 from actions import plain
 
 from healmpi.algorithms.codecs.codec import floats_sent, rounding
+from healmpi.algorithms.codecs.common_model import CommonModel
 from healmpi.algorithms.codecs.packing import pack_changes, unpack_changes
-from healmpi.algorithms.codecs.topk import LargestChanges
+from healmpi.algorithms.codecs.steps import LargestChanges
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Message
@@ -51,6 +52,8 @@ def test_a_model_is_packed_and_unpacked_once_for_all_receivers(name, vectors, va
         ("none", 0.02, (9001, 9001)),
         ("bf16", 0.02, (4502, 4502)),
         ("int8", 0.02, (1 + 9 + 2248 + 10,) * 2),
+        ("int4", 0.02, (36 + 1124 + 10, 9001)),
+        ("int2", 0.02, (36 + 562 + 10, 9001)),
         ("topk", 0.02, (2 + 6 + (3 + 3 * 240) // 2 + 10, 9001)),
         ("topk", 1e-6, (2 + 6 + 3 + 10, 9001)),
     ],
@@ -73,7 +76,7 @@ class Star:
 
     def __init__(self):
         self.models = {}
-        self.codec = LargestChanges(SIZE, 1 / SIZE, self.models.get, buffers=1)
+        self.codec = CommonModel(SIZE, LargestChanges(SIZE, 1 / SIZE), self.models.get, buffers=1)
         for node in (0, 1):
             self.codec.join(node, np.zeros(SIZE, np.float32))
 

@@ -78,8 +78,8 @@ def test_with_nesterov_rounded_changes_make_the_whole_outer_step(codec, monkeypa
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.parametrize(("codec", "share"), [("bf16", 1 / 2), ("int8", 1 / 4)])
-def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec, share):
+@pytest.mark.parametrize(("codec", "share"), [("bf16", 1 / 2), ("int8", 1 / 4), ("int4", 1 / 8)])
+def test_a_steady_team_sends_the_codecs_share_of_the_bytes(codec, share):
     plain, packed = (
         simulate(*FAST, "data.features=8000", "run.cycles=6", f"rule.codec={name}")
         for name in ("none", codec)
@@ -89,6 +89,15 @@ def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec, share):
     ratios = packed.column("bytes_out")[2:].sum(axis=(1, 2)) / plain_bytes
     assert (share < ratios).all() and (ratios < share + 0.01).all()
     assert all(len({*checksums}) == 1 for checksums in packed.column("model_crc32"))
+
+
+@pytest.mark.parametrize(("exact_copies", "error"), [("true", 2e-4), ("false", 0.1)])
+def test_with_4_bits_the_model_moves_by_the_sum_of_the_changes(exact_copies, error, monkeypatch):
+    """Without exact copies it is off by a step of 8 bits, 10 / 127. One of 4 bits would be 1.4."""
+    options = "rule.codec=int4", f"rule.exact_copies={exact_copies}", "run.cycles=18"
+    _, trainings, move = moved_by(monkeypatch, large_and_tiny, range(3, 13), *options)
+    assert trainings == 10 * NODES
+    np.testing.assert_allclose(move, 10 * large_and_tiny(len(move)), atol=error)
 
 
 @pytest.mark.slow
@@ -183,6 +192,7 @@ HARD = [
     ),
 ]
 RUNS = [[*HARD, *clock, f"rule.codec={codec}"] for clock in ((), TIMED) for codec in CODECS]
+RUNS.append([*HARD, *TIMED, "rule.codec=int2"])
 
 
 @pytest.fixture(scope="module")

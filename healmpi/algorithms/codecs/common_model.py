@@ -1,23 +1,21 @@
-"""The codec `topk`: nodes send only the largest changes since the last global model.
+"""The codecs `topk`, `int4` and `int2`: nodes send their changes since the last global model.
 
-For rules with hubs or servers, whose nodes continue from a common model. Source: SparseLoCo (arXiv
-2508.15706). phi is the last global model that a client has received, theta its model, e its error:
+For rules with hubs or servers, whose nodes continue from a common model. steps.py says how changes
+are packed. phi is the last global model that a client has received, theta its model, e its error:
 
-    client    e <- 0.95 e + phi - theta
-              s <- the largest `share` of each block of e      send s
+    client    e <- decay e + phi - theta
+              s <- e, packed                                   send s
               e <- e - s, when an answer arrives
     hub       theta = phi - s                                  average as usual to phi'
               l <- l + phi - phi'
-              s' <- the largest 4 `share` of l                 answer with s'
+              s' <- l, packed                                  answer with s'
               l <- l - s'
     client    phi <- phi - s'
 
-So e and l keep what a client or a hub has not sent yet. In the publication all nodes get the
-changes of each client. Here hubs answer with the largest changes of the average, so answers stay
-small for any number of clients.
+So e and l keep what a client or a hub has not sent yet.
 
 **Who has phi?** Each message has a checksum of the model to which its changes refer, and nodes keep
-the last VERSIONS global models. Whole models are rounded to bfloat16, half the bytes.
+the last VERSIONS global models. Whole models are rounded to 16 or 8 bits.
 
 - The answers of hubs that average together must give the same phi. After a change in their group
   all of them therefore answer with the whole model, which is rounded in the same way everywhere, and
@@ -30,7 +28,7 @@ the last VERSIONS global models. Whole models are rounded to bfloat16, half the 
   phi unpacked, as float32. Averages that hubs send each other are not packed.
 
 Do not leave out the whole models after a change of hubs: with 2 % of the messages lost, accuracy
-then falls from 0.86 to 0.51.
+with `topk` then falls from 0.86 to 0.51.
 """
 
 from __future__ import annotations
@@ -42,21 +40,12 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.codec import ANSWER, Codec, Unpacked, carries_model
-from healmpi.algorithms.codecs.packing import (
-    pack_bfloat16,
-    pack_changes,
-    shape_of,
-    unpack_bfloat16,
-    unpack_changes,
-    words_of_changes,
-)
+from healmpi.algorithms.codecs.codec import Codec, Unpacked, carries_model
+from healmpi.algorithms.codecs.steps import StepFormat
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import CLIENTS, HUBS, Message, numbered
 from healmpi.node import Action, GroupReport
 from healmpi.state import Stateful
-
-DECAY = np.float32(0.95)
 
 VERSIONS = 4
 """Number of global models that a node keeps."""
@@ -80,7 +69,7 @@ class Memory(Stateful):
       the previous version, if this node computed them as a hub
     - whole: the newest version as a packed whole model, if this hub sends it in that form
     - settled: the newest version did not arrive as a whole model, so all hubs have it
-    - error: e, float32 blocks (packing.shape_of); None: 0
+    - error: e, float32 [StepFormat.shape]; None: 0
     - rest: what e becomes when an answer arrives
     - unanswered: number of models sent since the last answer
     - left: l, the changes that the last answers have left out, if this node made the newest version
@@ -126,11 +115,11 @@ class Memory(Stateful):
         self.error, self.unanswered = self.rest, 0
 
 
-class LargestChanges(Codec):
-    """Sends the largest changes.
+class CommonModel(Codec):
+    """Sends the changes since a common model.
 
     - size: number of floats in a model
-    - share: fraction of the floats that a client sends
+    - step_format: how changes are packed
     - model_of: returns the current model of a node
     - buffers: number of floats at the end of a model that are sent unpacked, after the changes
     """
@@ -138,11 +127,11 @@ class LargestChanges(Codec):
     def __init__(
         self,
         size: int,
-        share: float,
+        step_format: StepFormat,
         model_of: Callable[[int], np.ndarray | None],
         buffers: int = 0,
     ):
-        self._size, self._share, self._model_of = size, share, model_of
+        self._size, self._format, self._model_of = size, step_format, model_of
         self._weights = size - buffers
         self._memories: dict[int, Memory] = {}
         self._unpacked = Unpacked()
@@ -207,19 +196,22 @@ class LargestChanges(Codec):
 
     def _difference(self, before: np.ndarray, after: np.ndarray) -> np.ndarray:
         """Return before - after as blocks, with zeros for the buffers and the padding."""
-        blocks = np.zeros(shape_of(self._size), np.float32)
+        blocks = np.zeros(self._format.shape, np.float32)
         weights = slice(self._weights)
         np.subtract(before[weights], after[weights], out=blocks.reshape(-1)[weights])
         return blocks
 
-    def _step(self, change: np.ndarray, share: float, model: np.ndarray) -> np.ndarray:
-        """Return the largest changes, packed, followed by the buffers of the model."""
-        return np.concatenate([pack_changes(change, share), model[self._weights :]])
+    def _step(self, change: np.ndarray, model: np.ndarray, is_answer: bool) -> np.ndarray:
+        """Return the packed change, then the model's buffers. `change` keeps what is not sent."""
+        packed = self._format.pack(change, is_answer)
+        self._format.subtract(packed, change.reshape(-1))
+        return np.concatenate([packed, model[self._weights :]])
 
     def _after(self, model: np.ndarray, step: np.ndarray) -> np.ndarray:
         """Return the model after applying a step that `_step` has packed."""
-        found = unpack_changes(step, self._size).subtract_from(model)
-        found[self._weights :] = step[words_of_changes(step, self._size) :]
+        found = model.copy()
+        self._format.subtract(step, found)
+        found[self._weights :] = step[self._format.words(step) :]
         return found
 
     def _changes(self, memory: Memory, model: np.ndarray) -> np.ndarray:
@@ -228,15 +220,13 @@ class LargestChanges(Codec):
         memory.unanswered += 1
         check, reference, _ = memory.versions[-1] if memory.versions else (0, model, None)
         if not memory.settled or memory.unanswered > PATIENCE or not is_finite(model):
-            return self._smaller(_joined(check + WHOLE, [pack_bfloat16(model)]), model)
+            return self._smaller(_joined(check + WHOLE, [self._format.pack_whole(model)]), model)
         error = self._difference(reference, model)
         if memory.error is not None:
-            error += DECAY * memory.error
-        step = self._step(error, self._share, model)
+            error += self._format.decay * memory.error
+        step = self._step(error, model, is_answer=False)
         if len(step) + 1 >= self._size:
             return model
-        places, values = unpack_changes(step, self._size)
-        error.reshape(-1)[places] -= values
         memory.rest = error
         return _joined(check, [step])
 
@@ -251,18 +241,15 @@ class LargestChanges(Codec):
         step = whole = None
         if continues and is_finite(model):
             before = memory.versions[-1][1]
-            share = min(1.0, ANSWER * self._share)
             left = self._difference(before, model)
             if memory.left is not None:
                 left += memory.left
-            step = self._step(left, share, model)
-            changes = unpack_changes(step, self._size)
+            step = self._step(left, model, is_answer=True)
             model = self._after(before, step)
-            left.reshape(-1)[changes.places] -= changes.values
             memory.left = left
         else:
-            memory.left, whole = None, pack_bfloat16(model)
-            model = unpack_bfloat16(whole)
+            memory.left, whole = None, self._format.pack_whole(model)
+            model = self._format.unpack_whole(whole)
         model.flags.writeable = False
         memory.take(model, step, whole, settled=continues)
         memory.group = members
@@ -313,7 +300,7 @@ class LargestChanges(Codec):
         """Return the packed changes in a message, in order."""
         found, rest = [], payload[1:]
         while len(rest):
-            words = words_of_changes(rest, self._size) + self._size - self._weights
+            words = self._format.words(rest) + self._size - self._weights
             found.append(rest[:words])
             rest = rest[words:]
         return found
@@ -324,7 +311,9 @@ class LargestChanges(Codec):
         if len(payload) == self._size:
             return payload
         if self._is_whole(payload):
-            return self._unpacked(message, None, lambda packed: unpack_bfloat16(packed[1:]))
+            return self._unpacked(
+                message, None, lambda packed: self._format.unpack_whole(packed[1:])
+            )
         place = memory.find(_check_of(payload))
         if place < 0:
             return None
