@@ -18,7 +18,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.codec import NONE, codec_option
+from healmpi.algorithms.codecs.codec import NONE, codec_of_values, codec_option
 from healmpi.algorithms.heal.settings import BY_SAMPLES, check_samples, weighting_option
 from healmpi.algorithms.heal_fast import exchange, notes, probes
 from healmpi.algorithms.heal_fast.exchange import Exchange
@@ -112,7 +112,9 @@ class HealFast(Rule):
             allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {cls.name!r}"
             raise settings.refusal("outer", f"{allowed}, in which any node can take over a slice")
         if settings.codec not in SHRINKAGE:
-            allowed = f"expected 'none', 'bf16' or 'int8' with rule.name = {cls.name!r}"
+            allowed = (
+                f"expected 'none', 'bf16', 'int8', 'int4' or 'int2' with rule.name = {cls.name!r}"
+            )
             raise settings.refusal("codec", f"{allowed}, which sends slices of models")
         return replace(settings, outer_rate=settings.outer_rate or RATES[settings.outer])
 
@@ -158,8 +160,10 @@ class HealFast(Rule):
         self._round_time = self.pace.work + 2 * (self._packed(transfer) + hop)
 
     def _packed(self, ticks: int) -> int:
-        """The time for packed values. Links are measured with float32, which newcomers fetch."""
-        return ticks // SHRINKAGE[self.settings.codec]
+        """The mean time for packed parts and answers. Links are measured with float32."""
+        codec = self.settings.codec
+        answer_codec = codec if self.settings.exact_copies else codec_of_values(codec)
+        return (ticks // SHRINKAGE[codec] + ticks // SHRINKAGE[answer_codec]) // 2
 
     def restart(self) -> None:
         self._is_training = False

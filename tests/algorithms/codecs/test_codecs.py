@@ -305,6 +305,7 @@ def test_a_stopped_run_continues_with_the_same_errors(codec):
         (["rule.codec=int4", "run.algorithm=epidemic"], "'none', 'bf16' or 'int8' with rule.name"),
         (["rule.codec=int2", "run.algorithm=gossip"], "do not continue from a common model"),
         (["rule.codec=topk", "run.algorithm=butterfly"], "'int8', 'int4' or 'int2' with rule.name"),
+        (["rule.codec=topk", "run.algorithm=heal-fast"], "'int8', 'int4' or 'int2' with rule.name"),
     ],
 )  # fmt: skip
 def test_codecs_that_a_rule_cannot_use_are_rejected(overrides, words):

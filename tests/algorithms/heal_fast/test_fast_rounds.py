@@ -266,6 +266,7 @@ def test_shares_refer_to_all_nodes_until_the_leader_can_know_them(cycle, weighti
         ({"codec": "int8"}, 3 * 120 + 100, 35),
         ({"longest_wait": 0.0, "codec": "bf16"}, 2 * (2 * 1100 + 4 * 210), 60),
         ({"longest_wait": 0.0, "codec": "bf16", "exact_copies": False}, 2 * (1100 + 2 * 110), 60),
+        ({"longest_wait": 0.0, "codec": "int4", "exact_copies": False}, 2 * (1100 + 2 * 47), 28),
     ],
 )
 def test_deadlines_follow_from_the_time_that_packed_slices_take(settings, wait, grace):
