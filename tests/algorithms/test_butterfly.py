@@ -17,7 +17,7 @@ from healmpi.algorithms.bitmaps import bitmap_of
 from healmpi.algorithms.butterfly.plan import plan_of
 from healmpi.algorithms.butterfly.reduction import MEAN, PART
 from healmpi.algorithms.butterfly.rule import Butterfly, ButterflySettings
-from healmpi.messages import PACKET_IDS
+from healmpi.messages import HEADER_BYTES, PACKET_IDS
 from healmpi.node.capacities import Capacities
 
 NODES = 8
@@ -117,8 +117,8 @@ def test_lost_slices_part_the_models_only_until_the_next_round():
 
 def bits_of_slices(run, kind) -> list[int]:
     """For each cycle, the bits of a value in the messages of a kind, without scales and headers."""
-    sent = run.of_kinds("bytes_out", kind).sum(axis=(1, 2))
     messages = run.of_kinds("messages_out", kind).sum(axis=(1, 2))
+    sent = run.of_kinds("bytes_out", kind).sum(axis=(1, 2)) - HEADER_BYTES * messages
     reducers = (run.of_kinds("messages_out", MEAN).sum(axis=2) > 0).sum(axis=1)
     return (8 * sent * reducers // (messages * run.learner.size)).tolist()
 
