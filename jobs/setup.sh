@@ -10,6 +10,8 @@
 # TORCH_INDEX=URL selects the package index, or a folder of wheels, for torch. Default: pip's index.
 # PYTHON=... selects the interpreter: 3.11 or newer, with venv. Packages without a wheel need a C
 # compiler.
+# HEALMPI_UV=... names a uv, which installs most packages several times faster than pip. It does not
+# read pip's configuration. If it fails, pip installs them.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 python="${PYTHON:-python3}"
@@ -46,6 +48,12 @@ install_torch() {
         echo "  The build for CPUs has about 0.2 GB. TORCH_INDEX=URL selects an index that offers it (docs/guide.md, \"The size of torch\")." >&2
     fi
     "${install[@]}" torch
+}
+
+# Python 3.11 puts a setuptools into each environment whose pkg_resources warns when it is imported.
+install_with_uv() {
+    [ -n "${HEALMPI_UV:-}" ] &&
+        "$HEALMPI_UV" pip install --quiet --python "$place/bin/python" --constraint "$versions" --upgrade-package setuptools "$@"
 }
 
 # The environments of MPICH and ReFrame have no pip of their own, which would take as long as all
@@ -107,7 +115,7 @@ if [ "$what" = test ] && ! done_already .venv reframe; then install_reframe & ot
 if [ "$what" = test ] && command -v npm > /dev/null && ! done_already .venv ipfs; then install_ipfs_libraries & others+=($!); fi
 if ! done_already "$place" "$what"; then
     install_torch
-    "${install[@]}" --editable ".[$extras]"
+    install_with_uv --editable ".[$extras]" || "${install[@]}" --editable ".[$extras]"
     # Tests compare averages with those of ByzFL and Flower, and partitions with those of Flower
     # Datasets. Their dependencies are not needed, or would replace newer versions.
     if [ "$what" != run ]; then "${install[@]}" --no-deps byzfl==0.0.11 flwr==1.42.0 flwr-datasets==0.6.1 seaborn==0.13.2 || true; fi
