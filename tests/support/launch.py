@@ -114,11 +114,18 @@ HUGGING_FACE = (
 )
 """Value of FORK_SERVER_IMPORTS for tests that use these packages. Their import takes 5 s."""
 
+SLEEP_WHEN_IDLE = {
+    "OMPI_MCA_mpi_yield_when_idle": "1",
+    "OMPI_MCA_threads_pthreads_yield_strategy": "nanosleep",
+}
+"""Open MPI does not know of the other tests. Its ranks would spin while their partner has no core.
+Yielding is not enough, since Linux gives each session its own share of the processor.
+"""
+
 
 def start_forked(command: list[str | Path], cwd: Path, **environment: str) -> subprocess.Popen:
     """Start a command. Its Python processes are forked, unless a variable forbids it."""
-    # Open MPI does not know of the other tests. Its ranks would spin while their partner has no core.
-    environment = {"OMPI_MCA_mpi_yield_when_idle": "1"} | environment
+    environment = SLEEP_WHEN_IDLE | environment
     if forked and not any(name.startswith(READ_WHEN_LOADED) for name in environment):
         interpreters = [python(flavour) for flavour in PREFIXES]
         client = ["-I", "-S", SERVER, _server()]

@@ -178,8 +178,8 @@ def checkout(folder: Path, site: str, *lines: str, bound: bool = False) -> Path:
     # the same core.
     loose = ["mpirun_options=(--bind-to none)", "srun_options=(--cpu-bind=none)"]
     # Open MPI does not know that, and its waiting ranks would keep their cores.
-    shared = "export OMPI_MCA_btl_tcp_if_include=lo OMPI_MCA_mpi_yield_when_idle=1"
-    edits = [". jobs/mpi-env.sh", shared]
+    shared = {"OMPI_MCA_btl_tcp_if_include": "lo"} | launch.SLEEP_WHEN_IDLE
+    edits = [". jobs/mpi-env.sh", *(f"export {name}={value}" for name, value in shared.items())]
     edits += [f"python={interpreter(folder, flavour)}", *([] if bound else loose)]
     with open(folder / "jobs" / "site.sh", "a") as file:
         file.write("\n".join([*edits, *SITES[site], *lines]) + "\n")
