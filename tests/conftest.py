@@ -40,6 +40,7 @@ LONGEST_FIRST = (
     ),
     *("extending", "integrity", "simulated_time", "cli", "reading_damaged_files"),
     *("paper_elevator", "byzantine_hubs", "model_attacks", "participation", "robust"),
+    *("slow_and_many_links", "tuning"),
 )
 """Long test files start first, so that none of them is left for the end. Slurm's tests mostly wait,
 so the ranks of `transport` can use both cores.
