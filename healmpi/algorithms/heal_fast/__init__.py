@@ -4,7 +4,7 @@ Each change that a node hands over enters the global model once, times the node'
 arrives. The shares of the nodes that train add up to 1.
 
 rule        when a node of a run trains and sends
-exchange    one node's rounds with its hubs; a Peer uses it without `rule`
+exchange    one node's rounds with its hubs
 client      a node's copy of the global model
 outbox      the changes that the global model does not contain yet
 hub         the next version of a slice

@@ -44,20 +44,17 @@ SETTLING = 3
 class GlobalCopy(Stateful):
     """Collects the slices of the global model. Its attributes are dealt; models of the node are not.
 
-    - deals: if false, values keep their order, and read-only vectors are not copied
     - dealt: the last global model; where no slice has come yet, the node's first model
     - coast: see momentum.py; None without an outer optimizer
     - trained: number of values before the buffers
     - is_outdated: whether it lacks a slice
     """
 
-    _has_inherited = False  # a checkpoint of a run has nothing about that
-
-    def __init__(self, setup: Setup, deals: bool = True):
+    def __init__(self, setup: Setup):
         self._settings: Any = setup.settings
         size = len(setup.model)
         self.trained = size - setup.buffers
-        self._height = self.trained // PILES if deals else 0  # the rest keeps its place at the end
+        self._height = self.trained // PILES  # the rest keeps its place at the end
         self.dealt = self.deal(setup.model)
         self.coast = None if setup.settings.outer == NONE else np.zeros(size, np.float32)
         self._unsettled = 0  # global models that it still needs for the momentum
@@ -66,12 +63,6 @@ class GlobalCopy(Stateful):
         self.is_outdated = False
         if setup.joins:
             self.lose()
-
-    def inherit(self, coast: np.ndarray) -> None:
-        """Continue with the momentum of another node, or of an earlier life."""
-        if self.coast is not None:
-            self.coast[:] = coast
-            self._has_inherited = True
 
     def deal(self, model: np.ndarray) -> np.ndarray:
         return _transposed(model, self._height, PILES)
@@ -182,7 +173,7 @@ class GlobalCopy(Stateful):
 
     def _become_current(self) -> None:
         self.is_outdated = False
-        if self.coast is not None and not self._has_inherited:
+        if self.coast is not None:
             self.coast[:] = 0
             self._unsettled = SETTLING
 
@@ -199,8 +190,6 @@ def _cover_once(spans: list[Span], size: int) -> bool:
 
 def _transposed(vector: np.ndarray, rows: int, columns: int) -> np.ndarray:
     """A read-only vector in which the first values, taken as a matrix, are transposed."""
-    if not (rows * columns or vector.flags.writeable):
-        return vector
     transposed = np.empty_like(vector)
     count = rows * columns
     transposed[count:] = vector[count:]

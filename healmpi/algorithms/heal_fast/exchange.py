@@ -4,7 +4,7 @@
     send        each hub gets its slice of the changes, and a round is open
     answered    by all hubs, or a short while after half of them: the round has ended
 
-The owner decides when to train and to send: rule.py in a run, and peer/protocol/averaging/exact.py in a Peer.
+The rule decides when to train and to send.
 """
 
 from __future__ import annotations
@@ -37,20 +37,20 @@ from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, slice_codec
 from healmpi.messages import Message, message_of
 from healmpi.node import NEVER, Setup
-from healmpi.overlay.roster.leader import DEDICATED, UNKNOWN, Roster
+from healmpi.overlay.roster.leader import UNKNOWN, Roster
 from healmpi.overlay.roster.node import RosterNode
 from healmpi.state import Stateful
 
 KINDS = (*notes.KINDS, *probes.KINDS)
 
-MOST_UNCOUNTED = {False: 6, True: 3}
-"""By `is_strict`: while so many changes are under way, the node seals no further one.
+MOST_UNCOUNTED = 6
+"""While so many changes are under way, the node seals no further one.
 
 This bounds its memory and its queues.
 """
 
-ANSWERS = {False: 2, True: 1}
-"""By `is_strict`: versions that a client gets for one message. A second one covers a lost slice."""
+ANSWERS = 2
+"""Versions that a client gets for one message. A second one covers a lost slice."""
 
 REPEATED_REQUESTS = 3
 """Copies of a newcomer's later requests, to outlast a burst of losses. A hub answers only one."""
@@ -62,40 +62,31 @@ MOST_UNPAIRED = 8
 class Exchange(Stateful):
     """Methods that take a tick put what is to be sent into `outgoing`.
 
-    - is_strict: the owner looks after lost messages, and only an answer that contains the node's
-      last change ends its wait for a hub. Such an owner cuts large models itself, so nothing is dealt
-    - lag: by how much slices have lately arrived after their receipts
-    - keeps_own: whether a first model that is the node's own must enter the global one
     - roster: the one that it follows, as ids
     - spans: hub -> its slice
     - awaited: the hubs that have not answered in the open round
-    - must_repeat: hubs lack changes that are not under way, and the owner should `send`
-    - news: the last answer, without its values, if `copy` has changed. The owner clears it
-    - shared_at: when the latest change in `copy` was sealed. The owner clears it
+    - must_repeat: hubs lack changes that are not under way, and the rule should `send`
+    - news: the last answer, without its values, if `copy` has changed. The rule clears it
+    - shared_at: when the latest change in `copy` was sealed. The rule clears it
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("_overlay",))
     not_owned: ClassVar[frozenset[str]] = unsaved
     _codec: SliceCodec | None = None  # without one, a checkpoint has nothing about codecs
 
-    def __init__(self, setup: Setup, is_strict: bool = False):
+    def __init__(self, setup: Setup):
         self._node = setup.node
         self._overlay = cast(RosterNode, setup.overlay)
         self._rng = setup.rng
         self._settings = setup.settings
-        self._is_strict = is_strict
-        self.keeps_own = True
-        self.copy = GlobalCopy(setup, deals=not is_strict)
+        self.copy = GlobalCopy(setup)
         if codec := slice_codec(setup.settings.codec, self.copy.trained):
             self._codec = codec
         self.outbox = self._new_outbox()
         self.probes = Probes(setup.node, len(setup.model), setup.settings.probe_share)
         self._hub = Hub(setup.node, setup.settings, setup.average, self._codec)
-        if self._overlay.duty == DEDICATED:
-            self._hub.trains = False
         self._waits = tuple(Waits(hop=1, grace=1, patience=1))
         self._cycle = 0
-        self.lag = 0
         self.outgoing: list[Message] = []
         self.news: Message | None = None
         self.shared_at: int | None = None
@@ -131,7 +122,7 @@ class Exchange(Stateful):
         self._arrived = []
         self._latest = {}
 
-    # For the owner.
+    # For the rule.
 
     @property
     def waits(self) -> Waits:
@@ -146,21 +137,6 @@ class Exchange(Stateful):
         """When `settle` must be called."""
         return min(self._overlay.wake, self._hub.wake, self._deadline)
 
-    @property
-    def is_apart(self) -> bool:
-        """Whether the node's model is still to be merged with that of a hub. See outbox.py."""
-        spans = self.spans.values() or [(0, len(self.copy.dealt))]
-        return any(map(self._is_apart, spans))
-
-    def _is_apart(self, span: Span) -> bool:
-        is_worth_keeping = self.keeps_own or self.copy.version(span) != notes.PRIVATE
-        return is_worth_keeping and self.outbox.is_apart(span, self.copy)
-
-    @property
-    def arrivals(self) -> int:
-        """Number of slices that wait for `assemble`."""
-        return len(self._arrived)
-
     def expected(self) -> np.ndarray:
         """The model from which the node trains on."""
         return self.copy.gather(self.outbox.added_to(self.copy))
@@ -169,15 +145,15 @@ class Exchange(Stateful):
         """Take the difference that a training has made. Its buffers are the trained values."""
         self.outbox.add(self.copy.deal(change))
 
-    def send(self, tick: int, share: float, deadline: int = NEVER) -> bool:
+    def send(self, tick: int, share: float, deadline: int) -> bool:
         """Begin a round with all that hubs lack. Returns whether they lacked anything.
 
         share: of the unsent changes; 0: they stay unsent
         """
         if share and self.outbox.unsent is not None:
-            if self.outbox.uncounted < MOST_UNCOUNTED[self._is_strict]:
+            if self.outbox.uncounted < MOST_UNCOUNTED:
                 self.outbox.seal(share, tick)
-            elif not self._is_strict:
+            else:
                 for hub in self.spans:
                     self.outbox.go_back(hub)
         self.must_repeat = False
@@ -195,40 +171,23 @@ class Exchange(Stateful):
             self._deadline = deadline
         return bool(asked)
 
-    def awaited_of(self, hub: int) -> tuple[int, int] | None:
-        """The last change that a hub has not confirmed, and the first version that is on its way.
-
-        Either is 0 if there is none. None: there is neither.
-        """
-        change = 0 if self.outbox.has_all(self.spans[hub]) else self.outbox.last
-        version = min(self._receipts.get(hub, ()), default=0)
-        return (change, version) if change or version else None
-
-    def give_up(self, tick: int, hub: int) -> None:
-        """Take all for lost that is awaited of a hub."""
-        if self._receipts.pop(hub, None):
-            self.request(tick, [hub])
-        else:
-            self.outbox.go_back(hub)
-            self.must_repeat = True
-
-    def request(self, tick: int, hubs: Iterable[int], insists: bool = False) -> None:
-        """Ask hubs for their next versions. insists: also for one with the number that it has."""
+    def _request(self, tick: int, hubs: Iterable[int]) -> None:
+        """Ask hubs for their next versions."""
         for hub in hubs:
             span = self.spans[hub]
-            state = State(LACKING) if insists else self.copy.state_of(span)
+            state = self.copy.state_of(span)
             self._post(tick, NOTE, hub, (*span, *state), REQUEST)
 
     def request_lacking(self, tick: int) -> None:
         if self.copy.is_outdated:
             hubs = [hub for hub, span in self.spans.items() if self.copy.version(span) == LACKING]
             silent = [hub for hub in hubs if not self._is_sending(tick, hub)]
-            self.request(tick, silent * REPEATED_REQUESTS)
+            self._request(tick, silent * REPEATED_REQUESTS)
 
     def _is_sending(self, tick: int, hub: int) -> bool:
         """Whether slices seem to wait in a hub's queue, which further requests would lengthen."""
         receipts = self._receipts.get(hub)
-        if self._is_strict or not receipts:
+        if not receipts:
             return False
         latest = max(receipt.tick for receipt in receipts.values())
         return tick < latest + len(receipts) * self.waits.patience
@@ -236,20 +195,13 @@ class Exchange(Stateful):
     # Events.
 
     def begin_cycle(self, tick: int, cycle: int) -> None:
-        self.note_cycle(tick, cycle)
-        self.report(tick, self.copy.standing)
-
-    def report(self, tick: int, standing: int) -> None:
-        """Begin the overlay's cycle. If several exchanges share the overlay, one does that."""
-        self.outgoing += self.probes.begin_cycle(tick, self._cycle, self._overlay.view)
-        self._overlay.cost = self.probes.cost
-        self._overlay.standing = standing
-        self.outgoing += self._overlay.begin_cycle(tick, self._cycle)
-
-    def note_cycle(self, tick: int, cycle: int) -> None:
         self._cycle = cycle
         oldest = tick - self.waits.patience
         self._early = {key: early for key, early in self._early.items() if early.tick >= oldest}
+        self.outgoing += self.probes.begin_cycle(tick, cycle, self._overlay.view)
+        self._overlay.cost = self.probes.cost
+        self._overlay.standing = self.copy.standing
+        self.outgoing += self._overlay.begin_cycle(tick, cycle)
 
     def receive(self, tick: int, message: Message) -> None:
         """Handle a message of KINDS, or of the overlay."""
@@ -277,16 +229,13 @@ class Exchange(Stateful):
             self.outgoing += self._overlay.handle(tick, message)
 
     def has_new_roster(self, tick: int) -> bool:
-        """Run the overlay. If this is true, the owner sets `waits` and calls `take_roster`."""
+        """Run the overlay. If this is true, the rule sets `waits` and calls `take_roster`."""
         if self._overlay.wake <= tick:
             self.outgoing += self._overlay.alarm(tick)
         return self._overlay.roster != self.roster
 
     def settle(self, tick: int) -> None:
         """Answer as a hub, and end the round as a client, if it is time."""
-        if self._is_strict:
-            for client, ids in self._hub.fetches_again(tick, self.waits).items():
-                self._post(tick, NOTE, client, ids, FETCH)
         while self._hub.wake <= tick:
             # Newcomers that still fetch the model are not waited for, but have their share.
             roster = Roster.of(self.roster)
@@ -304,10 +253,8 @@ class Exchange(Stateful):
         if not arrived:
             return
         self.copy.take(arrived)
-        if self._is_strict:
-            self._hub.share_memory(self.copy)
         marks = [Receipt.of(ids).marks_of(self._node) or () for ids, _ in arrived]
-        if (sealed_at := self.outbox.count(marks, self._is_strict)) is not None:
+        if (sealed_at := self.outbox.count(marks)) is not None:
             self.shared_at = sealed_at
         if not self.copy.is_outdated:
             self.news = self._answer
@@ -352,11 +299,9 @@ class Exchange(Stateful):
             self.awaited -= gone
             self._count_answers(tick)
         new = [hub for hub in self.spans if hub not in same]
-        if self._is_strict and new:
-            self.must_repeat = True
         # All nodes have the first version, and so nothing to tell a hub.
         first = (notes.PRIVATE, notes.FIRST_VERSION)
-        self.request(tick, [hub for hub in new if self.copy.version(self.spans[hub]) not in first])
+        self._request(tick, [hub for hub in new if self.copy.version(self.spans[hub]) not in first])
 
     def _take_slice(self, tick: int, roster: Roster) -> None:
         span = self.spans.get(self._node)
@@ -374,11 +319,6 @@ class Exchange(Stateful):
 
     # As a hub.
 
-    def hurry(self, tick: int) -> bool:
-        """Wait for no further slices. Returns whether `settle` must be called now."""
-        self._hub.expect(tick, 0, self.waits)
-        return self._hub.wake <= tick
-
     def _serve(self, tick: int, message: Message) -> bool:
         """Handle a SLICE or a REQUEST. Returns false if it is not meant for this node's slice."""
         hub = self._hub
@@ -387,13 +327,13 @@ class Exchange(Stateful):
         if message.kind == SLICE:
             is_mine = hub.collect(client, message.number, message.payload)
             if is_mine:
-                hub.owe(client, ANSWERS[self._is_strict])
+                hub.owe(client, ANSWERS)
             hub.expect(tick, Roster.clients_in(self.roster), waits)
             return is_mine
         if notes.span_in(message.payload) != hub.span:
             return False
         state = State(*message.payload[2:])
-        hub.owe(client, ANSWERS[self._is_strict])
+        hub.owe(client, ANSWERS)
         if ids := hub.fetches(tick, client, state, waits):
             self._post(tick, NOTE, client, ids, FETCH)
         self._answer_with(tick, hub.requested(tick, client, state, waits))
@@ -466,8 +406,6 @@ class Exchange(Stateful):
                 self._post(tick, NOTE, source, (start, stop, *State(version)), UNPACK)
                 return
             answer = answer._replace(payload=values)
-        if self._is_strict and source != self._node:  # a peer stamps messages when they arrive
-            self.lag += (max(0, answer.tick - note.tick) - self.lag) // 2
         self._receipts[sender] = {later: receipts[later] for later in receipts if later > version}
         if is_from_hub:
             self._take(tick, note, answer)
@@ -489,20 +427,16 @@ class Exchange(Stateful):
         receipt = Receipt.of(note.payload)
         span = receipt.span
         if receipt.version < max(self._latest.get(hub, 0), self.copy.version(span)):
-            self.request(tick, [hub])  # unless this answer was overtaken, the hub must catch up
+            self._request(tick, [hub])  # unless this answer was overtaken, the hub must catch up
             return
         self._latest[hub] = receipt.version
-        is_refused = self.outbox.hear(hub, receipt.marks_of(self._node), note.number)
-        if is_refused and self._is_strict:
-            self.must_repeat = True
+        self.outbox.hear(hub, receipt.marks_of(self._node), note.number)
         # A node that is apart keeps its values until the hub has merged them.
         own = self.copy.dealt[slice(*span)]
-        if not self._is_apart(span) or np.array_equal(answer.payload, own):
+        if not self.outbox.is_apart(span, self.copy) or np.array_equal(answer.payload, own):
             self._arrived.append((note.payload, answer.payload))
             self._answer = answer._replace(payload=None)
-        is_average = notes.is_average(answer.number)
-        has_answered = self.outbox.has_all(span) if self._is_strict else is_average
-        if hub in self.awaited and has_answered:
+        if hub in self.awaited and notes.is_average(answer.number):
             self.awaited.remove(hub)
             self._count_answers(tick)
 

@@ -34,9 +34,6 @@ A change that is under way when its slice moves can then count twice, or not at 
 SETTLING_HOPS = 2
 """A new hub waits for its roster to reach the clients, and for their versions to come back."""
 
-REPEATED_FETCHES = 2
-"""Without the newer version, models are merged as after a partition, and their steps count less."""
-
 
 class Waits(NamedTuple):
     """In ticks.
@@ -66,17 +63,11 @@ class Hub(Stateful):
     """The slice that a node serves, if any.
 
     - span: None if the node is no hub
-    - trains: if not, its first values count for nobody when they are merged with models
     """
-
-    trains = True
 
     # Without a codec, a checkpoint has nothing about codecs.
     _codec: SliceCodec | None = None
     _moves: Moves | None = None
-
-    # Only peers repeat a FETCH, so a checkpoint has nothing about that either.
-    _repeats = 0
 
     def __init__(self, node: int, settings: Any, average: Average, codec: SliceCodec | None = None):
         self._node = node
@@ -158,20 +149,6 @@ class Hub(Stateful):
         self._settles_at = tick + waits.patience
         return *self.span, *self._state
 
-    def fetches_again(self, tick: int, waits: Waits) -> dict[int, tuple[int, ...]]:
-        """By client, the ids of each FETCH that is overdue. The hub then settles later."""
-        if tick < self._settles_at:
-            return {}
-        assert self.span is not None
-        rank = self._state.rank
-        ahead = [client for client, state in self._wanted.items() if State(*state).rank > rank]
-        if not ahead or self._repeats == REPEATED_FETCHES:
-            self._repeats = 0
-            return {}
-        self._repeats += 1
-        self._settles_at = tick + waits.patience
-        return dict.fromkeys(ahead, (*self.span, *self._state))
-
     def fetched(
         self, tick: int, client: int, receipt: Receipt, vector: np.ndarray, waits: Waits
     ) -> None:
@@ -182,14 +159,6 @@ class Hub(Stateful):
             self._begin_with(receipt, vector, state.behind)
         if not self._wanted:
             self._settles_at = tick + waits.hop
-
-    def share_memory(self, known: GlobalCopy) -> None:
-        """If the node's copy has these very values, keep no second one of them."""
-        if self.span is None or known.version(self.span) != self._version:
-            return
-        values = known.dealt[slice(*self.span)]
-        if np.array_equal(values.view(np.uint32), self._values.view(np.uint32)):
-            self._values = values
 
     # Clients.
 
@@ -333,8 +302,7 @@ class Hub(Stateful):
         if not changes and not models:
             return False
         clients = max(clients, len(changes) + len(models))
-        itself = {self._node} if self.trains else set()
-        merged = self._with_models(models, len((represented or itself) - merging))
+        merged = self._with_models(models, len((represented or {self._node}) - merging))
         self._represented = min(clients, len(represented | merging))
         values, counted = self._with_changes(merged, changes, clients)
         if is_finite(values):

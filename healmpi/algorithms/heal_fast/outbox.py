@@ -20,7 +20,6 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from healmpi.algorithms.codecs.codec import INT8
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, Marks, checksum, place_of
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
@@ -109,7 +108,8 @@ class Outbox(Stateful):
                 continue
             change: np.ndarray | None = kept
             if kept.dtype == PACKED:
-                change = self._storage.unpacked(kept.view(np.float32), (0, self._size))
+                assert self._codec is not None
+                change = self._codec.unpacked(kept.view(np.float32), (0, self._size))
             assert change is not None
             yield change, share
 
@@ -173,20 +173,14 @@ class Outbox(Stateful):
 
     # Receipts.
 
-    def hear(self, hub: int, marks: Marks | None, refused: int) -> bool:
-        """Note what a receipt says. Returns whether changes must be sent to its hub again."""
+    def hear(self, hub: int, marks: Marks | None, refused: int) -> None:
+        """Note what a receipt says."""
         if marks is not None:
             for start, stop, mark in marks:
                 self._told.put(start, stop, mark)
         # Slices that were sent before the node went back are refused as well.
-        is_refused = hub in self._sent and self._repeated[hub] <= refused <= self.last
-        if is_refused:
+        if hub in self._sent and self._repeated[hub] <= refused <= self.last:
             self.go_back(hub)
-        return is_refused
-
-    def has_all(self, span: Span) -> bool:
-        """Whether by the receipts a span contains all sealed changes."""
-        return self._least(self._told.pieces(span)) == self.last
 
     def is_apart(self, span: Span, copy: GlobalCopy) -> bool:
         return self._is_apart(self._told.pieces(span), copy)
@@ -199,14 +193,11 @@ class Outbox(Stateful):
             return False
         return copy.version(_span_of(marks)) == PRIVATE
 
-    def count(self, marks: list[Marks], keeps_version: bool = False) -> int | None:
+    def count(self, marks: list[Marks]) -> int | None:
         """Note the marks of slices that the copy has taken.
 
         Returns when the latest change in them was sealed; None if they have none that is kept.
-
-        keeps_version: all changes stay that these slices are the first to have, not only the last
         """
-        before = self.last - self.uncounted
         latest = self._origin
         for pieces in marks:
             for start, stop, mark in pieces:
@@ -217,29 +208,22 @@ class Outbox(Stateful):
             _, _, sealed_at = self._kept[latest]
         # The last counted one stays, for a new hub that has missed the version with it.
         counted = self.last - self.uncounted
-        if not keeps_version:
-            self._forgotten = max(self._forgotten, counted - 1)
-        elif counted > before:
-            self._forgotten = max(self._forgotten, before)
+        self._forgotten = max(self._forgotten, counted - 1)
         self._kept = {
             number: kept for number, kept in self._kept.items() if number > self._forgotten
         }
         if self._codec is not None:
-            self.pack_counted()
+            self._pack_counted(self._codec)
         return sealed_at
 
-    @property
-    def _storage(self) -> SliceCodec:
-        return self._codec or SliceCodec(INT8, self._trained)
-
-    def pack_counted(self) -> None:
+    def _pack_counted(self, codec: SliceCodec) -> None:
         """A counted change is rarely needed again, so it need not take the memory of a model."""
         number = self.last - self.uncounted
         if number not in self._kept:
             return
         change, share, sealed_at = self._kept[number]
         if change.dtype != PACKED:
-            packed = self._storage.pack_with_buffers(change, (0, self._size))
+            packed = codec.pack_with_buffers(change, (0, self._size))
             self._kept[number] = packed.view(PACKED), share, sealed_at
 
     def _own(self, mark: int) -> int:

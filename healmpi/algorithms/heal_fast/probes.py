@@ -51,7 +51,6 @@ class Probes(Stateful):
     - share: the size of a piece, as a share of that
 
     - up: ticks in which the node sends a model; UNKNOWN at first
-    - patience: see PATIENCE
     """
 
     def __init__(self, node: int, size: int, share: float = SHARE):
@@ -59,7 +58,6 @@ class Probes(Stateful):
         self._size = size
         self._piece = math.ceil(size * share)
         self.up = UNKNOWN
-        self.patience = PATIENCE
         self._begun: int | None = None  # the cycle in which the pieces were sent
         self._sent = 0
         self._echoes: dict[int, int] = {}
@@ -82,7 +80,7 @@ class Probes(Stateful):
         """Return the probes, if it is time for them."""
         if self._echoes:
             self._conclude()
-        if self.up != UNKNOWN or (self._begun is not None and cycle < self._begun + self.patience):
+        if self.up != UNKNOWN or (self._begun is not None and cycle < self._begun + PATIENCE):
             return []
         peers = view[:PEERS]
         piece = np.zeros(self._piece, np.float32)
@@ -110,17 +108,13 @@ class Probes(Stateful):
         else:
             self.arrived(tick, len(message.payload))
             is_stale = self._cycles.pop(source, message.cycle) != message.cycle
-            if is_stale or source not in self._notices:
-                self._without_notice(tick, source)
+            if is_stale:  # the notice of an earlier piece would make the link seem slow for good
+                self._notices.pop(source, None)
             if source in self._notices:
                 delay = min(UNKNOWN, tick - self._notices.pop(source))
                 payload = (message.number, delay)
                 return [Message(ECHO, self._node, source, message.cycle, tick, payload)]
         return []
-
-    def _without_notice(self, tick: int, source: int) -> None:
-        """A notice of an earlier piece would make the link seem slow for good."""
-        self._notices.pop(source, None)
 
     def _conclude(self) -> None:
         last = sorted(self._telling_echoes().items())[-COUNTED:]
@@ -144,13 +138,3 @@ class Probes(Stateful):
                 self._per_float = (tick - self._last) / floats
             self._arrivals += 1
             self._last = tick
-
-
-class PeerProbes(Probes):
-    """Between peers a piece can overtake its notice. It has no delay then, whatever came earlier."""
-
-    def _without_notice(self, tick: int, source: int) -> None:
-        self._notices[source] = tick
-
-    def _telling_echoes(self) -> dict[int, int]:
-        return self._echoes

@@ -38,7 +38,7 @@ from healmpi.results.schema import COMMITTED, ResultsError
 from healmpi.settings import Misuse, UsageError
 from healmpi.state import NotPlain, record
 
-VERSION = 7
+VERSION = 8
 
 OLDEST = 3
 """The oldest format that can be read. Before it states were pickles, which can run code."""

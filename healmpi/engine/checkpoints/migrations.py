@@ -4,6 +4,7 @@
     format 4 -> 5    only the index changed (checkpoint.py)
     format 5 -> 6    HEAL's rule keeps the states of its client, its hub and its variant apart
     format 6 -> 7    heal-fast sends numbered changes instead of models (heal_fast_format_6.py)
+    format 7 -> 8    heal-fast stores nothing for peers
 
 A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
 of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
@@ -246,5 +247,19 @@ def _mail_under_way(host: State) -> Sequence[list[tuple[int, Message]]]:
     return below[1] if "real_time" in host else below[1][0]
 
 
-STEPS: dict[int, Callable[[State, Any], State]] = {3: _from_3, 5: _from_5, 6: _from_6}
+# Format 7.
+
+
+def _from_7(host: State, rule: Any) -> State:
+    """Convert all states of heal-fast's Exchange in place."""
+    for state in _states_of_nodes(host):
+        parts = state["parts"]
+        if {"copy", "probes"} <= parts.keys():
+            for name in ("_is_strict", "keeps_own", "lag"):
+                state["own"].pop(name, None)
+            parts["probes"]["own"].pop("patience", None)
+    return host
+
+
+STEPS: dict[int, Callable[[State, Any], State]] = {3: _from_3, 5: _from_5, 6: _from_6, 7: _from_7}
 """For each format whose states differ from those of the next one: the conversion."""

@@ -52,24 +52,18 @@ def chosen(
     return kept if _is_good(kept, best, costs, enough) and 2 * len(kept) > len(best) else best
 
 
-def shared(
-    costs: Mapping[int, int], dedicated: set[int], before: Shares, enough: float, most: int
-) -> Shares:
-    """The same where the user has said who shall average for whom, so no node is kept in reserve.
-
-    All dedicated nodes are hubs, and the fastest ones beside them.
-    """
+def shared(costs: Mapping[int, int], before: Shares, enough: float, most: int) -> Shares:
+    """The same if some nodes accept no connections, so that no other one is kept in reserve."""
     fastest = sorted(costs, key=lambda node: (costs[node], node))
     fast_enough = _best(fastest, costs, enough, cliff=math.inf)
-    wanted = [*sorted(dedicated), *fastest[:FEWEST_HUBS], *fast_enough]
+    wanted = [*fastest[:FEWEST_HUBS], *fast_enough]
     hubs = list(dict.fromkeys(wanted))[:most]
     capacities = {hub: 1 / max(costs[hub], enough) for hub in sorted(hubs)}
     total = sum(capacities.values())
     best = {hub: math.ceil(WHOLE * capacity / total) for hub, capacity in capacities.items()}
     are_enough = len(before) >= min(FEWEST_HUBS, len(best))
-    has_dedicated = dedicated.intersection(best).issubset(before)
     are_available = before.keys() <= costs.keys()
-    if not (are_enough and has_dedicated and are_available):
+    if not (are_enough and are_available):
         return best
     return before if _is_good(before, best, costs, enough) else best
 

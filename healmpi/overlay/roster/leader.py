@@ -23,9 +23,6 @@ CHECK_HOPS = 5
 LATEST_HOPS = 3
 """How late a repeated pulse arrives."""
 
-WEIGHTS_IN_HOP = 10
-"""How often in a hop the leader publishes new weights, at most."""
-
 SHARE_OF_TRAINING = 0.015
 SHARE_OF_HOP = 0.25
 """No more hubs are named once each receives its slices in these shares of a training or a hop.
@@ -39,19 +36,17 @@ CALM_ROUNDS = 2
 WORST_REPAIR = 2.5
 """All slices change nonetheless if changing few would be more than so many times as slow."""
 
+OUTDATED, CURRENT, SETTLED = range(3)
+"""The standing of a node: it lacks the global model, has it, or also has its outer momentum."""
+
 STANDINGS = 4
-
-OUTDATED, CURRENT, SETTLED, ELECTED = range(STANDINGS)
-"""Whether a node lacks the global model, has it, or also has its outer momentum.
-
-ELECTED: it has the model, and Elevator has made it a hub. Only peers say that.
-"""
+"""A report has the standing in its two lowest bits."""
 
 MOST_UNSETTLED = 0.25
 """If a larger share of the nodes lacks the momentum, as under frequent faults, hubs may lack it."""
 
-ORDINARY, UNREACHABLE, DEDICATED = range(3)
-"""The duty of a node: it may be a hub; it accepts no connections; it is only there to be a hub."""
+ORDINARY, UNREACHABLE = range(2)
+"""The duty of a node: it may be a hub, or it accepts no connections."""
 
 
 class Report(NamedTuple):
@@ -155,14 +150,7 @@ class Leader(Stateful):
         """Note a pulse. News wait for further ones, on a fast network longer each time."""
         last_report = self.followers[node][1:] if node in self.followers else None
         self.followers[node] = tick, *report
-        if report == last_report:
-            return
-        has_new_weight = last_report and Report.of(*last_report).weight != Report.of(*report).weight
-        # Nodes weigh their next steps by the roster, so a new weight hardly waits.
-        if has_new_weight and Roster.of(self.roster).hubs:
-            self._publish_at = min(self._publish_at, tick + pace.hop // WEIGHTS_IN_HOP)
-            self.wake = min(self.wake, self._publish_at)
-        elif self._publish_at == NEVER:
+        if report != last_report and self._publish_at == NEVER:
             self._delay = max(2 * pace.hop, min(2 * self._delay, pace.work // 8))
             self._publish_at = tick + self._delay
             self.wake = min(self.wake, self._publish_at)
@@ -203,12 +191,9 @@ class Leader(Stateful):
         if not self._settings.by_capacity:
             costs = dict.fromkeys(costs, typical)
         enough = max(SHARE_OF_HOP * pace.hop, SHARE_OF_TRAINING * pace.work, typical) / len(current)
-        if best == ELECTED:
-            shares = dict.fromkeys(sorted(costs)[: self._settings.most_hubs], 1)
-        else:
-            if not costs.keys() >= {*old.hubs}:
-                self._calm_at = tick + CALM_ROUNDS * (pace.work + old.transfer + 2 * pace.hop)
-            shares = self._shares(tick, reports, old, costs, enough)
+        if not costs.keys() >= {*old.hubs}:
+            self._calm_at = tick + CALM_ROUNDS * (pace.work + old.transfer + 2 * pace.hop)
+        shares = self._shares(tick, reports, old, costs, enough)
         weight = sum(report.weight for report in reports.values())
         # Nodes whose cycles begin at other times notice the last leader's death up to a cycle later.
         if not self._period and pace.lag > pace.work + 2 * pace.hop:
@@ -233,17 +218,16 @@ class Leader(Stateful):
         """For the last arguments see `choice.chosen`."""
         before = dict(zip(old.hubs, old.shares, strict=True))
         most = self._settings.most_hubs
-        dedicated = {node for node in costs if reports[node].duty == DEDICATED}
         if all(report.duty == ORDINARY for report in reports.values()):
             most = min(most, math.ceil(self._settings.hub_share * len(costs)))
             has_costs = any(0 < reports[node].cost < UNKNOWN for node in costs)
             are_measured = all(reports[node].cost < UNKNOWN for node in costs)
             anew = choice.chosen(costs, before, enough if has_costs else 1, most, are_measured)
         else:
-            anew = choice.shared(costs, dedicated, before, max(1, enough), most)
+            anew = choice.shared(costs, before, max(1, enough), most)
         if 2 * len(before.keys() & costs.keys()) <= len(before):  # there is little to keep
             self._calm_at = tick
-        if tick >= self._calm_at or dedicated:
+        if tick >= self._calm_at:
             return anew
         repaired = repair.repaired(costs, before, enough, most)
         is_bearable = choice.load(repaired, costs) <= WORST_REPAIR * choice.load(anew, costs)

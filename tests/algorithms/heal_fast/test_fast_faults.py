@@ -275,28 +275,3 @@ def test_a_hub_with_short_receipts_tells_a_refused_client_that_it_has_nothing_of
     answer = hub.answers(5, clients, 0)[-1]
     assert (answer.client, answer.refused) == (clients - 1, 8)
     assert Receipt.of(answer.receipt).marks_of(answer.client) == ((*span, 0),)
-
-
-@pytest.mark.parametrize(("arrives_at", "repeats", "value"), [(15, [10], 1), (None, [10, 20], 0)])
-def test_a_new_hub_asks_twice_more_for_a_newer_slice_before_it_takes_its_own(
-    arrives_at, repeats, value
-):
-    span = (0, 4)
-    own = Receipt(*span, 5, 0, 0, is_complete=1, rows=())
-    copy = mock.Mock(trained=4, coast=None, dealt=np.zeros(4, np.float32))
-    copy.receipt.return_value = own
-    copy.state_of.return_value = notes.State(own.version)
-    hub = Hub(0, None, None)
-    waits = Waits(hop=1, grace=1, patience=10)
-    hub.serve(0, span, copy, waits)
-    request = hub.fetches(0, 1, notes.State(7), waits)
-    repeated = {}
-    answers = []
-    for tick in range(50):
-        if tick == arrives_at:
-            hub.fetched(tick, 1, own._replace(version=7), np.ones(4, np.float32), waits)
-        if requests := hub.fetches_again(tick, waits):
-            repeated[tick] = requests
-        answers += hub.answers(tick, 2, 0)
-    assert repeated == {tick: {1: request} for tick in repeats}
-    assert [answer.vector[0] for answer in answers] == [value]

@@ -1,5 +1,7 @@
 """The messages and deadlines of node 5 of heal-fast. Hubs 0 and 1 have half of the model each."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 from actions import plain
@@ -18,7 +20,7 @@ from healmpi.algorithms.heal_fast.notes import (
     UNPACK,
     numbered,
 )
-from healmpi.algorithms.heal_fast.probes import ECHO, NOTICE, PIECE, PeerProbes, Probes
+from healmpi.algorithms.heal_fast.probes import ECHO, NOTICE, PIECE, Probes
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.messages import Message
 from healmpi.node import NEVER, Train, Trained
@@ -51,13 +53,19 @@ def request(hub, span, version, tick=250):
 class Client:
     """An exchange whose rosters the test names."""
 
-    def __init__(self, is_strict=False, joins=False, **settings):
+    def __init__(self, joins=False, **settings):
         setup = fast_setup(**settings)._replace(joins=joins)
         self.overlay = setup.overlay
-        self.exchange = Exchange(setup, is_strict)
+        self.exchange = Exchange(setup)
         self.exchange.waits = WAITS
-        self.exchange.note_cycle(0, 1)
+        self.begin_cycle(0)
         self.follow(0, 1, tick=0)
+
+    def begin_cycle(self, tick):
+        """The overlay stays idle."""
+        with mock.patch.object(self.overlay, "begin_cycle", return_value=[]):
+            self.exchange.begin_cycle(tick, 1)
+        self.sent()
 
     def follow(self, *hubs, tick=250):
         self.overlay.roster = roster(*hubs)
@@ -82,60 +90,45 @@ class Client:
 
 
 @pytest.mark.parametrize("order", [1, -1])
-@pytest.mark.parametrize(("is_strict", "lag"), [(False, 0), (True, 30)])
-def test_a_round_ends_shortly_after_half_of_the_answers_or_with_all(order, is_strict, lag):
-    client = Client(is_strict)
+def test_a_round_ends_shortly_after_half_of_the_answers_or_with_all(order):
+    client = Client()
     exchange = client.exchange
     change = exchange.outbox.last + 1
     assert client.train() == [
         Message(SLICE, 5, 0, 1, 100, [1, 2], label(LEFT, change)),
         Message(SLICE, 5, 1, 1, 100, [3, 7], label(RIGHT, change)),
     ]
-    assert exchange.wake == 900 and not exchange.send(110, 0.25)
+    assert exchange.wake == 900 and not exchange.send(110, 0.25, deadline=910)
     client.hear(answer(0, 2, [1, 2], change)[::order])
-    assert (exchange.wake, exchange.awaited_of(0), exchange.awaited_of(1)) == (
-        280,
-        None,
-        (change, 0),
-    )
+    assert (exchange.wake, exchange.awaited) == (280, {1})
     client.hear(answer(1, 2, [3, 4], change)[::order])
     exchange.settle(250)
     assert exchange.expected().tolist() == [1, 2, 3, 4]
-    assert (exchange.wake, exchange.shared_at, exchange.lag) == (NEVER, 100, lag)
+    assert (exchange.wake, exchange.shared_at) == (NEVER, 100)
     assert (exchange.news.source, exchange.news.payload) == (1, None)
 
 
-@pytest.mark.parametrize(("is_strict", "awaited"), [(True, {0, 1}), (False, {1})])
-def test_only_a_strict_node_waits_on_after_a_refusal(is_strict, awaited):
-    client = Client(is_strict)
+def test_a_refusal_is_an_answer_too():
+    client = Client()
     client.train()
     client.hear(answer(0, 2, [1, 2], refused=client.exchange.outbox.last))
-    assert (client.exchange.awaited, client.exchange.must_repeat) == (awaited, is_strict)
+    assert (client.exchange.awaited, client.exchange.must_repeat) == ({1}, False)
 
 
-@pytest.mark.parametrize(
-    ("is_strict", "most", "then"), [(True, 3, []), (False, 6, [[6, 12], [18, 7]])]
-)
-def test_only_a_few_changes_are_under_way(is_strict, most, then):
-    client = Client(is_strict)
-    for _ in range(most):
+def test_only_a_few_changes_are_under_way():
+    client = Client()
+    for _ in range(6):
         assert Message(*client.train()[0]).payload == [1, 2]
-    assert [Message(*fields).payload for fields in client.train()] == then
+    assert [Message(*fields).payload for fields in client.train()] == [[6, 12], [18, 7]]
 
 
-def test_a_lost_answer_is_requested_and_a_lost_change_is_repeated():
-    client = Client(is_strict=True)
-    exchange = client.exchange
-    _, second = client.train()
-    client.hear([answer(0, version, [1, 2])[0] for version in range(2, 11)])
-    assert exchange.awaited_of(0)[1] == 3, "eight receipts are kept"
-    exchange.give_up(250, 0)
-    assert client.sent() == [request(0, LEFT, 1)] and not exchange.must_repeat
-    exchange.give_up(250, 1)
-    assert exchange.must_repeat and exchange.send(100, 0)
-    assert client.sent() == [second]
-    exchange.request(250, [1], insists=True)
-    assert client.sent() == [request(1, RIGHT, LACKING)]
+@pytest.mark.parametrize(("version", "values"), [(2, [10, 20]), (3, [1, 2])])
+def test_eight_receipts_of_a_hub_wait_for_their_slices(version, values):
+    client = Client()
+    client.hear([answer(0, sent, [1, 2])[0] for sent in range(2, 11)])
+    client.hear(answer(0, version, [1, 2])[1:])
+    client.exchange.assemble()
+    assert client.exchange.expected().tolist() == [*values, 30, 40]
 
 
 def test_a_slice_that_is_old_foreign_too_short_or_an_unknown_move_is_not_taken():
@@ -151,26 +144,20 @@ def test_a_slice_that_is_old_foreign_too_short_or_an_unknown_move_is_not_taken()
     assert client.exchange.expected().tolist() == [1, 2, 30, 40]
 
 
-@pytest.mark.parametrize(
-    ("is_strict", "tick", "hubs"), [(False, 399, [1]), (False, 400, [0, 1]), (True, 399, [0, 1])]
-)
-def test_a_newcomer_repeats_requests_unless_slices_seem_to_be_queued(is_strict, tick, hubs):
-    client = Client(is_strict, joins=True)
+@pytest.mark.parametrize(("tick", "hubs"), [(399, [1]), (400, [0, 1])])
+def test_a_newcomer_repeats_requests_unless_slices_seem_to_be_queued(tick, hubs):
+    client = Client(joins=True)
     client.hear([answer(0, version, [1, 2])[0] for version in (2, 3)])
     client.exchange.request_lacking(tick)
     assert client.sent() == [request(hub, SPANS[hub], LACKING, tick) for hub in sorted(hubs * 3)]
 
 
 @pytest.mark.parametrize(
-    ("hubs", "is_strict", "awaited", "repeats", "wake"),
-    [
-        ((0, 2), False, {0}, False, 900),
-        ((0, 2), True, {0}, True, 900),
-        ((1, 0), False, set(), True, NEVER),
-    ],
+    ("hubs", "awaited", "repeats", "wake"),
+    [((0, 2), {0}, False, 900), ((1, 0), set(), True, NEVER)],
 )
-def test_a_round_is_repeated_if_most_of_its_slices_move(hubs, is_strict, awaited, repeats, wake):
-    client = Client(is_strict)
+def test_a_round_is_repeated_if_most_of_its_slices_move(hubs, awaited, repeats, wake):
+    client = Client()
     client.train()
     assert client.follow(*hubs) == []
     exchange = client.exchange
@@ -190,7 +177,7 @@ def test_a_client_tells_a_new_hub_its_version_and_hands_over_only_a_newer_one():
 
 
 def test_a_new_hub_uses_early_messages_and_tells_a_copy_from_its_senders_own_slice():
-    client = Client(is_strict=True)
+    client = Client()
     exchange = client.exchange
     client.hear(
         [
@@ -199,23 +186,18 @@ def test_a_new_hub_uses_early_messages_and_tells_a_copy_from_its_senders_own_sli
             Message(SLICE, 7, 5, 1, 149, vector(9, 9), label(RIGHT, 1)),  # too old
         ]
     )
-    exchange.note_cycle(250, 1)
+    client.begin_cycle(250)
     assert client.follow(0, 5) == [request(0, RIGHT, 1)._replace(number=FETCH)]
     copy_receipt, copy = answer(0, 3, [3, 4], span=RIGHT)
     client.hear([copy_receipt, *answer(0, 3, [1, 2])])
     client.follow(2, 5)
     client.hear([copy])
-    assert not exchange.hurry(259) and exchange.hurry(260)
-    exchange.settle(260)
-    assert client.sent()[-1] == Message(GLOBAL_SLICE, 5, 0, 1, 260, [4, 5], numbered(2, 4, True))
+    assert exchange.wake == 260
+    exchange.settle(350)
+    assert client.sent()[-1] == Message(GLOBAL_SLICE, 5, 0, 1, 350, [4, 5], numbered(2, 4, True))
 
 
-def test_a_strict_hub_repeats_a_fetch_and_an_outdated_node_serves_nothing():
-    client = Client(is_strict=True)
-    client.follow(0, 5)
-    client.hear([Message(NOTE, 0, 5, 1, 240, (*RIGHT, 3, 0), REQUEST)])
-    client.exchange.settle(350)
-    assert client.sent() == [request(0, RIGHT, 1, 350)._replace(number=FETCH)]
+def test_an_outdated_node_serves_nothing():
     newcomer = Client(joins=True)
     newcomer.follow(0, 5)
     assert newcomer.exchange.wake == NEVER and newcomer.exchange.copy.is_outdated
@@ -227,7 +209,7 @@ def test_a_node_with_a_model_of_its_own_takes_only_equal_slices_before_the_merge
     client.exchange.copy.begin_again()
     client.hear(answer(0, 2, [10, 20]) + answer(1, 2, values))
     client.exchange.assemble()
-    assert client.exchange.is_apart == is_apart
+    assert client.exchange.outbox.is_apart(RIGHT, client.exchange.copy) == is_apart
     assert client.exchange.expected().tolist() == [10, 20, 30, 40]
 
 
@@ -340,8 +322,3 @@ def test_a_downlink_counts_after_four_arrivals_by_their_shortest_gap():
     assert probes.cost == 100
     probes.arrived(101, 10)
     assert probes.cost == 2 * 640
-
-
-def test_between_peers_a_piece_that_overtakes_its_notice_has_no_delay():
-    piece = Message(PIECE, 9, 5, 3, 7, np.zeros(10, np.float32), 2)
-    assert PeerProbes(5, 640).handle(20, piece) == [Message(ECHO, 5, 9, 3, 20, (2, 0))]

@@ -23,8 +23,6 @@ def test_trained_values_are_dealt_into_127_piles():
     np.testing.assert_array_equal(copy.dealt, np.concatenate([*piles, model[count:]]))
     np.testing.assert_array_equal(copy.model, model)
     assert not copy.dealt.flags.writeable
-    undealt = GlobalCopy(fast_setup(model=model), deals=False)
-    assert undealt.model is undealt.dealt
 
 
 def test_a_span_across_slices_has_the_pieces_of_their_receipts():
@@ -58,17 +56,14 @@ def test_a_momentum_that_is_not_finite_is_dropped():
     assert coast.tolist() == [0, 0, 0, 1]
 
 
-@pytest.mark.parametrize(("inherits", "unsettled"), [(False, 3), (True, 0)])
-def test_a_newcomer_needs_all_slices_and_then_three_models_or_a_momentum(inherits, unsettled):
+def test_a_newcomer_needs_all_slices_and_then_three_models():
     copy = GlobalCopy(fast_setup(**MOMENTUM)._replace(joins=True))
-    if inherits:
-        copy.inherit(vector(1, 1, 1, 0))
     standings = []
     for span in [LEFT, *[RIGHT] * 5]:
         copy.take([(receipt(span, 7, {}, 4, 4), vector(1, 2))])
         standings.append(copy.standing)
-    assert standings == [OUTDATED, *[CURRENT] * unsettled, *[SETTLED] * (5 - unsettled)]
-    assert copy.coast.sum() == (3 if inherits else 0)
+    assert standings == [OUTDATED, *[CURRENT] * 3, *[SETTLED] * 2]
+    assert copy.coast.sum() == 0
 
 
 def test_if_nobody_has_the_global_model_a_node_begins_again_with_its_own():
@@ -116,7 +111,7 @@ def test_only_the_refusal_of_a_current_slice_makes_a_node_repeat_it(refused, rep
     outbox = two_changes()
     copy = GlobalCopy(fast_setup())
     outbox.part_for(0, LEFT, copy)
-    assert outbox.hear(0, None, refused) == repeats
+    outbox.hear(0, None, refused)
     expected = ([11, 22], label(LEFT, 102)) if repeats else None
     assert plain(outbox.part_for(0, LEFT, copy)) == expected
 
@@ -124,23 +119,19 @@ def test_only_the_refusal_of_a_current_slice_makes_a_node_repeat_it(refused, rep
 def test_a_node_trains_on_from_the_global_model_with_its_whole_changes_and_the_momentum():
     outbox = two_changes()
     copy = GlobalCopy(fast_setup(**MOMENTUM))
-    copy.inherit(vector(0.5, 0.5, 0.5, 0))
+    copy.coast = vector(0.5, 0.5, 0.5, 0)
     assert outbox.count([((0, 1, 102),), ((1, 2, 101),)]) == 22
     assert outbox.added_to(copy).tolist() == [10, 100.5, 156.5, 7]
     outbox.add(vector(1, 1, 1, 8))
     assert outbox.added_to(copy).tolist() == [11, 101.5, 157.5, 8]
 
 
-@pytest.mark.parametrize(
-    ("keeps_version", "mark", "part", "is_whole"),
-    [(False, 101, [30, 7], False), (False, 0, [30, 40], True), (True, 0, [33, 7], False)],
-)
-def test_a_hub_that_lacks_forgotten_changes_gets_the_model(keeps_version, mark, part, is_whole):
+@pytest.mark.parametrize(("mark", "part", "is_whole"), [(101, [30, 7], False), (0, [30, 40], True)])
+def test_a_hub_that_lacks_forgotten_changes_gets_the_model(mark, part, is_whole):
     outbox = two_changes()
     for _ in range(2):
-        outbox.count([((0, 4, 102),)], keeps_version)
-        outbox.pack_counted()
+        outbox.count([((0, 4, 102),)])
     outbox.hear(0, ((*RIGHT, mark),), 0)
     values, number = outbox.part_for(0, RIGHT, GlobalCopy(fast_setup()))
-    assert values == pytest.approx(part, rel=1 / 127)
+    assert values.tolist() == part
     assert number == label(RIGHT, 102, mark, is_whole)

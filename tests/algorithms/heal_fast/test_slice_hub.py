@@ -72,12 +72,9 @@ def test_a_client_gets_the_versions_that_it_is_owed_and_a_repeated_slice_makes_n
         assert served == [(target, value) for target in targets]
 
 
-@pytest.mark.parametrize(
-    ("trains", "senders", "value"), [(True, 0, 50), (False, 0, 70), (True, 3, 40)]
-)
-def test_a_model_is_merged_by_the_number_of_nodes_behind_the_hubs_values(trains, senders, value):
+@pytest.mark.parametrize(("senders", "value"), [(0, 50), (3, 40)])
+def test_a_model_is_merged_by_the_number_of_nodes_behind_the_hubs_values(senders, value):
     hub = settled()
-    hub.trains = trains
     for client in range(senders):
         give(hub, client, [0, 40])
     answers(hub)
@@ -133,15 +130,6 @@ def test_a_receipt_names_at_most_64_clients_and_says_that_others_are_missing(cli
         give(hub, client, [1, 40])
         (answer,) = answers(hub, clients)
     assert answer.receipt == receipt(SPAN, 67, dict.fromkeys(named, 1), 1, clients, is_complete=0)
-
-
-@pytest.mark.parametrize(("values", "is_shared"), [((30, 40), True), ((30, 41), False)])
-def test_a_hub_keeps_no_second_copy_of_equal_values(values, is_shared):
-    hub = settled()
-    copy = GlobalCopy(fast_setup(model=(0, 0, *values)))
-    hub.share_memory(copy)
-    (answer,) = hub.requested(200, 0, State(LACKING), WAITS)
-    assert np.shares_memory(answer.vector, copy.dealt) == is_shared
 
 
 def test_with_a_codec_only_clients_that_have_the_last_version_get_a_move():

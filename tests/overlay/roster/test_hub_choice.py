@@ -48,15 +48,15 @@ def test_all_hubs_are_chosen_anew_if_they_are_far_too_few_or_too_many():
     assert [*chosen(costs, {0: 10, 1: 1}, 4, 9, True)] == [0, 1]
 
 
-def test_dedicated_nodes_are_hubs_beside_the_fastest_and_none_is_faster_than_enough():
+def test_without_a_reserve_the_fastest_nodes_are_hubs_and_none_is_faster_than_enough():
     costs = {0: 64, 1: 16, 2: 1, 9: 16}
     best = {1: 2 * EIGHTH, 2: 4 * EIGHTH, 9: 2 * EIGHTH}
-    assert shared(costs, {9}, {}, 8, 3) == best
-    assert shared(costs, {9}, {9: 1, 2: 1, 1: 1}, 8, 3) == {9: 1, 2: 1, 1: 1}
-    for before in {9: 1, 2: 1}, {0: 1, 1: 1, 2: 20}, {9: 1, 2: 1, 7: 1}, {9: 1, 2: 1, 0: 1}:
-        assert shared(costs, {9}, before, 8, 3) == best
-    assert [*shared(dict.fromkeys(range(10), 8), {9}, {}, 8, 64)] == [0, 1, 2, 3, 4, 9]
-    assert [*shared(dict.fromkeys(range(10), 8), set(), {}, 1, 64)] == [*range(8)]
+    assert shared(costs, {}, 8, 3) == best
+    assert shared(costs, {9: 1, 2: 1, 1: 1}, 8, 3) == {9: 1, 2: 1, 1: 1}
+    for before in {9: 1, 2: 1}, {9: 1, 2: 1, 7: 1}, {9: 1, 2: 1, 0: 1}:
+        assert shared(costs, before, 8, 3) == best
+    assert [*shared(dict.fromkeys(range(10), 8), {}, 8, 64)] == [*range(5)]
+    assert [*shared(dict.fromkeys(range(10), 8), {}, 1, 64)] == [*range(8)]
 
 
 @pytest.mark.parametrize(

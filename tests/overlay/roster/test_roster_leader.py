@@ -6,8 +6,6 @@ from healmpi.node import NEVER
 from healmpi.node.pace import Pace
 from healmpi.overlay.roster.leader import (
     CURRENT,
-    DEDICATED,
-    ELECTED,
     ORDINARY,
     OUTDATED,
     SETTLED,
@@ -66,8 +64,6 @@ def test_a_leader_that_is_cut_off_names_no_hubs():
         ([report()] * 6, {"most_hubs": 2}, (0, 1)),
         ([report(24)] * 6, {}, (0, 1, 2)),  # 24 / 3 is below a sixth of 1.5 % of a training
         ([report(duty=UNREACHABLE), *[report()] * 3], {}, (1, 2, 3)),
-        ([report(), report(), report(4096, duty=DEDICATED)], {"most_hubs": 2}, (0, 2)),
-        ([report(), *[report(standing=ELECTED)] * 3], {"most_hubs": 2}, (1, 2)),
         ([report(standing=CURRENT), *[report()] * 3], {}, (1, 2)),
         ([report(standing=CURRENT), *[report()] * 2], {}, (0, 1)),
     ],
@@ -99,15 +95,15 @@ def test_news_wait_ever_longer_up_to_an_eighth_of_a_training():
     assert leader.wake == 5200
 
 
-def test_a_new_weight_hardly_waits_and_a_new_transfer_time_is_no_news():
+def test_a_new_weight_is_news_and_a_new_transfer_time_is_not():
     leader = in_office([report()] * 2)
     leader.hear(2000, 1, report(), PACE)
     assert leader.wake == NEVER
     leader.hear(2000, 1, report(1030), PACE)
     assert not leader.review(2200, PACE)
     leader.hear(3000, 1, report(weight=5), PACE)
-    assert leader.wake == 3010
-    assert leader.review(3010, PACE)
+    assert leader.wake == 3400
+    assert leader.review(3400, PACE)
 
 
 def test_a_node_is_dropped_after_a_cycle_and_three_hops_of_silence():
