@@ -30,7 +30,7 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
-VERSION = 6
+VERSION = 7
 
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""
@@ -106,6 +106,10 @@ def _is_heal_fast(run: Prepared, learner: Learner) -> bool:
     return issubclass(run.config.chosen.rule, HealFast)
 
 
+def _has_buffers_in_heal_fast(run: Prepared, learner: Learner) -> bool:
+    return _is_heal_fast(run, learner) and learner.buffers > 0
+
+
 def _has_other_noise(run: Prepared, learner: Learner) -> bool:
     """DP-SGD has, and so have runs with the system's noise or an epsilon that needs high orders."""
     privacy = run.config.privacy
@@ -155,6 +159,7 @@ CORRECTIONS = (
     Correction(5, "heal-fast moves fewer slices and ignores stale probes", _is_heal_fast),
     Correction(5, "a large all-reduce lists its members as a bitmap", _has_long_lists),
     Correction(6, "heal-fast recovers sooner from restarts and lost pulses", _is_heal_fast),
+    Correction(7, "heal-fast weights buffers by the shares of nodes", _has_buffers_in_heal_fast),
 )
 """Changes of how data are read are in `uncorrected_data.REMEDIES`."""
 

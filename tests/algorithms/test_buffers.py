@@ -3,12 +3,14 @@
 import hashlib
 import os
 import zlib
+from dataclasses import fields
 
 import drawn
 import h5py
 import numpy as np
 import pytest
 import torch
+from serial_training import sizes, trained
 from simulate import Interruption, execute, simulate, simulate_config
 from torch import nn
 
@@ -161,6 +163,29 @@ def test_an_export_has_the_statistics_that_were_saved(tmp_path):
     export(out, tmp_path / "out.pt", None, False)
     assert torch.load(tmp_path / "out.pt")["state_dict"]["0.2.running_var"].tolist() == saved
     assert 1.0 not in saved
+
+
+def normed(shape, classes) -> nn.Module:
+    return nn.Sequential(nn.BatchNorm1d(shape[0], momentum=0.9), nn.Linear(shape[0], classes))
+
+
+def accepts_samples(algorithm: str) -> bool:
+    settings = RULES[ALGORITHMS[algorithm].rule].Settings
+    return "weighting" in {field.name for field in fields(settings)}
+
+
+@pytest.mark.parametrize("algorithm", [name for name in LEARNING if accepts_samples(name)])
+def test_by_samples_running_statistics_have_the_weights_of_the_parameters(algorithm):
+    skewed = "data.partition=dirichlet", "data.alpha=0.5", "data.samples=600", "data.features=4"
+    plain = "rule.weighting=samples", "rule.outer=none", "learner.optimizer=sgd", "run.cycles=1"
+    warmup = 5 if ALGORITHMS[algorithm].topology == "elevator" else 0
+    run = simulate(*options("normed", algorithm, *skewed, *plain, f"run.warmup_cycles={warmup}"))
+    owners = np.flatnonzero(run.column("trained")[-1])
+    models = [trained(run, 1, node, run.learner.initial(0)).model for node in owners]
+    weighted = np.average(models, axis=0, weights=sizes(run)[owners])
+    unweighted = np.mean(models, axis=0)
+    assert len(owners) == 1 or np.abs(weighted - unweighted)[-run.learner.buffers :].max() > 0.05
+    assert np.abs(run.host.result(True).models - weighted).max() < 1e-5
 
 
 def test_the_server_of_fedbuff_has_the_weighted_mean_of_its_clients_buffers():

@@ -196,10 +196,13 @@ class Hub(Stateful):
         label = Label.of(number)
         if self.span is None or label.place != notes.place_of(self.span):
             return False
+        start, stop = self.span
+        if self._trained < stop - start and not label.is_whole:
+            stop += 1  # the share, which travels like a further buffer
         part: np.ndarray | None = vector
         if self._codec is not None and client != self._node and not label.is_whole:
-            part = self._codec.unpacked(vector, self.span)
-        if part is None or len(part) != len(self._values):
+            part = self._codec.unpacked(vector, (start, stop))
+        if part is None or len(part) != stop - start:
             return False
         self._parts.setdefault(client, []).append((number, part))
         return True
@@ -369,8 +372,8 @@ class Hub(Stateful):
         if self._coast is not None:  # from the rounded move, as in all other nodes
             self._coast = coast_after(self._settings, move, self._coast, passes)
         np.add(old[:trained], move, out=values[:trained])
-        # A sum of differences could make a variance negative.
-        values[trained:] = _towards(old[trained:], mean[trained:], passes)
+        if trained < len(old):
+            values[trained:] = _buffers_after(old[trained:], mean[trained:], len(places))
         return values, len(places)
 
     def _forget_former_clients(self, clients: int) -> None:
@@ -381,6 +384,19 @@ class Hub(Stateful):
             self._is_complete = False
             if self._moves is not None:
                 self._moves.forget(client)
+
+
+def _buffers_after(old: np.ndarray, mean: np.ndarray, senders: int) -> np.ndarray:
+    """Move buffers towards the senders' weighted mean, by the sum of their shares.
+
+    A sum of differences could make a variance negative.
+
+    mean: of the buffers times the share, and then of the share
+    """
+    share = float(mean[-1])
+    if share <= 0:  # attackers have altered it
+        return old
+    return _towards(old, mean[:-1] / share, min(1.0, senders * share))
 
 
 def _towards(values: np.ndarray, target: np.ndarray, fraction: float) -> np.ndarray:

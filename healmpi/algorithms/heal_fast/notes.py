@@ -16,9 +16,10 @@ from healmpi.algorithms.heal_fast.piecewise import Piece, Span
 from healmpi.messages import CLIENTS, kind
 
 SLICE = kind("slice", carries_model=True)
-"""A slice of a client's changes, times its share; buffers are values. number: see `Label`.
+"""A slice of a client's changes, times its share. number: see `Label`.
 
-With a codec it is packed, unless it is a whole model or the client is the hub itself.
+Its buffers are the latest values times the share, and are followed by the share itself. With a codec
+the changes are packed, unless the client is the hub itself. A whole model has only its values.
 """
 
 GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS)

@@ -23,7 +23,7 @@ import numpy as np
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, Marks, checksum, place_of
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
-from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, joined, no_error
+from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, no_error
 from healmpi.state import Stateful
 
 ORIGINS = 2**30
@@ -139,13 +139,25 @@ class Outbox(Stateful):
             self._repeated[hub] = self.last
         self._sent[hub] = self.last
         is_whole = self._is_apart(marks, copy)
-        vector = self._with_uncounted(copy, span) if is_whole else self._after(marks, copy)
-        if self._codec is not None and travels and not is_whole:
-            count = self._codec.differences_in(span)
-            packed, _ = self._codec.rounded(vector[:count], self._error[slice(*span)])
-            vector = joined(packed, vector[count:])
+        if is_whole:
+            vector = self._with_uncounted(copy, span)
+        else:
+            vector = self._payload(self._after(marks, copy), span, travels)
         vector.flags.writeable = False
         return vector, Label(self.last, is_whole, place_of(span), checksum(marks)).as_number()
+
+    def _payload(self, total: np.ndarray, span: Span, travels: bool) -> np.ndarray:
+        """The result of `_after` in the form of a SLICE."""
+        start, _ = span
+        count = max(0, self._trained - start)
+        changes = total[:count]
+        buffers = total[count:]
+        if self._codec is not None and travels:
+            changes, _ = self._codec.rounded(changes, self._error[slice(*span)])
+        if not len(buffers):
+            return changes
+        _, share, _ = self._kept[self.last]
+        return np.concatenate((changes, buffers * share, [share]), dtype=np.float32)
 
     def _after(self, marks: Marks, copy: GlobalCopy) -> np.ndarray:
         """The weighted sum of the changes after these marks."""

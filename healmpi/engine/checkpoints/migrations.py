@@ -4,7 +4,7 @@
     format 4 -> 5    only the index changed (checkpoint.py)
     format 5 -> 6    HEAL's rule keeps the states of its client, its hub and its variant apart
     format 6 -> 7    heal-fast sends numbered changes instead of models (heal_fast_format_6.py)
-    format 7 -> 8    heal-fast stores nothing for peers
+    format 7 -> 8    heal-fast stores nothing for peers, and its buffers come with their share
 
 A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
 of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from healmpi.engine.checkpoints import heal_fast_format_6
 from healmpi.faults.behaviours.behaviour import AND
 from healmpi.messages import Message
+from healmpi.node import NEVER
 from healmpi.state import KEEPS_OTHERS
 
 State = dict[str, Any]
@@ -258,7 +259,16 @@ def _from_7(host: State, rule: Any) -> State:
             for name in ("_is_strict", "keeps_own", "lag"):
                 state["own"].pop(name, None)
             parts["probes"]["own"].pop("patience", None)
+            if "_hub" in parts:
+                _drop_parts_with_buffers(parts["_hub"]["own"])
     return host
+
+
+def _drop_parts_with_buffers(hub: State) -> None:
+    """They lack the share. Their clients send them again, like those that are still under way."""
+    if hub["_trained"] < len(hub["_values"]):
+        hub["_parts"] = {}
+        hub["_answers_at"] = NEVER
 
 
 STEPS: dict[int, Callable[[State, Any], State]] = {3: _from_3, 5: _from_5, 6: _from_6, 7: _from_7}

@@ -96,7 +96,7 @@ def test_a_round_ends_shortly_after_half_of_the_answers_or_with_all(order):
     change = exchange.outbox.last + 1
     assert client.train() == [
         Message(SLICE, 5, 0, 1, 100, [1, 2], label(LEFT, change)),
-        Message(SLICE, 5, 1, 1, 100, [3, 7], label(RIGHT, change)),
+        Message(SLICE, 5, 1, 1, 100, [3, 7 / 4, 1 / 4], label(RIGHT, change)),
     ]
     assert exchange.wake == 900 and not exchange.send(110, 0.25, deadline=910)
     client.hear(answer(0, 2, [1, 2], change)[::order])
@@ -119,7 +119,7 @@ def test_only_a_few_changes_are_under_way():
     client = Client()
     for _ in range(6):
         assert Message(*client.train()[0]).payload == [1, 2]
-    assert [Message(*fields).payload for fields in client.train()] == [[6, 12], [18, 7]]
+    assert [Message(*fields).payload for fields in client.train()] == [[6, 12], [18, 7 / 4, 1 / 4]]
 
 
 @pytest.mark.parametrize(("version", "values"), [(2, [10, 20]), (3, [1, 2])])
@@ -182,8 +182,8 @@ def test_a_new_hub_uses_early_messages_and_tells_a_copy_from_its_senders_own_sli
     client.hear(
         [
             Message(NOTE, 0, 5, 1, 150, (*RIGHT, 3, 0), REQUEST),
-            Message(SLICE, 0, 5, 1, 150, vector(1, 8), label(RIGHT, 1)),
-            Message(SLICE, 7, 5, 1, 149, vector(9, 9), label(RIGHT, 1)),  # too old
+            Message(SLICE, 0, 5, 1, 150, vector(1, 8 / 4, 1 / 4), label(RIGHT, 1)),
+            Message(SLICE, 7, 5, 1, 149, vector(9, 9, 1), label(RIGHT, 1)),  # too old
         ]
     )
     client.begin_cycle(250)

@@ -90,14 +90,16 @@ def two_changes():
 @pytest.mark.parametrize(
     ("marks", "part"),
     [
-        (((1, 4, 0),), [22, 33, 7]),
-        (((1, 4, 103),), [22, 33, 7]),  # of a former life
-        (((1, 4, 101),), [20, 30, 7]),
-        (((1, 2, 101), (2, 4, 102)), [20, 0, 40]),
-        (((1, 2, 102), (2, 3, 101), (3, 4, 0)), [0, 30, 7]),
+        (((1, 4, 0),), [22, 33, 7 / 4, 1 / 4]),
+        (((1, 4, 103),), [22, 33, 7 / 4, 1 / 4]),  # of a former life
+        (((1, 4, 101),), [20, 30, 7 / 4, 1 / 4]),
+        (((1, 2, 101), (2, 4, 102)), [20, 0, 40 / 4, 1 / 4]),
+        (((1, 2, 102), (2, 3, 101), (3, 4, 0)), [0, 30, 7 / 4, 1 / 4]),
     ],
 )
-def test_a_hub_gets_the_weighted_changes_that_it_lacks_and_the_last_buffers(marks, part):
+def test_a_hub_gets_the_weighted_changes_that_it_lacks_and_the_last_buffers_with_their_share(
+    marks, part
+):
     outbox = two_changes()
     copy = GlobalCopy(fast_setup())
     outbox.hear(0, marks, 0)
@@ -126,7 +128,9 @@ def test_a_node_trains_on_from_the_global_model_with_its_whole_changes_and_the_m
     assert outbox.added_to(copy).tolist() == [11, 101.5, 157.5, 8]
 
 
-@pytest.mark.parametrize(("mark", "part", "is_whole"), [(101, [30, 7], False), (0, [30, 40], True)])
+@pytest.mark.parametrize(
+    ("mark", "part", "is_whole"), [(101, [30, 7 / 4, 1 / 4], False), (0, [30, 40], True)]
+)
 def test_a_hub_that_lacks_forgotten_changes_gets_the_model(mark, part, is_whole):
     outbox = two_changes()
     for _ in range(2):

@@ -27,8 +27,10 @@ def settled(**settings):
     return hub
 
 
-def give(hub, client, values, change=1, follows=0, is_whole=False, owed=1):
-    assert hub.collect(client, label(SPAN, change, follows, is_whole), vector(*values))
+def give(hub, client, values, change=1, follows=0, is_whole=False, owed=1, share=1 / 4):
+    trained, buffer = values
+    part = vector(*values) if is_whole else vector(trained, share * buffer, share)
+    assert hub.collect(client, label(SPAN, change, follows, is_whole), part)
     hub.owe(client, owed)
 
 
@@ -49,8 +51,8 @@ def test_a_hub_waits_long_for_half_of_its_clients_and_briefly_for_the_rest():
 
 def test_changes_add_up_in_their_order_and_buffers_move_by_the_share_of_their_senders():
     hub = settled()
-    assert not hub.collect(0, label((0, 2), 1), vector(9, 9))
-    assert not hub.collect(0, label(SPAN, 1), vector(9))
+    assert not hub.collect(0, label((0, 2), 1), vector(9, 9, 1))
+    assert not hub.collect(0, label(SPAN, 1), vector(9, 9))
     give(hub, 0, [2, 50], change=2, follows=1)
     give(hub, 0, [1, 99])
     give(hub, 1, [9, 99], change=8, follows=7)
@@ -61,6 +63,18 @@ def test_changes_add_up_in_their_order_and_buffers_move_by_the_share_of_their_se
     assert plain(answers(hub)) == [
         Answer(to, ids, [37, 50], change, True) for to, change in refusals
     ]
+
+
+@pytest.mark.parametrize(
+    ("shares", "buffer"),
+    [((3 / 4, 1 / 4), 10), ((3 / 8, 1 / 8), 25), ((3 / 2, 1 / 2), 10), ((1 / 4, -1 / 4), 40)],
+    ids=["all", "half of all", "more than all", "attacked"],
+)
+def test_buffers_move_towards_their_weighted_mean_and_never_beyond(shares, buffer):
+    hub = settled()
+    give(hub, 0, [0, 8], share=shares[0])
+    give(hub, 1, [0, 16], share=shares[1])
+    assert answers(hub)[0].vector.tolist() == [30, buffer]
 
 
 def test_a_client_gets_the_versions_that_it_is_owed_and_a_repeated_slice_makes_none():
