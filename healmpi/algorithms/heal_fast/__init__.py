@@ -12,6 +12,7 @@ momentum    the outer step, spread over the parts of a pass
 slice_codec how differences are rounded and packed
 moves       with a codec, how clients follow a hub's slice
 notes       the messages
+marks       how a receipt says which changes a version contains
 piecewise   what is known about each stretch of a model
 probes      how a node measures its link
 

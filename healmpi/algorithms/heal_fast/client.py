@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
+from healmpi.algorithms.heal_fast.marks import Marks, ids_of
 from healmpi.algorithms.heal_fast.momentum import coast_after
 from healmpi.algorithms.heal_fast.notes import (
     FINE,
@@ -22,10 +23,9 @@ from healmpi.algorithms.heal_fast.notes import (
     PRIVATE,
     Receipt,
     State,
-    rows_of,
     span_in,
 )
-from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
+from healmpi.algorithms.heal_fast.piecewise import Piece, Piecewise, Span
 from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.node import Setup
 from healmpi.overlay.roster.leader import CURRENT, OUTDATED, SETTLED
@@ -106,16 +106,6 @@ class GlobalCopy(Stateful):
             for low, high, ids in self._receipts.pieces(span)
         ]
         is_complete = all(receipt.is_complete for *_, receipt in pieces)
-        clients = dict.fromkeys(client for *_, receipt in pieces for client in receipt.all_marks())
-        marks = {}
-        for client in clients:
-            known = Piecewise(stop, None)
-            for low, high, receipt in pieces:
-                for first, last, number in receipt.marks_of(client) or ():
-                    if max(low, first) < min(high, last):
-                        known.put(max(low, first), min(high, last), number)
-            if all(number is not None for *_, number in known.pieces(span)):
-                marks[client] = known.pieces(span)
         return Receipt(
             start,
             stop,
@@ -123,7 +113,7 @@ class GlobalCopy(Stateful):
             parts=0,
             clients=max(receipt.clients for *_, receipt in pieces),
             is_complete=int(is_complete),
-            rows=rows_of(marks),
+            marks=ids_of(_joined_marks(pieces, span)),
         )
 
     def take(self, slices: list[tuple[tuple[int, ...], np.ndarray]]) -> None:
@@ -180,7 +170,24 @@ class GlobalCopy(Stateful):
 
 def _empty_receipt(start: int, stop: int) -> Receipt:
     """The receipt of values to which nothing has been added."""
-    return Receipt(start, stop, version=PRIVATE, parts=0, clients=0, is_complete=1, rows=())
+    return Receipt(start, stop, version=PRIVATE, parts=0, clients=0, is_complete=1, marks=())
+
+
+def _joined_marks(receipts: list[Piece], span: Span) -> dict[int, Marks]:
+    """The marks of all clients that are known in a whole span. receipts: those of its pieces."""
+    _, stop = span
+    named = [receipt.all_marks() for *_, receipt in receipts]
+    joined = {}
+    for client in dict.fromkeys(itertools.chain(*named)):
+        known = Piecewise(stop, None)
+        for (low, high, receipt), marks in zip(receipts, named, strict=True):
+            for first, last, number in marks.get(client) or receipt.marks_of(client) or ():
+                if max(low, first) < min(high, last):
+                    known.put(max(low, first), min(high, last), number)
+        pieces = known.pieces(span)
+        if all(number is not None for *_, number in pieces):
+            joined[client] = pieces
+    return joined
 
 
 def _cover_once(spans: list[Span], size: int) -> bool:

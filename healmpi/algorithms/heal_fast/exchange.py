@@ -31,7 +31,7 @@ from healmpi.algorithms.heal_fast.notes import (
     Receipt,
     State,
 )
-from healmpi.algorithms.heal_fast.outbox import ORIGINS, Outbox
+from healmpi.algorithms.heal_fast.outbox import Outbox
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, slice_codec
@@ -82,9 +82,10 @@ class Exchange(Stateful):
         self.copy = GlobalCopy(setup)
         if codec := slice_codec(setup.settings.codec, self.copy.trained):
             self._codec = codec
-        self.outbox = self._new_outbox()
+        self.outbox = self._new_outbox(origin=0)
+        self._skip_draw()
         self.probes = Probes(setup.node, len(setup.model), setup.settings.probe_share)
-        self._hub = Hub(setup.node, setup.settings, setup.average, self._codec)
+        self._hub = Hub(setup.node, setup.nodes, setup.settings, setup.average, self._codec)
         self._waits = tuple(Waits(hop=1, grace=1, patience=1))
         self._cycle = 0
         self.outgoing: list[Message] = []
@@ -95,9 +96,12 @@ class Exchange(Stateful):
         self.spans: dict[int, Span] = {}
         self.restart()
 
-    def _new_outbox(self) -> Outbox:
-        origin = self._rng.randrange(1, ORIGINS)
+    def _new_outbox(self, origin: int) -> Outbox:
         return Outbox(len(self.copy.dealt), self.copy.trained, origin, self._codec)
+
+    def _skip_draw(self) -> None:
+        """Stored runs depend on this draw, although its result is unused."""
+        self._rng.randrange(1, 2**30)
 
     def restart(self) -> None:
         """Forget the roster and the round."""
@@ -118,7 +122,8 @@ class Exchange(Stateful):
     def lose(self, instead: np.ndarray | None = None) -> None:
         """Drop the node's changes, and fetch the global model. See `GlobalCopy.lose`."""
         self.copy.lose(instead)
-        self.outbox = self._new_outbox()
+        self.outbox = self._new_outbox(origin=self.outbox.last)
+        self._skip_draw()
         self._arrived = []
         self._latest = {}
 
@@ -195,6 +200,8 @@ class Exchange(Stateful):
     # Events.
 
     def begin_cycle(self, tick: int, cycle: int) -> None:
+        if not self._cycle:
+            self.outbox = self._new_outbox(origin=cycle)
         self._cycle = cycle
         oldest = tick - self.waits.patience
         self._early = {key: early for key, early in self._early.items() if early.tick >= oldest}

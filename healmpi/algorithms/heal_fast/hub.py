@@ -10,26 +10,24 @@ So does a hub that others have taken for dead.
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
 from healmpi.algorithms.averaging import Average, is_finite
 from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.client import GlobalCopy
+from healmpi.algorithms.heal_fast.marks import Marks, ids_of
 from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
 from healmpi.algorithms.heal_fast.moves import Moves
-from healmpi.algorithms.heal_fast.notes import Label, Marks, Receipt, State
+from healmpi.algorithms.heal_fast.notes import Label, Receipt, State
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec
 from healmpi.node import NEVER
 from healmpi.state import Stateful
 
-MOST_NAMED = 64
-"""With more clients, a receipt names only its receiver, or receipts would outweigh the slices.
-
-A change that is under way when its slice moves can then count twice, or not at all.
-"""
+FEWEST_REMEMBERED = 64
+"""Under true churn a hub forgets the marks of former clients, but keeps at least so many."""
 
 SETTLING_HOPS = 2
 """A new hub waits for its roster to reach the clients, and for their versions to come back."""
@@ -62,15 +60,27 @@ class Answer(NamedTuple):
 class Hub(Stateful):
     """The slice that a node serves, if any.
 
+    - nodes: the number of nodes in the run
     - span: None if the node is no hub
     """
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_nodes", "_mark_ids"))
+    not_owned: ClassVar[frozenset[str]] = unsaved
 
     # Without a codec, a checkpoint has nothing about codecs.
     _codec: SliceCodec | None = None
     _moves: Moves | None = None
 
-    def __init__(self, node: int, settings: Any, average: Average, codec: SliceCodec | None = None):
+    def __init__(
+        self,
+        node: int,
+        nodes: int,
+        settings: Any,
+        average: Average,
+        codec: SliceCodec | None = None,
+    ):
         self._node = node
+        self._nodes = nodes
         self._settings = settings
         self._average = average
         if codec is not None:
@@ -91,6 +101,7 @@ class Hub(Stateful):
         self._wanted: dict[int, tuple[int, ...]] = {}  # client -> the State that it is asked for
         self._pass = 0, 0  # parts and clients of the receipt
         self._marks: dict[int, Marks] = {}  # by client; the one that has sent last is last
+        self._mark_ids: tuple[int, ...] | None = None  # None: not made since they have changed
         self._is_complete = True
         self._represented = 0  # how many of the last of them the values stand for
         self._parts: dict[int, list[tuple[int, np.ndarray]]] = {}  # client -> numbers and vectors
@@ -130,6 +141,7 @@ class Hub(Stateful):
         self._newest = max(self._newest, receipt.version)
         self._pass = 0, 0
         self._marks = receipt.all_marks()
+        self._mark_ids = None
         self._is_complete = bool(receipt.is_complete)
         self._represented = receipt.clients
 
@@ -245,15 +257,15 @@ class Hub(Stateful):
 
     def _supply(self, tick: int, targets: list[int], is_average: bool) -> list[Answer]:
         assert self.span is not None
-        names_all = len(self._marks) <= MOST_NAMED
-        if names_all:
-            receipt = self._receipt_ids(self._marks, self._is_complete)
-        rounded = self._rounded_values(self.span) if targets else None
+        if not targets:
+            return []
+        if self._mark_ids is None:
+            self._mark_ids = ids_of(self._marks)
+        head = *self.span, self._version, *self._pass, int(self._is_complete)
+        receipt = Receipt(*head, self._mark_ids).as_ids()
+        rounded = self._rounded_values(self.span)
         answers = []
         for client in targets:
-            if not names_all:
-                marks = self._marks_of(client)
-                receipt = self._receipt_ids({client: marks} if marks else {}, is_complete=False)
             refused = self._refused.get(client, 0)
             move = None if client == self._node else rounded
             if self._moves is not None and client != self._node:
@@ -262,13 +274,6 @@ class Hub(Stateful):
             answers.append(Answer(client, receipt, vector, refused, is_average, move is not None))
             self._supplied[client] = tick
         return answers
-
-    def _receipt_ids(self, marks: dict[int, Marks], is_complete: bool) -> tuple[int, ...]:
-        """`Receipt.as_ids` for this version, without the cost of a Receipt for each client."""
-        assert self.span is not None
-        start, stop = self.span
-        parts, clients = self._pass
-        return start, stop, self._version, parts, clients, int(is_complete), *notes.rows_of(marks)
 
     def _marks_of(self, client: int) -> Marks | None:
         """None: they are unknown, so the hub accepts any change."""
@@ -318,6 +323,7 @@ class Hub(Stateful):
             is_moved = values is self._values and not models
             self._moves.conclude(self._version, values, is_moved)
         self._forget_former_clients(clients)
+        self._mark_ids = None
         return True
 
     def _count_version(self) -> None:
@@ -377,7 +383,8 @@ class Hub(Stateful):
         return values, len(places)
 
     def _forget_former_clients(self, clients: int) -> None:
-        remembered = max(MOST_NAMED, 2 * clients)
+        # A new leader may know only a few of the nodes that live.
+        remembered = max(FEWEST_REMEMBERED, 2 * clients, self._nodes)
         for client in list(self._marks)[:-remembered]:
             del self._marks[client]
             self._refused.pop(client, None)

@@ -1,18 +1,14 @@
-"""The messages between clients and hubs, and what their numbers and ids mean.
-
-A client numbers the changes that it hands over. Its *marks* for a slice say, piece by piece, the
-number up to which a version contains them. There are several pieces only after slices have moved.
-"""
+"""The messages between clients and hubs, and what their numbers and ids mean."""
 
 from __future__ import annotations
 
 import itertools
 import struct
 import zlib
-from collections.abc import Mapping
 from typing import NamedTuple
 
-from healmpi.algorithms.heal_fast.piecewise import Piece, Span
+from healmpi.algorithms.heal_fast.marks import Marks, marks_in, marks_of
+from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.messages import CLIENTS, kind
 
 SLICE = kind("slice", carries_model=True)
@@ -56,8 +52,6 @@ FIRST_VERSION = 1
 """The version with which the nodes begin."""
 
 LAST_VERSION = 2**30 - 1
-
-Marks = tuple[Piece, ...]
 
 
 class State(NamedTuple):
@@ -143,8 +137,8 @@ class Receipt(NamedTuple):
 
     - parts, clients: so many clients of so many have added to the version before. No parts: the
       difference between the two says nothing about the outer momentum
-    - is_complete: 1 if it has nothing of clients without a row; 0 if that is unknown
-    - rows: client, start, stop and number, for each piece of each client's marks
+    - is_complete: 1 if it has nothing of clients without marks; 0 if that is unknown
+    - marks: those of all clients, as ids; see marks.py
     """
 
     start: int
@@ -153,7 +147,7 @@ class Receipt(NamedTuple):
     parts: int
     clients: int
     is_complete: int
-    rows: tuple[int, ...]
+    marks: tuple[int, ...]
 
     @property
     def span(self) -> Span:
@@ -161,7 +155,7 @@ class Receipt(NamedTuple):
 
     def as_ids(self) -> tuple[int, ...]:
         head = self.start, self.stop, self.version, self.parts, self.clients, self.is_complete
-        return head + self.rows
+        return head + self.marks
 
     @staticmethod
     def of(ids: tuple[int, ...]) -> Receipt:
@@ -169,31 +163,16 @@ class Receipt(NamedTuple):
 
     def marks_of(self, client: int) -> Marks | None:
         """None: they are unknown."""
-        rows = self.rows
-        clients = rows[::ROW]
-        if client not in clients:
-            return ((self.start, self.stop, 0),) if self.is_complete else None
-        first = ROW * clients.index(client)
-        marks: Marks = ()
-        for place in range(first, first + ROW * clients.count(client), ROW):
-            _, start, stop, number = rows[place : place + ROW]
-            marks += ((start, stop, number),)
-        return marks
+        if marks := marks_of(client, self.marks):
+            return marks
+        return ((self.start, self.stop, 0),) if self.is_complete else None
 
     def all_marks(self) -> dict[int, Marks]:
-        rows = self.rows
-        marks: dict[int, Marks] = {}
-        for place in range(0, len(rows), ROW):
-            client, start, stop, number = rows[place : place + ROW]
-            marks[client] = (*marks.get(client, ()), (start, stop, number))
-        return marks
+        return marks_in(self.marks)
 
 
 HEAD = 6
-"""Number of ids before the rows of a receipt."""
-
-ROW = 4
-"""Number of ids in each row."""
+"""Number of ids before the marks of a receipt."""
 
 
 def span_in(ids: tuple[int, ...]) -> Span:
@@ -204,8 +183,3 @@ def span_in(ids: tuple[int, ...]) -> Span:
 def version_in(ids: tuple[int, ...]) -> int:
     """The version in the payload of any NOTE."""
     return ids[2]
-
-
-def rows_of(marks: Mapping[int, Marks]) -> tuple[int, ...]:
-    rows = ((client, *piece) for client, pieces in marks.items() for piece in pieces)
-    return tuple(itertools.chain.from_iterable(rows))

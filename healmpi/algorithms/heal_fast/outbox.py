@@ -8,6 +8,9 @@ A node is *apart* in a slice if it cannot say what the hub lacks: it has begun w
 own, or the hub continues the other side of a partition. It then sends its whole model, and the hub
 takes the mean of all such models and its own, weighted by the nodes for which each stands.
 
+A node counts on from the cycle in which its life begins, and seals at most one change for each cycle.
+So it mistakes no former life for its own, and the numbers of all nodes stay close together.
+
 All vectors are dealt. In a change, the buffers are values and not differences.
 
 With a codec, the error of rounding a slice is added to the next one. A slice that must be sent again
@@ -21,13 +24,11 @@ from collections.abc import Iterator
 import numpy as np
 
 from healmpi.algorithms.heal_fast.client import GlobalCopy
-from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, Marks, checksum, place_of
+from healmpi.algorithms.heal_fast.marks import Marks
+from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, checksum, place_of
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, no_error
 from healmpi.state import Stateful
-
-ORIGINS = 2**30
-"""A node counts from a random number below this, so that it mistakes no former life for its own."""
 
 PACKED = np.uint32
 """The type by which a kept change that is packed differs from the others."""
@@ -139,10 +140,9 @@ class Outbox(Stateful):
             self._repeated[hub] = self.last
         self._sent[hub] = self.last
         is_whole = self._is_apart(marks, copy)
-        if is_whole:
-            vector = self._with_uncounted(copy, span)
-        else:
-            vector = self._payload(self._after(marks, copy), span, travels)
+        vector = self._with_uncounted(copy, span) if is_whole else self._after(marks, copy)
+        if not is_whole:
+            vector = self._payload(vector, span, travels)
         vector.flags.writeable = False
         return vector, Label(self.last, is_whole, place_of(span), checksum(marks)).as_number()
 

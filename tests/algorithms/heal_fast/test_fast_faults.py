@@ -11,7 +11,8 @@ from simulate import Interruption, bits, check_valid, execute, simulate, simulat
 
 from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.exchange import Exchange
-from healmpi.algorithms.heal_fast.hub import MOST_NAMED, Hub, Waits
+from healmpi.algorithms.heal_fast.hub import Hub, Waits
+from healmpi.algorithms.heal_fast.marks import MOST_ROWS
 from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE, Label, Receipt
 from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.rule import HealFast
@@ -254,16 +255,16 @@ def test_newcomers_do_not_fill_the_queues_of_overrated_hubs(monkeypatch):
     assert run.column("trained")[40:, 3:].any(axis=0).all()
 
 
-def test_a_hub_with_short_receipts_tells_a_refused_client_that_it_has_nothing_of_it():
+def test_a_hub_with_packed_receipts_tells_a_refused_client_that_it_has_nothing_of_it():
     """The last client builds on a change that an earlier hub had. It would be refused for ever."""
     span = (0, 4)
-    clients = MOST_NAMED + 2
-    start = Receipt(*span, notes.FIRST_VERSION, 0, 0, is_complete=1, rows=())
+    clients = MOST_ROWS + 2
+    start = Receipt(*span, notes.FIRST_VERSION, 0, 0, is_complete=1, marks=())
     copy = mock.Mock(trained=4, coast=None, dealt=np.zeros(4, np.float32))
     copy.receipt.return_value = start
     copy.state_of.return_value = notes.State(start.version)
     average = mock.Mock(sift=lambda vectors: (vectors[0] if vectors else None, vectors))
-    hub = Hub(0, None, average)
+    hub = Hub(0, clients, None, average)
     waits = Waits(1, 1, 1)
     hub.serve(0, span, copy, waits)
     for client in range(clients):

@@ -213,6 +213,16 @@ def test_a_node_with_a_model_of_its_own_takes_only_equal_slices_before_the_merge
     assert client.exchange.expected().tolist() == [10, 20, 30, 40]
 
 
+def test_a_node_counts_on_from_its_first_cycle_and_never_repeats_a_number():
+    exchange = Exchange(fast_setup())
+    exchange.begin_cycle(0, 7)
+    exchange.add(vector(4, 8, 12, 7))
+    exchange.outbox.seal(1.0, tick=5)
+    exchange.lose()
+    exchange.begin_cycle(10, 20)
+    assert (exchange.outbox.last, exchange.outbox.uncounted) == (8, 0)
+
+
 # When a node of a run trains and sends. Its leader, node 9, says that slices take 200 ticks.
 
 PACE = Pace(hop=10, work=1000, lag=1100, asynchronous=True)

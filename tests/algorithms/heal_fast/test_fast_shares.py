@@ -28,30 +28,30 @@ LOSS = {"kind": "loss", "cycle": 2, "last_cycle": 30, "fraction": 0.05}
 CRASH = {"kind": "crash", "cycle": 4, "hubs": "all", "point": "after_send"}
 
 
-def weights_of_trainings(monkeypatch, *overrides: str, first_cycle: int = 1):
+def weights_of_trainings(monkeypatch, *overrides: str, first_cycle: int = 1, nodes: int = NODES):
     """Return a run, and how far each marked training has moved the global model.
 
     A marked training adds 1 to places of its own, which lie in all slices. The weights are
     [nodes, MARKED, places].
     """
-    counts = np.zeros(NODES, int)
+    counts = np.zeros(nodes, int)
     take_training = HealFast.trained
 
     def take_marked(rule, event):
         model = rule.model.copy()
         is_due = rule._cycle >= first_cycle
         if is_due and counts[rule.node] < MARKED:
-            model[rule.node * MARKED + counts[rule.node] :: NODES * MARKED] += 1
+            model[rule.node * MARKED + counts[rule.node] :: nodes * MARKED] += 1
         counts[rule.node] += is_due
         return take_training(rule, event._replace(model=model))
 
     monkeypatch.setattr(HealFast, "trained", take_marked)
-    run = simulate(*UNEVEN, *overrides)
+    run = simulate(*UNEVEN, f"run.nodes={nodes}", *overrides)
     alive = np.flatnonzero(run.column("alive")[-1])
     assert counts[alive].min() > MARKED and counts.max() > 2 * counts.min()
     moved = run.host.result(True).models[alive[0]] - run.learner.initial(0)
-    places = len(moved) // (NODES * MARKED)
-    return run, moved[: places * NODES * MARKED].reshape(places, NODES, MARKED).transpose(1, 2, 0)
+    places = len(moved) // (nodes * MARKED)
+    return run, moved[: places * nodes * MARKED].reshape(places, nodes, MARKED).transpose(1, 2, 0)
 
 
 def plan(*events: dict) -> str:
@@ -82,6 +82,18 @@ def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, m
     assert alive.sum() < NODES and has_share[alive, ..., 0].any() and has_share[..., -1].any()
     is_lost = np.isclose(weights, 0, atol=1e-5)
     assert (has_share.any(axis=3) | is_lost)[~alive].all(), weights[~alive]
+
+
+@pytest.mark.slow
+def test_with_more_than_64_nodes_each_training_counts_once_although_slices_move(monkeypatch):
+    nodes = 71
+    large = "data.samples=1000", "data.features=400", "run.cycles=40", "evaluation.every=40"
+    run, weights = weights_of_trainings(monkeypatch, *large, plan(LOSS, CRASH), nodes=nodes)
+    alive = run.column("alive")[-1]
+    assert alive.sum() < nodes
+    counts = np.round(weights * nodes)
+    assert (counts[alive] == 1).all(), np.unique(counts[alive], return_counts=True)
+    assert counts[~alive].max() == 1
 
 
 @pytest.mark.slow_but_first

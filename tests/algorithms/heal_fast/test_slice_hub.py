@@ -17,9 +17,9 @@ SPAN = (2, 4)
 BF16 = slice_codec("bf16", 3)
 
 
-def settled(**settings):
+def settled(nodes=10, **settings):
     setup = fast_setup(**settings)
-    hub = Hub(5, setup.settings, setup.average, slice_codec(setup.settings.codec, 3))
+    hub = Hub(5, nodes, setup.settings, setup.average, slice_codec(setup.settings.codec, 3))
     hub.serve(100, SPAN, GlobalCopy(setup), WAITS)
     assert hub.wake == 120
     assert plain(hub.answers(120, 4, 0)) == [Answer(5, receipt(SPAN, 1), [30, 40], 0, False)]
@@ -137,13 +137,32 @@ def test_a_hub_fetches_a_newer_copy_or_else_outbids_it(copy, wake, targets, vers
     assert plain(hub.answers(wake, 4, 0)) == expected
 
 
-@pytest.mark.parametrize(("clients", "named"), [(32, range(2, 66)), (33, [65])])
-def test_a_receipt_names_at_most_64_clients_and_says_that_others_are_missing(clients, named):
-    hub = settled()
-    for client in range(66):
+@pytest.mark.parametrize(
+    ("nodes", "clients", "first"), [(10, 32, 6), (10, 33, 4), (67, 2, 3), (70, 2, 0)]
+)
+def test_a_hub_forgets_only_former_clients_and_says_that_they_are_missing(nodes, clients, first):
+    hub = settled(nodes)
+    for client in range(70):
         give(hub, client, [1, 40])
         (answer,) = answers(hub, clients)
-    assert answer.receipt == receipt(SPAN, 67, dict.fromkeys(named, 1), 1, clients, is_complete=0)
+    found = Receipt.of(answer.receipt)
+    assert found.all_marks() == dict.fromkeys(range(first, 70), ((*SPAN, 1),))
+    assert found.is_complete == (first == 0)
+
+
+def test_among_1000_clients_a_new_hub_refuses_a_change_that_its_copy_contains():
+    old = settled(1000)
+    for client in range(1000):
+        give(old, client, [1, 40])
+    answer, *_ = answers(old, 1000)
+    copy = GlobalCopy(fast_setup())
+    copy.take([(answer.receipt, answer.vector)])
+    new = settled(1000)
+    new.serve(100, SPAN, copy, WAITS)
+    give(new, 700, [1, 40])
+    give(new, 701, [2, 40], change=2, follows=1)
+    _, repeated, continued = answers(new, 1000)
+    assert (repeated.refused, continued.refused, continued.vector[0]) == (1, 0, 1032)
 
 
 def test_with_a_codec_only_clients_that_have_the_last_version_get_a_move():
