@@ -48,10 +48,11 @@ COMMANDS = (
     "team",
     "hub",
     "status",
+    "predict",
 )
 """The commands, in the order of `--help`. Each has a file of its name in this folder."""
 
-FOR_PEERS = ("key", "team", "hub", "status")
+FOR_PEERS = ("key", "team", "hub", "status", "predict")
 """Commands that are parsed without the others, whose files load the benchmark and its data sets."""
 
 

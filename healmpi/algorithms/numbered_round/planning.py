@@ -59,6 +59,7 @@ class Planner:
     - is_fixed: each member counts them by itself. Otherwise the first one calls the others
     - slack: allowed for any message beyond the measured times
     - most_hubs, hub_share, by_capacity: as in overlay/roster/topology.py
+    - scale: the bytes for which each byte stands; 1 unless a simulation has shrunk the model
     """
 
     fragments: int
@@ -72,6 +73,7 @@ class Planner:
     most_hubs: int = 64
     hub_share: float = 1.0
     by_capacity: bool = True
+    scale: float = 1
 
     @property
     def is_sparse(self) -> bool:
@@ -164,20 +166,20 @@ class Planner:
 
     def _codec(self, usual: Speed, interval: int, before: Codec) -> Codec:
         step_time = max(usual.step_time, SHORTEST_STEP_TICKS)
-        room = _returning_bytes(usual)
+        room = self._returning_bytes(usual)
         if usual.step_time:
-            room = min(room, CHEAP_BYTES_IN_S * step_time / TICKS_IN_S)
+            room = min(room, CHEAP_BYTES_IN_S / self.scale * step_time / TICKS_IN_S)
         room *= max(1, interval / step_time / 2)
         for codec in AUTOMATIC_CODECS:
             needed = self.fragments * self._bytes(codec)
             margin = TOLERANCE**2 if self._bytes(codec) > self._bytes(before) else 1
-            if needed <= max(LEAST_WINDOW_BYTES, room / margin):
+            if needed <= max(LEAST_WINDOW_BYTES / self.scale, room / margin):
                 break
         return codec
 
     def window_for(self, speed: Speed, codec: Codec) -> int:
         """How many fragments return in time at this speed."""
-        count = round(_returning_bytes(speed) / self._bytes(codec))
+        count = round(self._returning_bytes(speed) / self._bytes(codec))
         return max(1, min(count, self.most_window(codec)))
 
     def is_fast(self, speed: Speed) -> bool:
@@ -190,6 +192,12 @@ class Planner:
     def _bytes(self, codec: Codec) -> int:
         return packed_bytes(codec, self.fragment_values)
 
+    def _returning_bytes(self, speed: Speed) -> float:
+        if not speed.rate:
+            return FIRST_WINDOW_BYTES / self.scale
+        allowed = RETURN_STEPS * max(speed.step_time, speed.round_trip, SHORTEST_STEP_TICKS)
+        return max(LEAST_WINDOW_BYTES / self.scale, speed.rate * allowed / TICKS_IN_S)
+
     def _is_near(self, pace: Pace, before: Pace) -> bool:
         return (
             (pace.codec, pace.limit) == (before.codec, before.limit)
@@ -197,13 +205,6 @@ class Planner:
             and _are_near(pace.pause, before.pause, TOLERANCE)
             and _are_near(pace.gathering, before.gathering, TOLERANCE**2)
         )
-
-
-def _returning_bytes(speed: Speed) -> float:
-    if not speed.rate:
-        return FIRST_WINDOW_BYTES
-    allowed = RETURN_STEPS * max(speed.step_time, speed.round_trip, SHORTEST_STEP_TICKS)
-    return max(LEAST_WINDOW_BYTES, speed.rate * allowed / TICKS_IN_S)
 
 
 def _in_former_places(hubs: Sequence[int], before: Sequence[int]) -> tuple[int, ...]:

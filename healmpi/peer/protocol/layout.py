@@ -39,6 +39,7 @@ class Layout(NamedTuple):
     - parameters: start, stop and shape of each tensor, by name
     - fragments: their places in the vector, in order
     - window: how many of them may be under way as float32
+    - scale: the values for which each value stands; 1 unless a simulation has shrunk the model
     """
 
     size: int
@@ -46,6 +47,7 @@ class Layout(NamedTuple):
     parameters: Places
     fragments: tuple[Span, ...]
     window: int
+    scale: float = 1
 
     @staticmethod
     def of(size: int, buffers: int, parameters: Places, count: int | None = None) -> Layout:

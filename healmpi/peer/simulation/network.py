@@ -34,6 +34,7 @@ class SimulatedNetwork:
     - frozen: those whose process stands still
     - loss: the share of the messages that vanish
     - alter: what becomes of bytes on their way
+    - scale: a link takes so many times as long for a model's values, but not for headers
     """
 
     def __init__(self, seed: int = 0):
@@ -44,6 +45,7 @@ class SimulatedNetwork:
         self.frozen: set[int] = set()
         self.loss = 0.0
         self.alter: Callable[[bytes], bytes] = lambda data: data
+        self.scale: float = 1
         self._events: list[tuple[int, int, Callable[..., object], tuple[object, ...]]] = []
         self._order = itertools.count()
 
@@ -71,6 +73,7 @@ class SimulatedNetwork:
 class _Packet(NamedTuple):
     """A message under way.
 
+    - link_bytes: what it counts on a link
     - upload_ticks: how long the sender's link has needed for it
     - resets: of its connection, when it was sent
     """
@@ -78,6 +81,7 @@ class _Packet(NamedTuple):
     receiver: SimulatedTransport
     data: bytes
     lane: int
+    link_bytes: float
     upload_ticks: int
     resets: int
 
@@ -89,7 +93,7 @@ class SimulatedTransport:
     - delay_s: the mean latency that it adds to all that it sends or receives
     - bytes_in_s, download_bytes_in_s: the bandwidths of its uplink and its downlink
     - bytes_sent: on the lane for large messages
-    - connections: by the number of the other end, the bytes and lanes that wait
+    - connections: by the number of the other end, the bytes that wait, their lanes and link bytes
     - is_killed: what it has sent and has not arrived is lost
     """
 
@@ -118,7 +122,7 @@ class SimulatedTransport:
         self.bytes_in_s = 1e9
         self.download_bytes_in_s = math.inf
         self.bytes_sent = 0
-        self.connections: dict[int, list[tuple[bytes, int]]] = {}
+        self.connections: dict[int, list[tuple[bytes, int, float]]] = {}
         self._arrived = collections.deque[bytes]()
         self._addresses: dict[int, str] = {}
         self._heard_at: dict[int, int] = {}  # when a connection that is up has last worked
@@ -143,7 +147,10 @@ class SimulatedTransport:
         self._addresses[target] = address
         waiting = self.connections.setdefault(target, [])
         if joined:
-            waiting.append((self._network.alter(joined), lane))
+            altered = self._network.alter(joined)
+            value_bytes = 0 if type(data) is bytes else len(joined) - len(data[0])
+            link_bytes = len(altered) + (self._network.scale - 1) * value_bytes
+            waiting.append((altered, lane, link_bytes))
             if self._reaches(target):
                 self._upload(target)
 
@@ -201,18 +208,19 @@ class SimulatedTransport:
     def _upload(self, target: int) -> None:
         network = self._network
         receiver = network.transports[target]
-        for data, lane in self.connections[target]:
+        for data, lane, link_bytes in self.connections[target]:
             leaves_at = network.now
             upload_ticks = 0
             if lane == LARGE:
-                upload_ticks = ticks(len(data) / self.bytes_in_s)
+                upload_ticks = ticks(link_bytes / self.bytes_in_s)
                 leaves_at = max(leaves_at, self._free_at) + upload_ticks
                 self._free_at = leaves_at
             latency = ticks((self.delay_s + receiver.delay_s) * network.rng.uniform(0.5, 1.5))
             arrives_at = max(leaves_at + latency, self._last_arrivals.get((target, lane), 0))
             self._last_arrivals[target, lane] = arrives_at
             if network.rng.random() >= network.loss:
-                packet = _Packet(receiver, data, lane, upload_ticks, self._resets[target])
+                resets = self._resets[target]
+                packet = _Packet(receiver, data, lane, link_bytes, upload_ticks, resets)
                 network.at(arrives_at, self._download, packet)
         self.connections[target].clear()
 
@@ -223,7 +231,7 @@ class SimulatedTransport:
         is_limited = receiver.download_bytes_in_s < math.inf or receiver._downlink_free_at >= now
         if packet.lane == LARGE and is_limited and not self._is_lost(packet):
             begins_at = max(now - packet.upload_ticks, receiver._downlink_free_at)
-            duration = ticks(len(packet.data) / receiver.download_bytes_in_s)
+            duration = ticks(packet.link_bytes / receiver.download_bytes_in_s)
             receiver._downlink_free_at = begins_at + duration
             self._network.at(max(now, receiver._downlink_free_at), self._deliver, packet)
         else:

@@ -86,7 +86,7 @@ class SimulatedTeam(SimulatedNetwork):
         number: int,
         through: Sequence[int] = (),
         step_s: float | None = 0.1,
-        start: float = 0,
+        start: float | np.ndarray = 0,
         listens: bool = True,
         progress: int = 0,
         saved: Snapshot | None = None,
@@ -95,14 +95,14 @@ class SimulatedTeam(SimulatedNetwork):
         """Start a peer.
 
         - through: its seeds
-        - start, progress: the value that fills its model, and the steps that this has had
+        - start, progress: its model's values, or one for all, and the steps that these have had
         - listens: false if it only dials out
         - saved: the checkpoint from which it continues
         - waits: its steps wait for their averages
         """
         environment = self._environment(number, through, listens)
         environment.shared.waits = waits
-        values = torch.nn.Parameter(torch.full((self._size,), float(start)))
+        values = torch.nn.Parameter(torch.empty(self._size).copy_(torch.as_tensor(start)))
         model = BorrowedModel(torch.nn.ParameterDict({"counts": values}))
         model.close()  # there is no optimizer to watch
         info = model_info_of(model, self._plan)._replace(layout=self._layout)

@@ -22,8 +22,13 @@ ENTRY_BYTES = 64
 """About the most that an entry, a mark or a dilution takes."""
 
 
-def batches_of(outgoing: Iterable[tuple[int, Message]]) -> Iterator[tuple[int, list[Message]]]:
-    """Yield receivers with their batches. Each has the messages of one lane, in their order."""
+def batches_of(
+    outgoing: Iterable[tuple[int, Message]], scale: float
+) -> Iterator[tuple[int, list[Message]]]:
+    """Yield receivers with their batches. Each has the messages of one lane, in their order.
+
+    - scale: that of the model's layout
+    """
     lanes: dict[tuple[int, bool], list[Message]] = {}
     for receiver, message in outgoing:
         lanes.setdefault((receiver, isinstance(message, Control)), []).append(message)
@@ -36,7 +41,7 @@ def batches_of(outgoing: Iterable[tuple[int, Message]]) -> Iterator[tuple[int, l
                 batch = []
                 size = 0
             batch.append(message)
-            size += _size_of(message)
+            size += _size_of(message, scale)
         yield receiver, batch
 
 
@@ -50,12 +55,12 @@ def members_in(batch: Iterable[Message]) -> Iterator[int]:
             yield from message.authors
 
 
-def _size_of(message: Message) -> int:
+def _size_of(message: Message, scale: float) -> int:
     match message:
         case Change():
-            return len(message.payload)
+            return round(scale * len(message.payload))
         case Move():
-            return len(message.payload) + ENTRY_BYTES * len(message.entries)
+            return round(scale * len(message.payload)) + ENTRY_BYTES * len(message.entries)
         case Pull():
             marks = message.head.marks.values()
             return ENTRY_BYTES * sum(1 + len(mark.dilutions) for mark in marks)

@@ -264,7 +264,7 @@ class ExactRunner(Runner):
         self._review_profile(now)
         self._seal(now)
         while True:  # as a hub, it may answer its own changes and so make room for more
-            for receiver, batch in batches_of(node.run(now)):
+            for receiver, batch in batches_of(node.run(now), self._around.layout.scale):
                 self._around.send_batch(receiver, batch)
             if not self._seal(now):
                 break
@@ -451,6 +451,7 @@ def _planner(plan: Plan, layout: Layout) -> Planner:
         most_hubs=hubs.most_hubs,
         hub_share=hubs.hub_share,
         by_capacity=hubs.by_capacity,
+        scale=layout.scale,
     )
 
 
