@@ -69,37 +69,60 @@ def optimizer_for(model: nn.Module, name: str, beta1: float = USUAL_BETA1) -> to
 
 def batches_of(run: Run, index: int) -> torch.Tensor:
     """Return the numbers of a process's samples, with shape (steps, batch). No other one has them."""
-    count = len(WORKLOADS[run.model].split().training.targets)
-    own = torch.arange(index, count, run.processes)
+    workload = WORKLOADS[run.model]
+    targets = workload.split().training.targets
+    own = torch.arange(index, len(targets), run.processes)
+    if workload.is_skewed:
+        own = targets.argsort(stable=True).tensor_split(run.processes)[index]
     generator = torch.Generator().manual_seed(random.Random(f"{run.seed} {index}").getrandbits(32))
     return own[torch.randint(len(own), (run.steps, BATCH), generator=generator)]
 
 
-class Learner:
+class Training:
     """A model with its optimizer and its part of the data. A seed fixes the batch of each step."""
 
-    def __init__(self, run: Run, index: int, board: Board, is_restart: bool) -> None:
+    def __init__(self, run: Run, index: int) -> None:
         self.run = run
         self.index = index
-        self.board = board
-        self.is_restart = is_restart
         self.steps = 0
-        self._began_at = time.monotonic()
-        self._used_s = 0.0
 
         workload = WORKLOADS[run.model]
         torch.manual_seed(run.seed)
         self.model = workload.build()
         self.optimizer = optimizer_for(self.model, run.optimizer, run.beta1)
+        self._samples = workload.split().training
+        owners = range(run.processes) if run.method == IDEAL else [index]
+        self._batches = torch.cat([batches_of(run, owner) for owner in owners], dim=1)
+
+    def backward(self, model: nn.Module) -> None:
+        self.optimizer.zero_grad()
+        self._samples.at(self._batches[self.steps]).loss(model).backward()
+
+    def learn(self, steps_so_far: float, wrapper: nn.Module | None = None) -> None:
+        """Learn from the next batch, with the learning rate that is due after so many steps."""
+        progress = (steps_so_far + 1) / self.run.steps
+        self.optimizer.param_groups[0]["lr"] = self.run.rate * rate_factor(progress)
+        self.backward(wrapper or self.model)
+        nn.utils.clip_grad_norm_(self.model.parameters(), 1.0, foreach=True)
+        self.optimizer.step()
+        self.steps += 1
+
+
+class Learner(Training):
+    """A training in real time, in a process of a team."""
+
+    def __init__(self, run: Run, index: int, board: Board, is_restart: bool) -> None:
+        super().__init__(run, index)
+        self.board = board
+        self.is_restart = is_restart
+        self._began_at = time.monotonic()
+        self._used_s = 0.0
+
         self._step_ends_at = 0.0
         if run.sleeps:  # as the first hook, so that DiLoCo's exchange begins after the sleep
             self.optimizer.register_step_post_hook(self._sleep)
 
-        self._samples = workload.split().training
         self._random = random.Random(f"{run.seed} {index}")
-        owners = range(run.processes) if run.method == IDEAL else [index]
-        self._batches = torch.cat([batches_of(run, owner) for owner in owners], dim=1)
-
         self.ballast = nn.Parameter(torch.zeros(run.ballast))
         generator = torch.Generator().manual_seed(self._random.getrandbits(32))
         self._drift = BALLAST_DRIFT * torch.randn(run.ballast, generator=generator)
@@ -126,10 +149,6 @@ class Learner:
     def _sleep(self, *_: object) -> None:
         time.sleep(max(0.0, self._step_ends_at - time.monotonic()))
 
-    def backward(self, model: nn.Module) -> None:
-        self.optimizer.zero_grad()
-        self._samples.at(self._batches[self.steps]).loss(model).backward()
-
     def step(self, wrapper: nn.Module | None = None) -> None:
         """Learn from a batch, and sleep as if for a GPU. The exchange of DDP overlaps with that."""
         run = self.run
@@ -137,13 +156,8 @@ class Learner:
         stretch = 1 if run.is_timed else self._random.uniform(1, 1 + JITTER)
         self._step_ends_at = began_at + run.step_s * stretch
         steps_so_far = self.elapsed_s / run.step_s if run.is_timed else self.steps
-        progress = (steps_so_far + 1) / run.steps
-        self.optimizer.param_groups[0]["lr"] = run.rate * rate_factor(progress)
-        self.backward(wrapper or self.model)
         self.ballast.data.add_(self._drift)
-        nn.utils.clip_grad_norm_(self.model.parameters(), 1.0, foreach=True)
-        self.optimizer.step()
-        self.steps += 1
+        self.learn(steps_so_far, wrapper)
         self.board.stepping_s[self.index] += time.monotonic() - began_at
         self.board.steps[self.index] = self.steps
 

@@ -29,6 +29,7 @@ class Run:
     - period: steps between averages. With 0, peers choose
     - outer_momentum: that of Nesterov's outer optimizer, or 0 for a plain average
     - kills: whether processes are killed: each once in learning.py, and by a trace in spot.py
+    - victims: how many of them are killed, if not all
     - codec: the peers' `rule.codec`, if not the default
     - beta1: the momentum of AdamW
     - ballast: the number of further values of a peer, which change at each step and only travel
@@ -55,6 +56,7 @@ class Run:
     ballast: int = 0
     rank: int = 0
     delay: int = 0
+    victims: int = 0
 
     @property
     def sleeps(self) -> bool:
@@ -68,7 +70,7 @@ class Run:
 
     @property
     def restarts(self) -> int:
-        return self.processes if self.kills else 0
+        return (self.victims or self.processes) if self.kills else 0
 
     @property
     def duration_s(self) -> float:

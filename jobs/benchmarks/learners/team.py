@@ -76,6 +76,11 @@ def live(run: Run, index: int, board: Board, is_restart: bool) -> None:
         dist.barrier()  # or a process that leaves could cut off the last exchange of another
 
 
+def kill_of(run: Run, turn: int) -> tuple[float, int]:
+    """Return the step in the middle of this turn's part of the run, and who is killed then."""
+    return (turn + 0.5) * run.steps / run.processes, (run.seed + turn) % run.processes
+
+
 class Team:
     """The processes of a run, as their supervisor sees them."""
 
@@ -107,11 +112,9 @@ class Team:
             time.sleep(POLL_S)
 
     def _kill_and_restart(self, turn: int) -> None:
-        """Kill a process in the middle of this turn's part of the run. The seed says who is first."""
         run = self._run
-        step = (turn + 0.5) * run.steps / run.processes
+        step, victim = kill_of(run, turn)
         self._wait_until(lambda: max(self._board.steps) >= step, f"step {step:.0f}")
-        victim = (run.seed + turn) % run.processes
         self._processes[victim].kill()
         self._processes[victim].join(WAIT_S)
         time.sleep(DOWN_STEPS * run.step_s)

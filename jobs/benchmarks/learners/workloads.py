@@ -31,6 +31,11 @@ def cnn() -> nn.Module:
     )
 
 
+def perceptron() -> nn.Module:
+    """Half a million parameters, which travel in 32 fragments."""
+    return nn.Sequential(nn.Linear(784, 672), nn.ReLU(), nn.Linear(672, 10))
+
+
 @functools.cache
 def split_digits() -> Split:
     samples = Samples(*digits())
@@ -38,11 +43,15 @@ def split_digits() -> Split:
 
 
 class Workload(NamedTuple):
-    """A model, its data, and the learning rate of AdamW around which the search begins."""
+    """A model, its data, and the learning rate of AdamW around which the search begins.
+
+    - is_skewed: each process has classes of its own
+    """
 
     build: Callable[[], nn.Module]
     split: Callable[[], Split]
     usual_rate: float
+    is_skewed: bool = False
 
     @torch.no_grad()
     def held_out_loss(self, model: nn.Module) -> float:
@@ -56,4 +65,5 @@ WORKLOADS = {
     "cnn": Workload(cnn, split_digits, usual_rate=0.016),
     "half-million": Workload(lambda: DeepTransformer(2), split_shakespeare, usual_rate=0.002),
     "million": Workload(lambda: DeepTransformer(4), split_shakespeare, usual_rate=0.001),
+    "skewed": Workload(perceptron, split_digits, usual_rate=0.001, is_skewed=True),
 }
