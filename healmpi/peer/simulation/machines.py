@@ -8,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.simulation.sharing import SharingTransport
 from healmpi.peer.simulation.team import SimulatedTeam
 
 TCP_PAYLOAD_PART = 1448 / 1514
@@ -36,6 +37,8 @@ class Machines(NamedTuple):
 class TeamOnMachines(SimulatedTeam):
     """See SimulatedTeam. Its peers are started with `start_peer`."""
 
+    _transport_type = SharingTransport
+
     def __init__(
         self, machines: Machines, layout: Layout, seed: int, learn: Callable[[int], int | None]
     ):
@@ -57,6 +60,12 @@ class TeamOnMachines(SimulatedTeam):
 
     def begin_steps(self, number: int) -> None:
         self.step_s[number] = self._machines.step_s
+
+    def kill(self, number: int) -> None:
+        """End a process whose machine lives on, and so closes its connections."""
+        for other in self.transports.keys() - {number}:
+            self.break_connection(number, other)
+        super().kill(number)
 
     def have_all_joined(self) -> bool:
         return all(loop.is_in_team for loop in self.loops.values())

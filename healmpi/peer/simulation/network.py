@@ -70,7 +70,7 @@ class SimulatedNetwork:
         self.transports[second].reset(first)
 
 
-class _Packet(NamedTuple):
+class Packet(NamedTuple):
     """A message under way.
 
     - link_bytes: what it counts on a link
@@ -82,8 +82,8 @@ class _Packet(NamedTuple):
     data: bytes
     lane: int
     link_bytes: float
-    upload_ticks: int
     resets: int
+    upload_ticks: int = 0
 
 
 class SimulatedTransport:
@@ -206,25 +206,26 @@ class SimulatedTransport:
         return other.listens or (self.listens and self._number in other.connections)
 
     def _upload(self, target: int) -> None:
-        network = self._network
-        receiver = network.transports[target]
+        receiver = self._network.transports[target]
         for data, lane, link_bytes in self.connections[target]:
-            leaves_at = network.now
-            upload_ticks = 0
-            if lane == LARGE:
-                upload_ticks = ticks(link_bytes / self.bytes_in_s)
-                leaves_at = max(leaves_at, self._free_at) + upload_ticks
-                self._free_at = leaves_at
-            latency = ticks((self.delay_s + receiver.delay_s) * network.rng.uniform(0.5, 1.5))
-            arrives_at = max(leaves_at + latency, self._last_arrivals.get((target, lane), 0))
-            self._last_arrivals[target, lane] = arrives_at
-            if network.rng.random() >= network.loss:
-                resets = self._resets[target]
-                packet = _Packet(receiver, data, lane, link_bytes, upload_ticks, resets)
-                network.at(arrives_at, self._download, packet)
+            self._transmit(target, Packet(receiver, data, lane, link_bytes, self._resets[target]))
         self.connections[target].clear()
 
-    def _download(self, packet: _Packet) -> None:
+    def _transmit(self, target: int, packet: Packet) -> None:
+        network = self._network
+        leaves_at = network.now
+        upload_ticks = 0
+        if packet.lane == LARGE:
+            upload_ticks = ticks(packet.link_bytes / self.bytes_in_s)
+            leaves_at = max(leaves_at, self._free_at) + upload_ticks
+            self._free_at = leaves_at
+        latency = ticks((self.delay_s + packet.receiver.delay_s) * network.rng.uniform(0.5, 1.5))
+        arrives_at = max(leaves_at + latency, self._last_arrivals.get((target, packet.lane), 0))
+        self._last_arrivals[target, packet.lane] = arrives_at
+        if network.rng.random() >= network.loss:
+            network.at(arrives_at, self._download, packet._replace(upload_ticks=upload_ticks))
+
+    def _download(self, packet: Packet) -> None:
         """Queue a packet on its receiver's link, which can begin while the sender still sends."""
         now = self._network.now
         receiver = packet.receiver
@@ -237,10 +238,10 @@ class SimulatedTransport:
         else:
             self._deliver(packet)
 
-    def _deliver(self, packet: _Packet) -> None:
+    def _deliver(self, packet: Packet) -> None:
         if not self._is_lost(packet):
             packet.receiver._arrived.append(packet.data)
             packet.receiver.wake()
 
-    def _is_lost(self, packet: _Packet) -> bool:
+    def _is_lost(self, packet: Packet) -> bool:
         return self.is_killed or packet.resets != self._resets[packet.receiver._number]

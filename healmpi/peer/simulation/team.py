@@ -51,6 +51,8 @@ class SimulatedTeam(SimulatedNetwork):
     - ended: for each peer that has closed, what its model lacks
     """
 
+    _transport_type: type[SimulatedTransport] = SimulatedTransport
+
     def __init__(
         self,
         options: Mapping[str, Any],
@@ -133,7 +135,7 @@ class SimulatedTeam(SimulatedNetwork):
             self._schedule_tick(number, self.now)
 
         return Environment(
-            transport=SimulatedTransport(self, number, seeds, listens, wake),
+            transport=self._transport_type(self, number, seeds, listens, wake),
             shared=SharedState(),
             rng=self.rng,
             wall_ticks=self.wall_ticks,

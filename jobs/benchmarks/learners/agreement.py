@@ -49,8 +49,16 @@ class Pair(NamedTuple):
         return "it has lost a peer" if self.has_lost_others else ""
 
     @property
+    def real_interval(self) -> float:
+        return self.run.steps / max(1, self.real.averages)
+
+    @property
+    def simulated_interval(self) -> float:
+        return self.run.steps / max(1, self.simulated.averages)
+
+    @property
     def interval_error(self) -> float:
-        return _interval_steps(self.simulated) / _interval_steps(self.real) - 1
+        return self.simulated_interval / self.real_interval - 1
 
     @property
     def loss_error(self) -> float:
@@ -59,10 +67,6 @@ class Pair(NamedTuple):
     @property
     def meets_goal(self) -> bool:
         return abs(self.interval_error) <= INTERVAL_GOAL and abs(self.loss_error) <= LOSS_GOAL
-
-
-def _interval_steps(outcome: Outcome) -> float:
-    return outcome.steps / max(1, outcome.averages)
 
 
 def _setting(run: Run) -> Row:
@@ -76,8 +80,8 @@ def rows_of_runs(pairs: list[Pair]) -> list[Row]:
             "seed": str(pair.run.seed),
             "step time": f"{pair.step_excess:+.1%}",
             "valid": f"no: {pair.flaw}" if pair.flaw else "yes",
-            "real interval": f"{_interval_steps(pair.real):.1f}",
-            "simulated interval": f"{_interval_steps(pair.simulated):.1f}",
+            "real interval": f"{pair.real_interval:.1f}",
+            "simulated interval": f"{pair.simulated_interval:.1f}",
             "error": f"{pair.interval_error:+.0%}",
             "real loss": f"{pair.real.loss:.3f}",
             "simulated loss": f"{pair.simulated.loss:.3f}",
@@ -98,8 +102,8 @@ def rows_of_means(pairs: list[Pair]) -> list[Row]:
 
 def _row_of_means(pairs: list[Pair]) -> Row:
     run = pairs[0].run
-    real_steps = statistics.fmean(_interval_steps(pair.real) for pair in pairs)
-    simulated_steps = statistics.fmean(_interval_steps(pair.simulated) for pair in pairs)
+    real_steps = statistics.fmean(pair.real_interval for pair in pairs)
+    simulated_steps = statistics.fmean(pair.simulated_interval for pair in pairs)
 
     def beside_real(steps: float) -> str:
         return f"{steps:.1f} ({steps / real_steps - 1:+.0%})"

@@ -55,12 +55,18 @@ class SimulatedRun:
         training = self._trainings[index]
         training.learn(training.steps)
         if training.steps == self._run.steps:
-            self._team.at(self._team.now, self._close, index)
+            self._end_steps(index)
 
-    def _close(self, index: int) -> None:
+    def _end_steps(self, index: int) -> None:
+        self._team.step_s[index] = None
         self._last_rounds[index] = self._team.members[index].runner.round
         self._trained_at[index] = self._team.now
-        self._team.close(index, LINGER_S)
+
+    def _close_those_done(self) -> bool:
+        """Return whether all have left."""
+        for index in self._trained_at.keys() & (self._team.members.keys() - self._team.closing):
+            self._team.close(index, LINGER_S)
+        return not self._team.members
 
     def _most_steps(self) -> int:
         return max(training.steps for training in self._trainings.values())
@@ -77,6 +83,8 @@ class SimulatedRun:
         self._wait_until(self._team.have_all_joined)
         self._trainings[victim].steps = self._most_steps()
         self._team.begin_steps(victim)
+        if self._trainings[victim].steps == self._run.steps:
+            self._end_steps(victim)
 
     def outcome(self) -> Outcome:
         run = self._run
@@ -90,7 +98,7 @@ class SimulatedRun:
             team.begin_steps(index)
         for turn in range(run.restarts):
             self._kill_and_restart(turn)
-        self._wait_until(lambda: not team.members)
+        self._wait_until(self._close_those_done)
 
         workload = WORKLOADS[run.model]
         losses = [workload.held_out_loss(training.model) for training in self._trainings.values()]

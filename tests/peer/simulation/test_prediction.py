@@ -1,12 +1,17 @@
 """`healmpi predict`. Expected values follow from bytes and rates, or from a team of full size."""
 
+from statistics import fmean
+
 import pytest
 
 from healmpi.cli.dispatch import main
+from healmpi.peer.protocol.environment import LARGE
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.simulation.machines import Machines
 from healmpi.peer.simulation.miniature import Miniature, miniature_of
+from healmpi.peer.simulation.network import SimulatedNetwork
 from healmpi.peer.simulation.prediction import ddp_step_s, predict, simulate
+from healmpi.peer.simulation.sharing import SharingTransport
 
 USUAL = {"--parameters": "1e9", "--step-s": "1", "--mbit": "100", "--peers": "2"}
 FAST = Machines(peers=2, step_s=10, mbit=10_000, round_trip_ms=1)
@@ -45,10 +50,12 @@ def test_on_a_fast_link_a_large_model_travels_in_as_many_bits_as_are_cheap():
 @pytest.mark.slow
 def test_a_miniature_has_the_pace_of_a_team_of_full_size():
     machines = Machines(peers=2, step_s=0.8, mbit=1, round_trip_ms=20)
-    full = simulate(Miniature(Layout.of(2**20, 0, {}), machines))
-    small = simulate(miniature_of(2**20, machines))
-    assert (small.codec, small.limit) == (full.codec, full.limit)
-    assert small.interval == pytest.approx(full.interval, rel=0.15)
+    # At either size, chance decides between two windows, so single seeds cannot be compared.
+    full = [simulate(Miniature(Layout.of(2**20, 0, {}), machines), seed) for seed in range(3)]
+    small = [simulate(miniature_of(2**20, machines), seed) for seed in range(3)]
+    assert len({(team.codec, team.limit) for team in full + small}) == 1
+    full_interval = fmean(team.interval for team in full)
+    assert fmean(team.interval for team in small) == pytest.approx(full_interval, rel=0.15)
 
 
 def test_a_step_of_ddp_takes_its_ring_or_its_computing():
@@ -74,3 +81,19 @@ def test_bad_input_is_refused_with_its_field_and_what_is_allowed(flag, value, ca
     assert main(command({flag: value})) == 2
     error = capsys.readouterr().err
     assert f"{flag} = {value}" in error and "is not allowed: expected" in error
+
+
+def test_a_download_leaves_another_connection_half_of_the_uplink():
+    network = SimulatedNetwork()
+    sender, newcomer, member = (SharingTransport(network, number) for number in range(3))
+    sender.bytes_in_s = 1000
+    sender.send(newcomer.address, bytes(5000), LARGE)
+    sender.send(member.address, bytes(500), LARGE)
+    network.run(0.95)
+    assert member.receive() is None
+    network.run(0.1)
+    assert member.receive() == bytes(500)
+    network.run(4.4)
+    assert newcomer.receive() is None
+    network.run(0.1)
+    assert newcomer.receive() == bytes(5000)
