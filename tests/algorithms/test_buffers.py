@@ -17,6 +17,7 @@ from torch import nn
 from healmpi.cli.dispatch import main
 from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES
 from healmpi.config.configuration import Config
+from healmpi.engine.checkpoints.migrations import migrated
 from healmpi.engine.guard import RunFailed
 from healmpi.learning.model import CustomModel
 from healmpi.runs.model_export import export
@@ -209,6 +210,28 @@ def test_fedbuff_resumes_from_updates_that_hold_differences_of_buffers():
         del own["_whole_from"]
         own["_buffer"] = [(np.full_like(one, -1), share) for one, share in own["_buffer"]]
     assert_sound(simulate_config(config, saved=saver.saved).host.result(True).models)
+
+
+@pytest.mark.slow
+def test_heal_fast_resumes_from_slices_whose_buffers_have_no_share():
+    timed = *SLOW.split(), "clock.phases=random", "clock.period_s=1", "run.cycles=12"
+    config = Config.load(None, options("Watchful", "heal-fast", *timed)).resolve()
+    saver = Interruption(4)
+    simulate_config(config, saver=saver)
+    cycle, host = saver.saved
+    rules = [node["parts"]["rule"] for node in host["population"]["nodes"].values()]
+    hubs = [rule["parts"]["_exchange"]["parts"]["_hub"]["own"] for rule in rules]
+    waiting = [
+        parts
+        for hub in hubs
+        if hub["_trained"] < len(hub["_values"])
+        for parts in hub["_parts"].values()
+    ]
+    assert waiting
+    for parts in waiting:
+        parts[:] = [(number, vector[:-1]) for number, vector in parts]
+    done = simulate_config(config, saved=(cycle, migrated(host, 7, config.rule)))
+    assert_sound(done.host.result(True).models)
 
 
 class RandomFeatures(nn.Linear):
