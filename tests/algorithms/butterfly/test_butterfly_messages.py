@@ -50,7 +50,7 @@ PACE = Pace(hop=10, model_hop=30, work=100, lag=200, asynchronous=True)
 )
 def test_slices_are_cut_so_that_all_reducers_end_together(links, settings, givers, spans, ticks):
     plan = plan_of((0b111, 0b111), 120, links, ButterflySettings(**settings))
-    assert plan == ((0, 1, 2), set(range(givers)), tuple(spans.items()), ticks)
+    assert plan == ((0, 1, 2), set(range(givers)), tuple(spans.items()), ticks, set())
 
 
 # The coordinator, node 2 of three.
