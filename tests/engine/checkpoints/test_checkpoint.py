@@ -442,7 +442,7 @@ def test_a_suite_repeats_a_run_only_if_its_checkpoint_is_too_old(version, which,
         assert index.exists()
     else:
         assert whole_run(out, *overrides, resume=True, renew=True) == [1, 2, 3, 4]
-        assert "reads 3 to 7; the run starts again" in capfd.readouterr().err
+        assert "reads 3 to 8; the run starts again" in capfd.readouterr().err
 
 
 def test_a_run_does_not_resume_with_other_data(tmp_path):
