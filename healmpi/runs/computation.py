@@ -20,6 +20,7 @@ from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.marks import MOST_ROWS
 from healmpi.algorithms.heal_fast.rule import HealFast
+from healmpi.config.sections import REALTIME
 from healmpi.datasets import uncorrected_data
 from healmpi.faults import restarts
 from healmpi.faults.kinds import NEW
@@ -112,6 +113,11 @@ def _has_buffers_in_heal_fast(run: Prepared, learner: Learner) -> bool:
     return _is_heal_fast(run, learner) and learner.buffers > 0
 
 
+def _is_heal_fast_in_real_time(run: Prepared, learner: Learner) -> bool:
+    """A journal tells messages apart by their numbers."""
+    return _is_heal_fast(run, learner) and run.config.clock.kind == REALTIME
+
+
 def _packs_marks(run: Prepared, learner: Learner) -> bool:
     """Under true churn a hub remembers up to twice as many clients as there are."""
     config = run.config
@@ -170,6 +176,7 @@ CORRECTIONS = (
     Correction(6, "heal-fast recovers sooner from restarts and lost pulses", _is_heal_fast),
     Correction(7, "heal-fast weights buffers by the shares of nodes", _has_buffers_in_heal_fast),
     Correction(7, "the receipts of heal-fast name all nodes, however many", _packs_marks),
+    Correction(7, "heal-fast gives its changes other numbers", _is_heal_fast_in_real_time),
 )
 """Changes of how data are read are in `uncorrected_data.REMEDIES`."""
 

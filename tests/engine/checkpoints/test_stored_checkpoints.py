@@ -35,7 +35,7 @@ CORRECTED = dict.fromkeys(FAST_RUNS, 6) | {
     "federated-scaffold": 2,
     "fedbuff-normed": 3,
     "fast-normed": 7,
-    "fast-real-time": 5,  # it has neither restarts nor losses, so version 6 replays it
+    "fast-real-time": 7,
 }
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
