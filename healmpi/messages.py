@@ -16,6 +16,8 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+import numpy as np
+
 HEADER_BYTES = 32
 """Size in bytes of the header of a message between ranks (transport/wire.py)."""
 
@@ -23,6 +25,9 @@ PACKET_BYTES = 1500
 """On a simulated link, messages up to this size do not wait for others."""
 
 PACKET_IDS = PACKET_BYTES // 4
+
+APPENDED_MASK = 2**30 - 1
+"""With `Kind.appends_ids`, these bits of a message's number count the ids."""
 
 MOST_KINDS = 255
 """Largest number of kinds. A message has one byte for the kind, and 255 has a special meaning."""
@@ -60,6 +65,8 @@ class Kind(int):
     - ids_mean: VIEW or ASKERS if the ids in the payload have this meaning, otherwise ''
     - serves: CLIENTS or HUBS if a hub or server sends a model to these receivers, otherwise ''
     - weighs: a positive `number` is the weight of the sender's average among hubs
+    - appends_ids: the vector ends with the bits of some ids, which are no part of the model. They do
+      not grow with `network.model_mb`, and no attack alters them
     """
 
     name: str
@@ -69,6 +76,7 @@ class Kind(int):
     ids_mean: str
     serves: str
     weighs: bool
+    appends_ids: bool
 
     def __repr__(self) -> str:
         return self.name
@@ -94,6 +102,7 @@ def kind(
     ids_mean: str = "",
     serves: str = "",
     weighs: bool = False,
+    appends_ids: bool = False,
 ) -> Kind:
     """Declare a kind of message, or return the one that was declared with this name.
 
@@ -109,6 +118,7 @@ def kind(
         "ids_mean": ids_mean,
         "serves": serves,
         "weighs": weighs,
+        "appends_ids": appends_ids,
     }
     if known is not None:
         if vars(known) == meaning | {"name": name}:
@@ -217,6 +227,25 @@ def counts_as_model(message: Message) -> bool:
     if type(message.payload) is tuple:
         return KIND_OF[message.kind].carries_model
     return message.payload is not None and message.payload is not LOST
+
+
+def appended_ids(message: Message) -> int:
+    """The number of ids at the end of a message's vector."""
+    return message.number & APPENDED_MASK if KIND_OF[message.kind].appends_ids else 0
+
+
+def values_in(message: Message) -> np.ndarray:
+    """The vector of a message without appended ids."""
+    count = appended_ids(message)
+    return message.payload[:-count] if count else message.payload
+
+
+def with_values(message: Message, values: np.ndarray) -> Message:
+    """The message with other values, and the same appended ids."""
+    if count := appended_ids(message):
+        values = np.concatenate((values, message.payload[-count:]))
+        values.flags.writeable = False
+    return message._replace(payload=values)
 
 
 def to_each(

@@ -202,6 +202,7 @@ class Recorder:
         if scale != 1.0:
             models = sizes[:, self._models] - messages[:, self._models] * self._headers
             model_bytes = models.sum(axis=1) + 4 * self.traffic.unmarked_floats
+            model_bytes -= 4 * self.traffic.appended_ids
             found += np.round(model_bytes * (scale - 1.0))
         return found
 

@@ -33,6 +33,7 @@ from healmpi.messages import (
     Commitment,
     Kind,
     Message,
+    appended_ids,
     kind_count,
     numbered,
 )
@@ -99,6 +100,7 @@ class Traffic:
     - model_size: number of floats that are sent as a model
 
     - unmarked_floats: for each node, the floats that it has sent in kinds without `carries_model`
+    - appended_ids: for each node, the ids that it has sent at the end of vectors
 
     The counters are arrays of Python's `array` module, where adding to one element is as fast as in
     a list. The numpy tables are views of the same memory.
@@ -110,6 +112,8 @@ class Traffic:
         self._first = hosted[0] if hosted else 0
         self._unmarked = frozenset(kind for kind in kinds if not kind.carries_model)
         self.unmarked_floats = np.zeros(len(hosted), np.int64)
+        self._appending = frozenset(kind for kind in kinds if kind.appends_ids)
+        self.appended_ids = np.zeros(len(hosted), np.int64)
         self._width = kind_count()  # numbers of kinds are below it
         shape = len(hosted), self._width
         self._out, self._into, self._lost, self._bytes_out, self._bytes_in = counts = [
@@ -129,6 +133,7 @@ class Traffic:
         for table in self._tables.values():
             table[:] = 0
         self.unmarked_floats[:] = 0
+        self.appended_ids[:] = 0
 
     def sent(self, node: int, actions: Sequence[Action]) -> None:
         """Count the messages among the actions of a node."""
@@ -140,6 +145,8 @@ class Traffic:
                 size[place] += HEADER_BYTES if payload is None else HEADER_BYTES + 4 * len(payload)
                 if type(payload) is np.ndarray and action[0] in self._unmarked:
                     self.unmarked_floats[row // self._width] += len(payload)
+                if action[0] in self._appending:
+                    self.appended_ids[row // self._width] += appended_ids(action)
 
     def accepted(self, node: int, messages: Sequence[Message]) -> None:
         """Count messages that a node received."""

@@ -34,6 +34,7 @@ from healmpi.messages import (
     PACKET_BYTES,
     PACKET_IDS,
     Message,
+    appended_ids,
     counts_as_model,
 )
 from healmpi.network.profiles import Network, ticks
@@ -155,11 +156,12 @@ class Links:
         """Size of a message on a link; 0 if it does not wait for others."""
         payload = message.payload
         if counts_as_model(message):
-            return self._of_model(len(payload))
+            ids = appended_ids(message)
+            return self._of_model(len(payload) - ids, ids)
         return _counted(4 * len(payload)) if type(payload) is tuple else 0
 
-    def _of_model(self, floats: int) -> int:
-        return _counted(round(self._float_bytes * floats))
+    def _of_model(self, floats: int, ids: int = 0) -> int:
+        return _counted(round(self._float_bytes * floats) + 4 * ids)
 
     def transfer(self, floats: int, out: int = 1, into: int = 1) -> int:
         """Maximum ticks to transfer a model, without latency.

@@ -18,12 +18,9 @@ from healmpi.algorithms.adpsgd import AdPsgd
 from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.gasloc import GASLoC
-from healmpi.algorithms.heal_fast.marks import MOST_ROWS
 from healmpi.algorithms.heal_fast.rule import HealFast
-from healmpi.config.sections import REALTIME
 from healmpi.datasets import uncorrected_data
 from healmpi.faults import restarts
-from healmpi.faults.kinds import NEW
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
 from healmpi.learning.models.flat import FlatModel
@@ -109,22 +106,6 @@ def _is_heal_fast(run: Prepared, learner: Learner) -> bool:
     return issubclass(run.config.chosen.rule, HealFast)
 
 
-def _has_buffers_in_heal_fast(run: Prepared, learner: Learner) -> bool:
-    return _is_heal_fast(run, learner) and learner.buffers > 0
-
-
-def _is_heal_fast_in_real_time(run: Prepared, learner: Learner) -> bool:
-    """A journal tells messages apart by their numbers."""
-    return _is_heal_fast(run, learner) and run.config.clock.kind == REALTIME
-
-
-def _packs_marks(run: Prepared, learner: Learner) -> bool:
-    """Under true churn a hub remembers up to twice as many clients as there are."""
-    config = run.config
-    remembered = config.run.nodes * (2 if config.faults.churn_ids == NEW else 1)
-    return _is_heal_fast(run, learner) and remembered > MOST_ROWS
-
-
 def _has_other_noise(run: Prepared, learner: Learner) -> bool:
     """DP-SGD has, and so have runs with the system's noise or an epsilon that needs high orders."""
     privacy = run.config.privacy
@@ -174,9 +155,9 @@ CORRECTIONS = (
     Correction(5, "heal-fast moves fewer slices and ignores stale probes", _is_heal_fast),
     Correction(5, "a large all-reduce lists its members as a bitmap", _has_long_lists),
     Correction(6, "heal-fast recovers sooner from restarts and lost pulses", _is_heal_fast),
-    Correction(7, "heal-fast weights buffers by the shares of nodes", _has_buffers_in_heal_fast),
-    Correction(7, "the receipts of heal-fast name all nodes, however many", _packs_marks),
-    Correction(7, "heal-fast gives its changes other numbers", _is_heal_fast_in_real_time),
+    Correction(
+        7, "heal-fast counts each change once, and weights buffers by shares", _is_heal_fast
+    ),
 )
 """Changes of how data are read are in `uncorrected_data.REMEDIES`."""
 

@@ -212,6 +212,15 @@ def test_fedbuff_resumes_from_updates_that_hold_differences_of_buffers():
     assert_sound(simulate_config(config, saved=saver.saved).host.result(True).models)
 
 
+def as_in_format_7(exchange):
+    """Give the state of an exchange the marks of complete receipts, in place."""
+    exchange["parts"]["_hub"]["own"]["_is_complete"] = True
+    exchange["own"]["_arrived"] = []
+    receipts = exchange["parts"]["copy"]["parts"]["_receipts"]["own"]
+    receipts["_values"] = [ids and (*ids[:5], 1, *ids[5:]) for ids in receipts["_values"]]
+    return exchange
+
+
 @pytest.mark.slow
 def test_heal_fast_resumes_from_slices_whose_buffers_have_no_share():
     timed = *SLOW.split(), "clock.phases=random", "clock.period_s=1", "run.cycles=12"
@@ -220,7 +229,8 @@ def test_heal_fast_resumes_from_slices_whose_buffers_have_no_share():
     simulate_config(config, saver=saver)
     cycle, host = saver.saved
     rules = [node["parts"]["rule"] for node in host["population"]["nodes"].values()]
-    hubs = [rule["parts"]["_exchange"]["parts"]["_hub"]["own"] for rule in rules]
+    exchanges = [as_in_format_7(rule["parts"]["_exchange"]) for rule in rules]
+    hubs = [exchange["parts"]["_hub"]["own"] for exchange in exchanges]
     waiting = [
         parts
         for hub in hubs

@@ -5,14 +5,14 @@ import copy
 import numpy as np
 import pytest
 
-from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE
+from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, receipt_in, with_receipt
 from healmpi.config.catalogue import RULES
 from healmpi.faults.attackers import Attackers
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import AttackGroup
 from healmpi.faults.behaviours.models import largest, largest_z, outstanding
 from healmpi.learning.poisoning import BACKDOOR, FLIPPED
-from healmpi.messages import ASKERS, MODEL, VIEW, Message
+from healmpi.messages import ASKERS, MODEL, VIEW, Message, values_in
 from healmpi.node import Train
 
 GROUP = AttackGroup(nodes=(1, 2), size=3, until=9)
@@ -163,8 +163,12 @@ def test_the_mimicked_model_is_the_furthest_along_the_first_singular_vector():
 def test_a_poisoning_hub_begins_again_when_its_slice_changes():
     attackers = attackers_of("poison")
     slices = [vector(1), vector(3), vector(1, 1), vector(2, 1)]
-    sent = [attackers.alter(1, [Message(GLOBAL_SLICE, 1, 0, 1, 0, values)]) for values in slices]
-    assert [message.payload.tolist() for (message,) in sent] == [[1], [3 - 20], [1, 1], [2 - 10, 1]]
+    receipt = 0, -1, 7
+    payloads = [with_receipt(values, receipt) for values in slices]
+    answers = [Message(GLOBAL_SLICE, 1, 0, 1, 0, payload, len(receipt)) for payload in payloads]
+    sent = [message for answer in answers for message in attackers.alter(1, [answer])]
+    assert [values_in(message).tolist() for message in sent] == [[1], [3 - 20], [1, 1], [2 - 10, 1]]
+    assert {receipt_in(message) for message in sent} == {receipt}
 
 
 def test_attacks_on_clients_work_with_slices_and_those_on_views_or_groups_do_not():

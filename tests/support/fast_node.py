@@ -25,10 +25,10 @@ def fast_setup(node=5, model=(10, 20, 30, 40), **settings) -> Setup:
     return setup._replace(shared=True, buffers=1)
 
 
-def receipt(span, version, marks=None, parts=0, clients=0, is_complete=1) -> tuple[int, ...]:
+def receipt(span, version, marks=None, parts=0, clients=0) -> tuple[int, ...]:
     """Return the ids of a receipt. marks: client -> its last change in the whole span."""
     rows = [number for client, mark in (marks or {}).items() for number in (client, *span, mark)]
-    return Receipt(*span, version, parts, clients, is_complete, tuple(rows)).as_ids()
+    return Receipt(*span, version, parts, clients, tuple(rows)).as_ids()
 
 
 def label(span, change, follows=0, is_whole=False) -> int:

@@ -12,7 +12,7 @@ from healmpi.algorithms.allreduce import quorum
 from healmpi.algorithms.bitmaps import ids_in
 from healmpi.algorithms.butterfly import coordinator
 from healmpi.algorithms.heal.agreement import read_commit
-from healmpi.algorithms.heal_fast.notes import FETCH, REQUEST, Receipt, version_of
+from healmpi.algorithms.heal_fast.notes import QUEUED, Receipt, receipt_in
 from healmpi.messages import Commitment, Message, numbered
 from healmpi.node import (
     EnterGroup,
@@ -57,10 +57,12 @@ def _group(group: EnterGroup | Commitment) -> str:
 
 
 def _note(message: Message) -> str:
-    if message.number in (REQUEST, FETCH):
-        return f"has version {message.payload[2]}"
-    receipt = Receipt.of(message.payload)
-    return f"receipt of version {receipt.version} with {ids(sorted(receipt.all_marks()))}"
+    return "a slice is queued" if message.number == QUEUED else f"has version {message.payload[2]}"
+
+
+def _version(message: Message) -> str:
+    receipt = Receipt.of(receipt_in(message))
+    return f"version {receipt.version} with {ids(sorted(receipt.all_marks()))}"
 
 
 class Wording:
@@ -189,7 +191,7 @@ class Wording:
         if kind in ("slice", "slice_part", "slice_mean"):
             return self.model(payload)
         if kind == "global_slice":
-            return f"version {version_of(number)}"
+            return _version(message)
         if kind == "slice_request":
             return _note(message)
         if kind == "roster":

@@ -17,5 +17,5 @@ piecewise   what is known about each stretch of a model
 probes      how a node measures its link
 
 In the first three cycles of a run, shares refer to all nodes, and later to those that the leader
-knows. Results count receipts as `slice_request`.
+knows.
 """

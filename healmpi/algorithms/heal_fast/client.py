@@ -105,14 +105,12 @@ class GlobalCopy(Stateful):
             (low, high, Receipt.of(ids) if ids else _empty_receipt(low, high))
             for low, high, ids in self._receipts.pieces(span)
         ]
-        is_complete = all(receipt.is_complete for *_, receipt in pieces)
         return Receipt(
             start,
             stop,
             version=max(FIRST_VERSION, self.state_of(span).version),
             parts=0,
             clients=max(receipt.clients for *_, receipt in pieces),
-            is_complete=int(is_complete),
             marks=ids_of(_joined_marks(pieces, span)),
         )
 
@@ -170,23 +168,21 @@ class GlobalCopy(Stateful):
 
 def _empty_receipt(start: int, stop: int) -> Receipt:
     """The receipt of values to which nothing has been added."""
-    return Receipt(start, stop, version=PRIVATE, parts=0, clients=0, is_complete=1, marks=())
+    return Receipt(start, stop, version=PRIVATE, parts=0, clients=0, marks=())
 
 
 def _joined_marks(receipts: list[Piece], span: Span) -> dict[int, Marks]:
-    """The marks of all clients that are known in a whole span. receipts: those of its pieces."""
+    """The marks of all clients that have changes in a span. receipts: those of its pieces."""
     _, stop = span
     named = [receipt.all_marks() for *_, receipt in receipts]
     joined = {}
     for client in dict.fromkeys(itertools.chain(*named)):
-        known = Piecewise(stop, None)
-        for (low, high, receipt), marks in zip(receipts, named, strict=True):
-            for first, last, number in marks.get(client) or receipt.marks_of(client) or ():
+        known = Piecewise(stop, 0)
+        for (low, high, _), marks in zip(receipts, named, strict=True):
+            for first, last, number in marks.get(client, ()):
                 if max(low, first) < min(high, last):
                     known.put(max(low, first), min(high, last), number)
-        pieces = known.pieces(span)
-        if all(number is not None for *_, number in pieces):
-            joined[client] = pieces
+        joined[client] = known.pieces(span)
     return joined
 
 

@@ -25,17 +25,19 @@ from healmpi.algorithms.heal_fast.notes import (
     GLOBAL_SLICE,
     LACKING,
     NOTE,
+    QUEUED,
     REQUEST,
     SLICE,
     UNPACK,
     Receipt,
+    Stamp,
     State,
 )
 from healmpi.algorithms.heal_fast.outbox import Outbox
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, slice_codec
-from healmpi.messages import Message, message_of
+from healmpi.messages import Message, message_of, values_in
 from healmpi.node import NEVER, Setup
 from healmpi.overlay.roster.leader import UNKNOWN, Roster
 from healmpi.overlay.roster.node import RosterNode
@@ -55,8 +57,8 @@ ANSWERS = 2
 REPEATED_REQUESTS = 3
 """Copies of a newcomer's later requests, to outlast a burst of losses. A hub answers only one."""
 
-MOST_UNPAIRED = 8
-"""Receipts of one node that wait for their slices."""
+MOST_QUEUED = 8
+"""A newcomer allows time for so many announced slices of a hub, before it asks again."""
 
 
 class Exchange(Stateful):
@@ -83,7 +85,6 @@ class Exchange(Stateful):
         if codec := slice_codec(setup.settings.codec, self.copy.trained):
             self._codec = codec
         self.outbox = self._new_outbox(origin=0)
-        self._skip_draw()
         self.probes = Probes(setup.node, len(setup.model), setup.settings.probe_share)
         self._hub = Hub(setup.node, setup.nodes, setup.settings, setup.average, self._codec)
         self._waits = tuple(Waits(hop=1, grace=1, patience=1))
@@ -99,10 +100,6 @@ class Exchange(Stateful):
     def _new_outbox(self, origin: int) -> Outbox:
         return Outbox(len(self.copy.dealt), self.copy.trained, origin, self._codec)
 
-    def _skip_draw(self) -> None:
-        """Stored runs depend on this draw, although its result is unused."""
-        self._rng.randrange(1, 2**30)
-
     def restart(self) -> None:
         """Forget the roster and the round."""
         for hub in self.spans:
@@ -115,15 +112,14 @@ class Exchange(Stateful):
         self._asked = 0
         self._deadline = NEVER
         self._early: dict[tuple[int, int], Message] = {}  # they may be meant for the next roster
-        self._receipts: dict[int, dict[int, Message]] = {}  # by sender and version
-        self._slices: dict[int, Message] = {}  # by sender: the one whose receipt has not come
+        self._newcomers: set[int] = set()  # the clients that lack this hub's slice
+        self._queued: dict[int, tuple[int, int]] = {}  # hub -> count and last tick of its QUEUED
         self._latest: dict[int, int] = {}  # hub -> the version of its last answer
 
     def lose(self, instead: np.ndarray | None = None) -> None:
         """Drop the node's changes, and fetch the global model. See `GlobalCopy.lose`."""
         self.copy.lose(instead)
         self.outbox = self._new_outbox(origin=self.outbox.last)
-        self._skip_draw()
         self._arrived = []
         self._latest = {}
 
@@ -191,11 +187,8 @@ class Exchange(Stateful):
 
     def _is_sending(self, tick: int, hub: int) -> bool:
         """Whether slices seem to wait in a hub's queue, which further requests would lengthen."""
-        receipts = self._receipts.get(hub)
-        if not receipts:
-            return False
-        latest = max(receipt.tick for receipt in receipts.values())
-        return tick < latest + len(receipts) * self.waits.patience
+        count, latest = self._queued.get(hub, (0, 0))
+        return tick < latest + count * self.waits.patience
 
     # Events.
 
@@ -214,7 +207,7 @@ class Exchange(Stateful):
         """Handle a message of KINDS, or of the overlay."""
         kind = message.kind
         if kind in (SLICE, GLOBAL_SLICE) and message.source != self._node:
-            self.probes.arrived(tick, len(message.payload))
+            self.probes.arrived(tick, len(values_in(message)))
         if kind == SLICE or (kind == NOTE and message.number == REQUEST):
             if not self._serve(tick, message):
                 self._early[message.source, int(kind == SLICE)] = message
@@ -224,8 +217,11 @@ class Exchange(Stateful):
             if notes.span_in(message.payload) == self._hub.span:
                 version = notes.version_in(message.payload)
                 self._answer_with(tick, self._hub.unpack_for(tick, message.source, version))
-        elif kind in (NOTE, GLOBAL_SLICE):
-            self._pair(tick, message)
+        elif kind == NOTE:
+            count, _ = self._queued.get(message.source, (0, 0))
+            self._queued[message.source] = min(MOST_QUEUED, count + 1), message.tick
+        elif kind == GLOBAL_SLICE:
+            self._use_slice(tick, message)
         elif kind in probes.KINDS:
             before = self.probes.up
             self.outgoing += self.probes.handle(tick, message)
@@ -260,7 +256,7 @@ class Exchange(Stateful):
         if not arrived:
             return
         self.copy.take(arrived)
-        marks = [Receipt.of(ids).marks_of(self._node) or () for ids, _ in arrived]
+        marks = [Receipt.of(ids).marks_of(self._node) for ids, _ in arrived]
         if (sealed_at := self.outbox.count(marks)) is not None:
             self.shared_at = sealed_at
         if not self.copy.is_outdated:
@@ -286,11 +282,7 @@ class Exchange(Stateful):
         for hub in before.keys() - same:
             self.outbox.go_back(hub)
             self._latest.pop(hub, None)
-        senders = set(self.spans)
-        if self._node in same:  # what is handed over to it stays; see `_pair`
-            senders.update(key for key in self._receipts if key < 0)
-        self._receipts = {key: self._receipts[key] for key in self._receipts.keys() & senders}
-        self._slices = {key: self._slices[key] for key in self._slices.keys() & senders}
+        self._queued = {hub: self._queued[hub] for hub in self._queued if hub in self.spans}
         if self._node not in same or self._hub.span is None:
             self._take_slice(tick, roster)
         self._hub.expect(tick, roster.clients, self.waits)
@@ -312,6 +304,7 @@ class Exchange(Stateful):
 
     def _take_slice(self, tick: int, roster: Roster) -> None:
         span = self.spans.get(self._node)
+        self._newcomers = set()
         # A roster can still name a node that has restarted, or whose id a newcomer has taken.
         if span is None or (self.copy.is_outdated and roster.has_model):
             self._hub.resign()
@@ -335,23 +328,30 @@ class Exchange(Stateful):
             is_mine = hub.collect(client, message.number, message.payload)
             if is_mine:
                 hub.owe(client, ANSWERS)
+                self._newcomers.discard(client)
             hub.expect(tick, Roster.clients_in(self.roster), waits)
             return is_mine
         if notes.span_in(message.payload) != hub.span:
             return False
         state = State(*message.payload[2:])
+        if state.version == LACKING:
+            self._newcomers.add(client)
         hub.owe(client, ANSWERS)
         if ids := hub.fetches(tick, client, state, waits):
             self._post(tick, NOTE, client, ids, FETCH)
         self._answer_with(tick, hub.requested(tick, client, state, waits))
         return True
 
-    def _answer_with(self, tick: int, answers: Iterable[Answer]) -> None:
+    def _answer_with(self, tick: int, answers: list[Answer]) -> None:
+        payloads: dict[tuple[int, int], np.ndarray] = {}  # many clients get the same one
         for client, receipt, vector, refused, is_average, is_move in answers:
-            self._post(tick, NOTE, client, receipt, refused)
-            start, _ = notes.span_in(receipt)
-            number = notes.numbered(start, notes.version_in(receipt), is_average, is_move)
-            self._post(tick, GLOBAL_SLICE, client, vector, number)
+            content = id(vector), id(receipt)
+            if content not in payloads:
+                payloads[content] = notes.with_receipt(vector, receipt)
+            if client in self._newcomers:
+                self._post(tick, NOTE, client, None, QUEUED)
+            stamp = Stamp(refused, is_average, is_move, len(receipt))
+            self._post(tick, GLOBAL_SLICE, client, payloads[content], stamp.as_number())
 
     # As a client.
 
@@ -366,58 +366,30 @@ class Exchange(Stateful):
             answer = Answer(fetch.source, receipt, vector, refused=0, is_average=False)
             self._answer_with(tick, [answer])
 
-    def _pair(self, tick: int, message: Message) -> None:
-        """Bring a slice and its receipt together. Either can come first."""
-        sender = self._pairing_key(message)
-        receipts = self._receipts.setdefault(sender, {})
-        if message.kind == NOTE:
-            receipts[notes.version_in(message.payload)] = message
-            if len(receipts) > MOST_UNPAIRED:
-                del receipts[next(iter(receipts))]
-        else:
-            self._slices[sender] = message
-        answer = self._slices.get(sender)
-        if answer is not None and (note := receipts.get(notes.version_of(answer.number))):
-            self._use_pair(tick, sender, note, answer)
-
-    def _pairing_key(self, message: Message) -> int:
-        """The sender of a slice or receipt; its complement if it hands over this hub's slice.
-
-        What a hub hands over can have the same version as its own slice, so it is kept apart.
-        """
-        if self._hub.span is None or message.source == self._node:
-            return message.source
-        if message.kind == NOTE:
-            start, _ = notes.span_in(message.payload)
-        else:
-            start = notes.start_of(message.number)
-        own_start, _ = self._hub.span
-        return ~message.source if start == own_start else message.source
-
-    def _use_pair(self, tick: int, sender: int, note: Message, answer: Message) -> None:
-        """Take a slice, if it fits the receipt of its version. sender: see `_pairing_key`."""
+    def _use_slice(self, tick: int, answer: Message) -> None:
+        """Take the answer of a hub, or the copy that this hub has fetched from a client."""
         source = answer.source
-        receipts = self._receipts[sender]
-        start, stop, version = note.payload[:3]
-        is_move = notes.is_move(answer.number)
-        fits = is_move or len(answer.payload) == stop - start
-        if notes.start_of(answer.number) != start or not fits:
+        stamp = Stamp.of(answer.number)
+        if not stamp.length:  # it was under way in a checkpoint of an earlier format
             return
-        del self._slices[sender]
-        is_from_hub = self.spans.get(source) == (start, stop)
-        if is_move and not is_from_hub:  # the receipt may also be that of a copy that follows
-            return
-        if is_move:
-            values = self._after_move((start, stop), answer.payload)
-            if values is None:  # the receipt waits on, as if the slice were lost
-                self._post(tick, NOTE, source, (start, stop, *State(version)), UNPACK)
+        receipt = notes.receipt_in(answer)
+        start, stop = span = notes.span_in(receipt)
+        is_from_hub = self.spans.get(source) == span
+        values: np.ndarray | None = values_in(answer)
+        if stamp.is_move:
+            if not is_from_hub:
                 return
-            answer = answer._replace(payload=values)
-        self._receipts[sender] = {later: receipts[later] for later in receipts if later > version}
-        if is_from_hub:
-            self._take(tick, note, answer)
-        elif self._hub.span == (start, stop):
-            self._hub.fetched(tick, source, Receipt.of(note.payload), answer.payload, self.waits)
+            values = self._after_move(span, values_in(answer))
+        if values is None:
+            state = State(Receipt.of(receipt).version)
+            self._post(tick, NOTE, source, (*span, *state), UNPACK)
+        elif len(values) != stop - start:
+            return
+        elif is_from_hub:
+            self._queued.pop(source, None)
+            self._take(tick, answer, receipt, values)
+        elif self._hub.span == span:
+            self._hub.fetched(tick, source, Receipt.of(receipt), values, self.waits)
 
     def _after_move(self, span: Span, move: np.ndarray) -> np.ndarray | None:
         """The latest values of a span after a hub's move; None if they are not the hub's."""
@@ -429,21 +401,22 @@ class Exchange(Stateful):
         latest = arrived[-1] if arrived else self.copy.dealt[slice(*span)]
         return moved(self._codec, span, latest, move)
 
-    def _take(self, tick: int, note: Message, answer: Message) -> None:
+    def _take(self, tick: int, answer: Message, ids: tuple[int, ...], values: np.ndarray) -> None:
         hub = answer.source
-        receipt = Receipt.of(note.payload)
+        stamp = Stamp.of(answer.number)
+        receipt = Receipt.of(ids)
         span = receipt.span
         if receipt.version < max(self._latest.get(hub, 0), self.copy.version(span)):
             self._request(tick, [hub])  # unless this answer was overtaken, the hub must catch up
             return
         self._latest[hub] = receipt.version
-        self.outbox.hear(hub, receipt.marks_of(self._node), note.number)
+        self.outbox.hear(hub, receipt.marks_of(self._node), stamp.refused)
         # A node that is apart keeps its values until the hub has merged them.
         own = self.copy.dealt[slice(*span)]
-        if not self.outbox.is_apart(span, self.copy) or np.array_equal(answer.payload, own):
-            self._arrived.append((note.payload, answer.payload))
+        if not self.outbox.is_apart(span, self.copy) or np.array_equal(values, own):
+            self._arrived.append((ids, values))
             self._answer = answer._replace(payload=None)
-        if hub in self.awaited and notes.is_average(answer.number):
+        if hub in self.awaited and stamp.is_average:
             self.awaited.remove(hub)
             self._count_answers(tick)
 

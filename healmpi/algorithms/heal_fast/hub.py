@@ -102,7 +102,6 @@ class Hub(Stateful):
         self._pass = 0, 0  # parts and clients of the receipt
         self._marks: dict[int, Marks] = {}  # by client; the one that has sent last is last
         self._mark_ids: tuple[int, ...] | None = None  # None: not made since they have changed
-        self._is_complete = True
         self._represented = 0  # how many of the last of them the values stand for
         self._parts: dict[int, list[tuple[int, np.ndarray]]] = {}  # client -> numbers and vectors
         self._refused: dict[int, int] = {}
@@ -142,7 +141,6 @@ class Hub(Stateful):
         self._pass = 0, 0
         self._marks = receipt.all_marks()
         self._mark_ids = None
-        self._is_complete = bool(receipt.is_complete)
         self._represented = receipt.clients
 
     @property
@@ -261,8 +259,7 @@ class Hub(Stateful):
             return []
         if self._mark_ids is None:
             self._mark_ids = ids_of(self._marks)
-        head = *self.span, self._version, *self._pass, int(self._is_complete)
-        receipt = Receipt(*head, self._mark_ids).as_ids()
+        receipt = Receipt(*self.span, self._version, *self._pass, self._mark_ids).as_ids()
         rounded = self._rounded_values(self.span)
         answers = []
         for client in targets:
@@ -274,11 +271,6 @@ class Hub(Stateful):
             answers.append(Answer(client, receipt, vector, refused, is_average, move is not None))
             self._supplied[client] = tick
         return answers
-
-    def _marks_of(self, client: int) -> Marks | None:
-        """None: they are unknown, so the hub accepts any change."""
-        assert self.span is not None
-        return self._marks.get(client, ((*self.span, 0),) if self._is_complete else None)
 
     def _rounded_values(self, span: Span) -> np.ndarray | None:
         """What clients get in place of a move, without `exact_copies`."""
@@ -339,9 +331,9 @@ class Hub(Stateful):
         is_whole = False
         for number, vector in sorted(parts, key=lambda part: part[0]):
             label = Label.of(number)
-            marks = self._marks_of(client)
+            marks = self._marks.get(client, ((*self.span, 0),))
             # A weighted change cannot be added to a model, so the client sends it again.
-            if is_whole or (marks is not None and notes.checksum(marks) != label.follows):
+            if is_whole or notes.checksum(marks) != label.follows:
                 self._refused[client] = label.change
                 continue
             self._marks.pop(client, None)
@@ -388,7 +380,6 @@ class Hub(Stateful):
         for client in list(self._marks)[:-remembered]:
             del self._marks[client]
             self._refused.pop(client, None)
-            self._is_complete = False
             if self._moves is not None:
                 self._moves.forget(client)
 

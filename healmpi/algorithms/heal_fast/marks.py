@@ -28,7 +28,7 @@ from healmpi.algorithms.heal_fast.piecewise import Piece, Span
 Marks = tuple[Piece, ...]
 
 MOST_ROWS = 64
-"""The marks of more clients are packed, since their rows would not fit into a packet."""
+"""The marks of more clients are packed, since their rows would outweigh the slices."""
 
 ROW = 4
 """Number of ids in each row."""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import struct
 import zlib
 from typing import NamedTuple
 
-from healmpi.algorithms.heal_fast.marks import Marks, marks_in, marks_of
+import numpy as np
+
+from healmpi.algorithms.heal_fast.marks import UNPACKED_RECEIPTS, Marks, marks_in, marks_of
 from healmpi.algorithms.heal_fast.piecewise import Span
-from healmpi.messages import CLIENTS, kind
+from healmpi.messages import APPENDED_MASK, CLIENTS, Message, appended_ids, kind
 
 SLICE = kind("slice", carries_model=True)
 """A slice of a client's changes, times its share. number: see `Label`.
@@ -18,8 +21,8 @@ Its buffers are the latest values times the share, and are followed by the share
 the changes are packed, unless the client is the hub itself. A whole model has only its values.
 """
 
-GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS)
-"""A version of a slice of the global model. It counts only with its receipt. number: `numbered`.
+GLOBAL_SLICE = kind("global_slice", carries_model=True, serves=CLIENTS, appends_ids=True)
+"""A version of a slice of the global model, followed by its receipt. number: see `Stamp`.
 
 With a codec it can be the move from the version before: see moves.py. Without
 `rule.exact_copies` it is marked as a move, but has the rounded values.
@@ -32,12 +35,12 @@ NOTE = kind("slice_request")
   the sender's `State`
 - number UNPACK, to a hub: the sender cannot follow a move, and asks for float32. payload: start,
   stop and the `State` to which the move leads
-- any other number: the receipt of a GLOBAL_SLICE. payload: `Receipt.as_ids`. number: that of the
-  receiver's last SLICE that the hub has refused, or 0
+- number QUEUED, to a newcomer: a GLOBAL_SLICE has joined the queue of the hub's link. No payload
 """
 
 KINDS = (SLICE, GLOBAL_SLICE, NOTE)
 
+QUEUED = 0
 REQUEST = -1
 FETCH = -2
 UNPACK = -3
@@ -111,25 +114,46 @@ def checksum(marks: Marks) -> int:
     return zlib.crc32(packed) & FOLLOWS_MASK
 
 
-def numbered(start: int, version: int, is_average: bool, is_move: bool = False) -> int:
-    """The `number` of a GLOBAL_SLICE. is_average: it ends a round, and was not just asked for."""
-    return (2 * version + is_average) << 32 | is_move << 31 | start
+class Stamp(NamedTuple):
+    """The `number` of a GLOBAL_SLICE.
+
+    - refused: the number of the receiver's last SLICE that the hub has refused, or 0
+    - is_average: it ends a round, and was not just asked for
+    - length: of the receipt
+    """
+
+    refused: int
+    is_average: bool
+    is_move: bool
+    length: int
+
+    def as_number(self) -> int:
+        return self.refused << 32 | self.is_average << 31 | self.is_move << 30 | self.length
+
+    @staticmethod
+    def of(number: int) -> Stamp:
+        refused = number >> 32
+        is_average = bool(number >> 31 & 1)
+        is_move = bool(number >> 30 & 1)
+        return Stamp(refused, is_average, is_move, number & APPENDED_MASK)
 
 
-def start_of(number: int) -> int:
-    return number & 0x7FFFFFFF
+def with_receipt(vector: np.ndarray, receipt: tuple[int, ...]) -> np.ndarray:
+    """The payload of a GLOBAL_SLICE."""
+    payload = np.concatenate((vector, np.array(receipt, np.int32).view(np.float32)))
+    payload.flags.writeable = False
+    return payload
 
 
-def is_move(number: int) -> bool:
-    return bool(number >> 31 & 1)
+def receipt_in(answer: Message) -> tuple[int, ...]:
+    """The ids of the receipt of a GLOBAL_SLICE."""
+    return _ids_of_bytes(answer.payload[-appended_ids(answer) :].tobytes())
 
 
-def version_of(number: int) -> int:
-    return number >> 33
-
-
-def is_average(number: int) -> bool:
-    return bool(number >> 32 & 1)
+@functools.lru_cache(UNPACKED_RECEIPTS)
+def _ids_of_bytes(data: bytes) -> tuple[int, ...]:
+    """Clients keep their receipts, so those in one process share the tuples."""
+    return tuple(np.frombuffer(data, np.int32).tolist())
 
 
 class Receipt(NamedTuple):
@@ -137,7 +161,6 @@ class Receipt(NamedTuple):
 
     - parts, clients: so many clients of so many have added to the version before. No parts: the
       difference between the two says nothing about the outer momentum
-    - is_complete: 1 if it has nothing of clients without marks; 0 if that is unknown
     - marks: those of all clients, as ids; see marks.py
     """
 
@@ -146,7 +169,6 @@ class Receipt(NamedTuple):
     version: int
     parts: int
     clients: int
-    is_complete: int
     marks: tuple[int, ...]
 
     @property
@@ -154,32 +176,30 @@ class Receipt(NamedTuple):
         return self.start, self.stop
 
     def as_ids(self) -> tuple[int, ...]:
-        head = self.start, self.stop, self.version, self.parts, self.clients, self.is_complete
+        head = self.start, self.stop, self.version, self.parts, self.clients
         return head + self.marks
 
     @staticmethod
     def of(ids: tuple[int, ...]) -> Receipt:
         return Receipt._make((*ids[:HEAD], ids[HEAD:]))
 
-    def marks_of(self, client: int) -> Marks | None:
-        """None: they are unknown."""
-        if marks := marks_of(client, self.marks):
-            return marks
-        return ((self.start, self.stop, 0),) if self.is_complete else None
+    def marks_of(self, client: int) -> Marks:
+        """A version has nothing of a client that its receipt does not name."""
+        return marks_of(client, self.marks) or ((self.start, self.stop, 0),)
 
     def all_marks(self) -> dict[int, Marks]:
         return marks_in(self.marks)
 
 
-HEAD = 6
+HEAD = 5
 """Number of ids before the marks of a receipt."""
 
 
 def span_in(ids: tuple[int, ...]) -> Span:
-    """The span in the payload of any NOTE."""
+    """The span in a receipt, or in the payload of a NOTE."""
     return ids[0], ids[1]
 
 
 def version_in(ids: tuple[int, ...]) -> int:
-    """The version in the payload of any NOTE."""
+    """The version in the payload of a NOTE."""
     return ids[2]

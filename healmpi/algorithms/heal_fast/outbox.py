@@ -1,6 +1,6 @@
 """The changes of a node on their way into the global model.
 
-A node keeps each change until the receipts of all slices name a later one. It sends a hub what that
+A node keeps each change until the receipts of all slices name later ones. It sends a hub what that
 hub lacks, and says to which marks this must be added. The hub refuses it if it has other marks. So a
 slice may be lost, come twice or go to a new hub, and each change still counts once.
 
@@ -29,6 +29,12 @@ from healmpi.algorithms.heal_fast.notes import PRIVATE, Label, checksum, place_o
 from healmpi.algorithms.heal_fast.piecewise import Piecewise, Span
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, no_error
 from healmpi.state import Stateful
+
+KEPT_COUNTED = 3
+"""So many changes stay after they were counted, for a new hub that has missed their versions.
+
+When slices move several times in a row, a hub can begin with values that are two rounds old.
+"""
 
 PACKED = np.uint32
 """The type by which a kept change that is packed differs from the others."""
@@ -185,11 +191,10 @@ class Outbox(Stateful):
 
     # Receipts.
 
-    def hear(self, hub: int, marks: Marks | None, refused: int) -> None:
+    def hear(self, hub: int, marks: Marks, refused: int) -> None:
         """Note what a receipt says."""
-        if marks is not None:
-            for start, stop, mark in marks:
-                self._told.put(start, stop, mark)
+        for start, stop, mark in marks:
+            self._told.put(start, stop, mark)
         # Slices that were sent before the node went back are refused as well.
         if hub in self._sent and self._repeated[hub] <= refused <= self.last:
             self.go_back(hub)
@@ -218,9 +223,8 @@ class Outbox(Stateful):
         sealed_at = None
         if latest in self._kept:
             _, _, sealed_at = self._kept[latest]
-        # The last counted one stays, for a new hub that has missed the version with it.
         counted = self.last - self.uncounted
-        self._forgotten = max(self._forgotten, counted - 1)
+        self._forgotten = max(self._forgotten, counted - KEPT_COUNTED)
         self._kept = {
             number: kept for number, kept in self._kept.items() if number > self._forgotten
         }
@@ -230,13 +234,11 @@ class Outbox(Stateful):
 
     def _pack_counted(self, codec: SliceCodec) -> None:
         """A counted change is rarely needed again, so it need not take the memory of a model."""
-        number = self.last - self.uncounted
-        if number not in self._kept:
-            return
-        change, share, sealed_at = self._kept[number]
-        if change.dtype != PACKED:
-            packed = codec.pack_with_buffers(change, (0, self._size))
-            self._kept[number] = packed.view(PACKED), share, sealed_at
+        counted = self.last - self.uncounted
+        for number, (change, share, sealed_at) in self._kept.items():
+            if number <= counted and change.dtype != PACKED:
+                packed = codec.pack_with_buffers(change, (0, self._size))
+                self._kept[number] = packed.view(PACKED), share, sealed_at
 
     def _own(self, mark: int) -> int:
         return mark if self._origin <= mark <= self.last else self._origin

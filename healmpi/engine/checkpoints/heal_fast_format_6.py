@@ -22,6 +22,9 @@ State = dict[str, Any]
 WEIGHT = 1
 """The weight of each node, until it has told its leader another one."""
 
+START_MASK = 2**31 - 1
+"""These bits of a slice's number said where it begins."""
+
 _OF_THE_ROUND = (
     "_answer",
     "_asked",
@@ -125,7 +128,7 @@ def _roster(ids: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def converted(message: Message) -> Message:
-    """A message of the same kind that today's nodes can read."""
+    """A message of the same kind that nodes of format 7 can read."""
     if message.payload is LOST:
         return message
     if message.kind == PULSE:
@@ -134,10 +137,8 @@ def converted(message: Message) -> Message:
         return message._replace(payload=_roster(message.payload))
     if message.kind == notes.NOTE:  # a request for a slice that no hub has
         return message._replace(payload=(0, 0, notes.LACKING), number=notes.REQUEST)
-    start = notes.start_of(message.number)
-    if message.kind == notes.GLOBAL_SLICE:  # no receipt has this version
-        return message._replace(number=notes.numbered(start, notes.PRIVATE, is_average=False))
     if message.kind == notes.SLICE:  # no change, for another slice than that of its hub
+        start = message.number & START_MASK
         place = notes.place_of((start, start + len(message.payload))) ^ 1
         label = notes.Label(change=0, is_whole=False, place=place, follows=0)
         nothing = np.zeros(len(message.payload), np.float32)

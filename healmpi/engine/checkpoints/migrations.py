@@ -4,7 +4,7 @@
     format 4 -> 5    only the index changed (checkpoint.py)
     format 5 -> 6    HEAL's rule keeps the states of its client, its hub and its variant apart
     format 6 -> 7    heal-fast sends numbered changes instead of models (heal_fast_format_6.py)
-    format 7 -> 8    heal-fast stores nothing for peers, and its buffers come with their share
+    format 7 -> 8    heal-fast's receipts travel with their slices (heal_fast_format_7.py)
 
 A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
 of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
@@ -15,10 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.engine.checkpoints import heal_fast_format_6
+from healmpi.engine.checkpoints import heal_fast_format_6, heal_fast_format_7
 from healmpi.faults.behaviours.behaviour import AND
 from healmpi.messages import Message
-from healmpi.node import NEVER
 from healmpi.state import KEEPS_OTHERS
 
 State = dict[str, Any]
@@ -232,12 +231,18 @@ def _from_6(host: State, rule: Any) -> State:
     for state in states:
         if heal_fast_format_6.is_rule(state):
             heal_fast_format_6.convert_rule(state, rule.outer_momentum)
-        elif {"held", "_offers"} <= state["own"].keys():  # a node that asks for a model
-            held: dict[Any, Message] = state["own"]["held"]
-            held.update({key: heal_fast_format_6.converted(held[key]) for key in held})
-    for mail in _mail_under_way(host):
-        mail[:] = [(due, heal_fast_format_6.converted(message)) for due, message in mail]
+    _convert_messages(host, heal_fast_format_6.converted)
     return host
+
+
+def _convert_messages(host: State, converted: Callable[[Message], Message]) -> None:
+    """Replace those that are under way, and those that nodes hold while they ask for a model."""
+    for state in _states_of_nodes(host):
+        if {"held", "_offers"} <= state["own"].keys():
+            held: dict[Any, Message] = state["own"]["held"]
+            held.update({key: converted(held[key]) for key in held})
+    for mail in _mail_under_way(host):
+        mail[:] = [(due, converted(message)) for due, message in mail]
 
 
 def _mail_under_way(host: State) -> Sequence[list[tuple[int, Message]]]:
@@ -252,23 +257,13 @@ def _mail_under_way(host: State) -> Sequence[list[tuple[int, Message]]]:
 
 
 def _from_7(host: State, rule: Any) -> State:
-    """Convert all states of heal-fast's Exchange in place."""
-    for state in _states_of_nodes(host):
-        parts = state["parts"]
-        if {"copy", "probes"} <= parts.keys():
-            for name in ("_is_strict", "keeps_own", "lag"):
-                state["own"].pop(name, None)
-            parts["probes"]["own"].pop("patience", None)
-            if "_hub" in parts:
-                _drop_parts_with_buffers(parts["_hub"]["own"])
+    """Convert the exchange and the messages of heal-fast."""
+    exchanges = [*filter(heal_fast_format_7.is_exchange, _states_of_nodes(host))]
+    for exchange in exchanges:
+        heal_fast_format_7.convert_exchange(exchange)
+    if exchanges:
+        _convert_messages(host, heal_fast_format_7.converted)
     return host
-
-
-def _drop_parts_with_buffers(hub: State) -> None:
-    """They lack the share. Their clients send them again, like those that are still under way."""
-    if hub["_trained"] < len(hub["_values"]):
-        hub["_parts"] = {}
-        hub["_answers_at"] = NEVER
 
 
 STEPS: dict[int, Callable[[State, Any], State]] = {3: _from_3, 5: _from_5, 6: _from_6, 7: _from_7}

@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.faults.behaviours.behaviour import STRENGTH, AttackGroup, Behaviour
-from healmpi.messages import CLIENTS, HUBS, MODEL, Message, numbered
+from healmpi.messages import CLIENTS, HUBS, MODEL, Message, numbered, values_in, with_values
 from healmpi.node import Action, EnterGroup
 from healmpi.streams import Picker
 
@@ -58,7 +58,7 @@ class Poison(Behaviour):
             for one in actions
             if type(one) is Message and one.payload is not None and numbered(one.kind).serves
         ]
-        for_clients = [one.payload for one in served if numbered(one.kind).serves == CLIENTS]
+        for_clients = [values_in(one) for one in served if numbered(one.kind).serves == CLIENTS]
         brought = [one.payload for one in served if numbered(one.kind).serves == HUBS]
         brought += [one.vector for one in actions if type(one) is EnterGroup and self._brings(one)]
         if for_clients and self.sent is not None and len(self.sent) != len(for_clients[-1]):
@@ -89,7 +89,7 @@ class Poison(Behaviour):
             and action.payload is not None
             and numbered(action.kind).serves in self.receivers
         ):
-            return action._replace(payload=self._poisoned_model(self.push(action.target), made))
+            return with_values(action, self._poisoned_model(self.push(action.target), made))
         return action
 
     def push(self, target: int) -> float:

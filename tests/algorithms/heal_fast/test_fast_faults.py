@@ -17,6 +17,9 @@ from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, SLICE, Label, Recei
 from healmpi.algorithms.heal_fast.probes import Probes
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.config.configuration import Config
+from healmpi.messages import HEADER_BYTES, Message, values_in
+from healmpi.network.links import Links
+from healmpi.network.profiles import alike
 from healmpi.settings import UsageError
 
 FAST = (*drawn.TINY, "run.algorithm=heal-fast", "data.features=30", "run.nodes=12")
@@ -168,16 +171,39 @@ UNQUIET = (
 
 
 @pytest.mark.slow
-def test_rounded_copies_keep_the_gain_of_a_codec_under_frequent_faults():
+def test_rounded_copies_keep_the_gain_of_a_codec_under_frequent_faults(monkeypatch):
+    lengths = {}
+    send = Links.send
+
+    def measured(links, tick, message):
+        if message.kind in lengths:
+            lengths[message.kind].append(len(values_in(message)))
+        return send(links, tick, message)
+
+    monkeypatch.setattr(Links, "send", measured)
     ratios = {}
     for is_exact in "true", "false":
-        run = simulate(*UNQUIET, f"rule.exact_copies={is_exact}")
-        answer, change = (
-            run.of_kinds("bytes_out", kind).sum() / run.of_kinds("messages_out", kind).sum()
-            for kind in (GLOBAL_SLICE, SLICE)
-        )
-        ratios[is_exact] = answer / change
+        lengths.update({GLOBAL_SLICE: [], SLICE: []})
+        simulate(*UNQUIET, f"rule.exact_copies={is_exact}")
+        ratios[is_exact] = np.mean(lengths[GLOBAL_SLICE]) / np.mean(lengths[SLICE])
     assert ratios["false"] < 1.1 and ratios["true"] > 1.25
+
+
+def test_a_node_sends_few_messages_without_a_model_however_many_hubs_there_are():
+    links = "network.profile=uniform", "network.rate_mbit=30", "network.model_mb=2"
+    run = simulate(*FAST, *TIMED, *links, "run.nodes=24", "run.cycles=8", "clock.period_s=3")
+    assert run.column("is_hub")[-1].sum() >= 12
+    with_model = run.of_kinds("messages_out", SLICE, GLOBAL_SLICE)[4:].sum()
+    without = run.column("messages_out")[4:].sum() - with_model
+    assert with_model > 4 * 24 * 20 and without < 4 * 24 * 3
+
+
+def test_a_receipt_takes_its_own_bytes_on_a_link_that_makes_models_larger():
+    network = alike(latency_ms=0.0, jitter_ms=0.0, rate_mbit=8.0)
+    links = Links(network, nodes=2, seed=0, float_bytes=400)
+    payload = notes.with_receipt(np.zeros(100, np.float32), (1,) * 50)
+    due, _ = links.send(0, Message(GLOBAL_SLICE, 0, 1, 1, 0, payload, 50))
+    assert due - links.longest() == HEADER_BYTES + 100 * 400 + 50 * 4, "a byte takes a microsecond"
 
 
 def test_the_rounding_of_copies_does_not_add_up_in_the_hubs():
@@ -190,19 +216,18 @@ def test_the_rounding_of_copies_does_not_add_up_in_the_hubs():
 
 @pytest.mark.slow
 def test_a_new_hub_takes_each_copy_that_it_has_asked_for_and_that_arrives(monkeypatch):
-    """Between a copy and its receipt, a roster can come, or the sender's own slice."""
     ignored = []
-    pair = Exchange._pair
+    use_slice = Exchange._use_slice
 
     def watched(exchange, tick, message):
         hub = exchange._hub
-        is_awaited = message.kind == GLOBAL_SLICE and message.source in hub._wanted
-        is_copy = is_awaited and len(message.payload) == hub.span[1] - hub.span[0]
-        pair(exchange, tick, message)
+        is_awaited = message.source in hub._wanted
+        is_copy = is_awaited and len(values_in(message)) == hub.span[1] - hub.span[0]
+        use_slice(exchange, tick, message)
         if is_copy:
             ignored.append(message.source in hub._wanted)
 
-    monkeypatch.setattr(Exchange, "_pair", watched)
+    monkeypatch.setattr(Exchange, "_use_slice", watched)
     for seed in 1, 2, 3:
         simulate(*UNQUIET, "rule.exact_copies=false", f"run.seed={seed}")
     assert len(ignored) >= 10 and not any(ignored)
@@ -259,7 +284,7 @@ def test_a_hub_with_packed_receipts_tells_a_refused_client_that_it_has_nothing_o
     """The last client builds on a change that an earlier hub had. It would be refused for ever."""
     span = (0, 4)
     clients = MOST_ROWS + 2
-    start = Receipt(*span, notes.FIRST_VERSION, 0, 0, is_complete=1, marks=())
+    start = Receipt(*span, notes.FIRST_VERSION, 0, 0, marks=())
     copy = mock.Mock(trained=4, coast=None, dealt=np.zeros(4, np.float32))
     copy.receipt.return_value = start
     copy.state_of.return_value = notes.State(start.version)

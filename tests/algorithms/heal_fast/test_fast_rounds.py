@@ -15,14 +15,18 @@ from healmpi.algorithms.heal_fast.notes import (
     GLOBAL_SLICE,
     LACKING,
     NOTE,
+    QUEUED,
     REQUEST,
     SLICE,
     UNPACK,
-    numbered,
+    Receipt,
+    Stamp,
+    receipt_in,
+    with_receipt,
 )
 from healmpi.algorithms.heal_fast.probes import ECHO, NOTICE, PIECE, Probes
 from healmpi.algorithms.heal_fast.rule import HealFast
-from healmpi.messages import Message
+from healmpi.messages import Message, values_in
 from healmpi.node import NEVER, Train, Trained
 from healmpi.node.lineage import Lineage
 from healmpi.node.pace import Pace
@@ -37,13 +41,19 @@ def roster(*hubs):
 
 
 def answer(hub, version, values, mark=0, refused=0, span=None, is_move=False):
-    """Return a receipt that was sent in tick 200, and its slice of tick 240."""
-    span = span or SPANS[hub]
-    number = numbered(span[0], version, True, is_move)
-    return [
-        Message(NOTE, hub, 5, 1, 200, receipt(span, version, {5: mark}), refused),
-        Message(GLOBAL_SLICE, hub, 5, 1, 240, vector(*values), number),
-    ]
+    """Return a list with a slice that was sent in tick 240."""
+    ids = receipt(span or SPANS[hub], version, {5: mark})
+    stamp = Stamp(refused, True, is_move, len(ids))
+    payload = with_receipt(vector(*values), ids)
+    return [Message(GLOBAL_SLICE, hub, 5, 1, 240, payload, stamp.as_number())]
+
+
+def last_slice(exchange):
+    """Return the receiver, values and receipt of the last message, and whether it ends a round."""
+    message = exchange.outgoing[-1]
+    assert message.kind == GLOBAL_SLICE
+    is_average = Stamp.of(message.number).is_average
+    return message.target, values_in(message).tolist(), receipt_in(message), is_average
 
 
 def request(hub, span, version, tick=250):
@@ -89,8 +99,7 @@ class Client:
         return plain(messages)
 
 
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_round_ends_shortly_after_half_of_the_answers_or_with_all(order):
+def test_a_round_ends_shortly_after_half_of_the_answers_or_with_all():
     client = Client()
     exchange = client.exchange
     change = exchange.outbox.last + 1
@@ -99,9 +108,9 @@ def test_a_round_ends_shortly_after_half_of_the_answers_or_with_all(order):
         Message(SLICE, 5, 1, 1, 100, [3, 7 / 4, 1 / 4], label(RIGHT, change)),
     ]
     assert exchange.wake == 900 and not exchange.send(110, 0.25, deadline=910)
-    client.hear(answer(0, 2, [1, 2], change)[::order])
+    client.hear(answer(0, 2, [1, 2], change))
     assert (exchange.wake, exchange.awaited) == (280, {1})
-    client.hear(answer(1, 2, [3, 4], change)[::order])
+    client.hear(answer(1, 2, [3, 4], change))
     exchange.settle(250)
     assert exchange.expected().tolist() == [1, 2, 3, 4]
     assert (exchange.wake, exchange.shared_at) == (NEVER, 100)
@@ -122,15 +131,6 @@ def test_only_a_few_changes_are_under_way():
     assert [Message(*fields).payload for fields in client.train()] == [[6, 12], [18, 7 / 4, 1 / 4]]
 
 
-@pytest.mark.parametrize(("version", "values"), [(2, [10, 20]), (3, [1, 2])])
-def test_eight_receipts_of_a_hub_wait_for_their_slices(version, values):
-    client = Client()
-    client.hear([answer(0, sent, [1, 2])[0] for sent in range(2, 11)])
-    client.hear(answer(0, version, [1, 2])[1:])
-    client.exchange.assemble()
-    assert client.exchange.expected().tolist() == [*values, 30, 40]
-
-
 def test_a_slice_that_is_old_foreign_too_short_or_an_unknown_move_is_not_taken():
     client = Client()
     client.hear(answer(0, 3, [1, 2]))
@@ -147,7 +147,7 @@ def test_a_slice_that_is_old_foreign_too_short_or_an_unknown_move_is_not_taken()
 @pytest.mark.parametrize(("tick", "hubs"), [(399, [1]), (400, [0, 1])])
 def test_a_newcomer_repeats_requests_unless_slices_seem_to_be_queued(tick, hubs):
     client = Client(joins=True)
-    client.hear([answer(0, version, [1, 2])[0] for version in (2, 3)])
+    client.hear([Message(NOTE, 0, 5, 1, 200, None, QUEUED)] * 2)
     client.exchange.request_lacking(tick)
     assert client.sent() == [request(hub, SPANS[hub], LACKING, tick) for hub in sorted(hubs * 3)]
 
@@ -170,10 +170,8 @@ def test_a_client_tells_a_new_hub_its_version_and_hands_over_only_a_newer_one():
     assert client.follow(0, 2) == [request(2, RIGHT, 3)]
     for payload in (*RIGHT, 3, 0), (2, 5, 1, 0):
         assert client.hear([Message(NOTE, 2, 5, 1, 240, payload, FETCH)]) == []
-    assert client.hear([Message(NOTE, 2, 5, 1, 240, (*RIGHT, 3, 1), FETCH)]) == [
-        Message(NOTE, 5, 2, 1, 250, receipt(RIGHT, 3, {5: 8}), 0),
-        Message(GLOBAL_SLICE, 5, 2, 1, 250, [3, 4], numbered(2, 3, False)),
-    ]
+    client.exchange.receive(250, Message(NOTE, 2, 5, 1, 240, (*RIGHT, 3, 1), FETCH))
+    assert last_slice(client.exchange) == (2, [3, 4], receipt(RIGHT, 3, {5: 8}), False)
 
 
 def test_a_new_hub_uses_early_messages_and_tells_a_copy_from_its_senders_own_slice():
@@ -188,13 +186,28 @@ def test_a_new_hub_uses_early_messages_and_tells_a_copy_from_its_senders_own_sli
     )
     client.begin_cycle(250)
     assert client.follow(0, 5) == [request(0, RIGHT, 1)._replace(number=FETCH)]
-    copy_receipt, copy = answer(0, 3, [3, 4], span=RIGHT)
-    client.hear([copy_receipt, *answer(0, 3, [1, 2])])
+    client.hear(answer(0, 3, [1, 2]))
     client.follow(2, 5)
-    client.hear([copy])
+    client.hear(answer(0, 3, [3, 4], span=RIGHT))
     assert exchange.wake == 260
     exchange.settle(350)
-    assert client.sent()[-1] == Message(GLOBAL_SLICE, 5, 0, 1, 350, [4, 5], numbered(2, 4, True))
+    target, values, ids, is_average = last_slice(exchange)
+    assert (target, values, Receipt.of(ids).version, is_average) == (0, [4, 5], 4, True)
+
+
+def test_a_hub_announces_slices_only_to_a_newcomer_and_until_its_first_change():
+    client = Client()
+    exchange = client.exchange
+    client.follow(0, 5, tick=0)
+    exchange.settle(100)
+    client.hear([Message(SLICE, 7, 5, 1, 150, vector(1, 2, 1 / 4), label(RIGHT, 1))])
+    exchange.receive(250, Message(NOTE, 8, 5, 1, 240, (*RIGHT, LACKING, 0), REQUEST))
+    exchange.settle(350)
+    sent = [(target, kind) for kind, _, target, *_ in client.sent()]
+    assert sent == [(7, GLOBAL_SLICE), *[(8, NOTE), (8, GLOBAL_SLICE)] * 2]
+    exchange.receive(400, Message(SLICE, 8, 5, 1, 390, vector(1, 2, 1 / 4), label(RIGHT, 1)))
+    exchange.settle(500)
+    assert {kind for kind, *_ in client.sent()} == {GLOBAL_SLICE}
 
 
 def test_an_outdated_node_serves_nothing():

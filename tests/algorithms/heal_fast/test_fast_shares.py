@@ -71,7 +71,7 @@ def test_with_uneven_speeds_and_losses_each_training_has_the_weight_one_nth(
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [1, 2, 3, 6])
 def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, monkeypatch):
     """A change keeps the share that its node had when it was first sent."""
     run, weights = weights_of_trainings(monkeypatch, f"run.seed={seed}", plan(LOSS, CRASH))
@@ -88,6 +88,9 @@ def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, m
 def test_with_more_than_64_nodes_each_training_counts_once_although_slices_move(monkeypatch):
     nodes = 71
     large = "data.samples=1000", "data.features=400", "run.cycles=40", "evaluation.every=40"
+    large += (
+        "rule.probe_share=0.25",
+    )  # in smaller pieces, jitter hides which three links are fast
     run, weights = weights_of_trainings(monkeypatch, *large, plan(LOSS, CRASH), nodes=nodes)
     alive = run.column("alive")[-1]
     assert alive.sum() < nodes

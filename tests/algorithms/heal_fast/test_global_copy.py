@@ -27,12 +27,13 @@ def test_trained_values_are_dealt_into_127_piles():
 
 def test_a_span_across_slices_has_the_pieces_of_their_receipts():
     copy = GlobalCopy(fast_setup())
-    assert copy.receipt(WHOLE) == Receipt(0, 4, 1, 0, 0, 1, ())
+    assert copy.receipt(WHOLE) == Receipt(0, 4, 1, 0, 0, ())
     copy.take([(receipt(LEFT, 5, {7: 70, 8: 80}, 2, 3), vector(1, np.nan))])
     assert copy.dealt.tolist() == [1, 20, 30, 40] and not copy.dealt.flags.writeable
     assert copy.receipt((1, 3)).marks_of(8) == ((1, 2, 80), (2, 3, 0))
-    copy.take([(receipt(RIGHT, 3, {7: 69}, 2, 4, is_complete=0), vector(3, 4))])
-    assert copy.receipt((1, 4)) == Receipt(1, 4, 5, 0, 4, 0, (7, 1, 2, 70, 7, 2, 4, 69))
+    copy.take([(receipt(RIGHT, 3, {7: 69}, 2, 4), vector(3, 4))])
+    rows = *(7, 1, 2, 70), *(7, 2, 4, 69), *(8, 1, 2, 80), *(8, 2, 4, 0)
+    assert copy.receipt((1, 4)) == Receipt(1, 4, 5, 0, 4, rows)
     assert copy.state_of((1, 4)) == State(5, 342)  # 4/3 versions behind, in 256ths
 
 
@@ -73,7 +74,7 @@ def test_if_nobody_has_the_global_model_a_node_begins_again_with_its_own():
     assert copy.state_of((0, 1)) == State(LACKING)
     copy.begin_again()
     assert (copy.state_of(WHOLE), copy.standing) == (State(PRIVATE), SETTLED)
-    assert (copy.model.tolist(), copy.receipt(WHOLE)) == ([1, 2, 3, 4], (0, 4, 1, 0, 0, 1, ()))
+    assert (copy.model.tolist(), copy.receipt(WHOLE)) == ([1, 2, 3, 4], (0, 4, 1, 0, 0, ()))
 
 
 def two_changes():
@@ -113,7 +114,7 @@ def test_only_the_refusal_of_a_current_slice_makes_a_node_repeat_it(refused, rep
     outbox = two_changes()
     copy = GlobalCopy(fast_setup())
     outbox.part_for(0, LEFT, copy)
-    outbox.hear(0, None, refused)
+    outbox.hear(0, (), refused)
     expected = ([11, 22], label(LEFT, 102)) if repeats else None
     assert plain(outbox.part_for(0, LEFT, copy)) == expected
 
@@ -129,13 +130,16 @@ def test_a_node_trains_on_from_the_global_model_with_its_whole_changes_and_the_m
 
 
 @pytest.mark.parametrize(
-    ("mark", "part", "is_whole"), [(101, [30, 7 / 4, 1 / 4], False), (0, [30, 40], True)]
+    ("mark", "part", "is_whole"), [(101, [32, 9 / 2, 1 / 2], False), (0, [30, 40], True)]
 )
-def test_a_hub_that_lacks_forgotten_changes_gets_the_model(mark, part, is_whole):
+def test_a_hub_that_lacks_more_than_three_counted_changes_gets_the_model(mark, part, is_whole):
     outbox = two_changes()
+    for tick in (33, 44):
+        outbox.add(vector(2, 2, 2, 9))
+        outbox.seal(0.5, tick)
     for _ in range(2):
-        outbox.count([((0, 4, 102),)])
+        outbox.count([((0, 4, 104),)])
     outbox.hear(0, ((*RIGHT, mark),), 0)
     values, number = outbox.part_for(0, RIGHT, GlobalCopy(fast_setup()))
     assert values.tolist() == part
-    assert number == label(RIGHT, 102, mark, is_whole)
+    assert number == label(RIGHT, 104, mark, is_whole)

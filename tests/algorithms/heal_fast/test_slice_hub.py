@@ -140,14 +140,15 @@ def test_a_hub_fetches_a_newer_copy_or_else_outbids_it(copy, wake, targets, vers
 @pytest.mark.parametrize(
     ("nodes", "clients", "first"), [(10, 32, 6), (10, 33, 4), (67, 2, 3), (70, 2, 0)]
 )
-def test_a_hub_forgets_only_former_clients_and_says_that_they_are_missing(nodes, clients, first):
+def test_a_hub_forgets_only_former_clients_and_accepts_no_gap_from_others(nodes, clients, first):
     hub = settled(nodes)
     for client in range(70):
         give(hub, client, [1, 40])
         (answer,) = answers(hub, clients)
     found = Receipt.of(answer.receipt)
     assert found.all_marks() == dict.fromkeys(range(first, 70), ((*SPAN, 1),))
-    assert found.is_complete == (first == 0)
+    give(hub, 70, [1, 40], change=2, follows=1)
+    assert answers(hub, clients)[0].refused == 2
 
 
 def test_among_1000_clients_a_new_hub_refuses_a_change_that_its_copy_contains():

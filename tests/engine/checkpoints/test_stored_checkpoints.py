@@ -31,12 +31,7 @@ from healmpi.settings import UsageError
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
-CORRECTED = dict.fromkeys(FAST_RUNS, 6) | {
-    "federated-scaffold": 2,
-    "fedbuff-normed": 3,
-    "fast-normed": 7,
-    "fast-real-time": 7,
-}
+CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {"federated-scaffold": 2, "fedbuff-normed": 3}
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
 
@@ -56,7 +51,7 @@ def is_real(run: str) -> bool:
 
 def is_short(name: str, run: str) -> bool:
     """The short tests resume every twelfth run of an archive, and other ones in each archive."""
-    if (name, run) == (LATER, "fast-busy"):
+    if (name, run) == ("format-8", "fast-busy"):
         return True  # none of those is an uncorrected run of heal-fast
     place = list(STORED[name]["runs"]).index(run)
     return not is_real(run) and place % 12 == list(STORED).index(name)
@@ -163,9 +158,6 @@ def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, t
 
 DIFFERENT = runs(lambda run, is_corrected: is_corrected and not is_real(run))
 
-UNAFFECTED = [("format-7-computation-5", "fast-eager"), ("format-7-computation-5", "fast-normed")]
-"""These are told of a correction, but nothing that it concerns happens after their stop."""
-
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), DIFFERENT)
@@ -173,12 +165,9 @@ def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resu
     out = resumed(name, run)
     assert f"from cycle {STOP + 1} on the run is computed differently: " in capfd.readouterr().err
     found, stored = expected(out), STORED[name]["runs"][run]
-    if (name, run) in UNAFFECTED:
-        np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
-    else:
-        # From version 4 on, runs in which no hub dies differ only in the bytes of their rosters.
-        corrected = "tables" if STORED[name]["computation"] >= 4 else "loss"
-        assert found[corrected] != stored[corrected]
+    # From version 4 on, runs in which no hub dies differ only in their messages.
+    corrected = "tables" if STORED[name]["computation"] >= 4 else "loss"
+    assert found[corrected] != stored[corrected]
     with h5py.File(out) as file:
         assert file["provenance"].attrs["computed_differently_from"] == STOP + 1
         assert f"differently from cycle {STOP + 1} on: " in file["summary"].attrs["notes"][0]
