@@ -55,7 +55,7 @@ PEER_DP_SGD = "hooks optimizer penalties"
 MODULES = {
     "algorithms.agreement": "algorithms.heal.agreement algorithms.heal.hub_averaging",
     "algorithms.central": " ".join(f"algorithms.heal.{name}" for name in HEAL_FILES.split()),
-    "algorithms.codecs": "algorithms.codecs.codec",
+    "algorithms.codecs": "algorithms.codecs.codec algorithms.codecs.whole_models",
     "algorithms.exchange": "algorithms.heal.exchange",
     "algorithms.fedasync": "algorithms.asynchronous_server",
     "algorithms.fedbuff": "algorithms.asynchronous_server",

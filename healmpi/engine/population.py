@@ -11,9 +11,10 @@ import numpy as np
 from healmpi import streams
 from healmpi.algorithms.ask_for_model import Asker, AskingNode
 from healmpi.algorithms.averaging import Counts
-from healmpi.algorithms.codecs.codec import FEW_BITS, NONE, TOPK, Codec, rounding
+from healmpi.algorithms.codecs.codec import FEW_BITS, NONE, TOPK, Codec
 from healmpi.algorithms.codecs.common_model import CommonModel
 from healmpi.algorithms.codecs.steps import LargestChanges, RoundedChanges, StepFormat
+from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
@@ -71,7 +72,7 @@ class Population:
         step_format: StepFormat
         if settings.codec == TOPK:
             step_format = LargestChanges(size, settings.codec_share)
-        elif settings.codec in FEW_BITS:
+        elif settings.codec in FEW_BITS and self._config.chosen.rule.common_model:
             step_format = RoundedChanges(settings.codec, size, buffers)
         else:
             vectors = len(self._config.chosen.rule.message_vectors)

@@ -317,8 +317,8 @@ class Rule(Stateful):
     - sends_slices: these entries are a slice that one node averages for all
     - centres: it passes its own model to averages, so it can use `centred` ones
     - common_model: its nodes continue from a common global model, so `rule.codec` can be 'topk',
-      'int4' or 'int2'. Hubs send that model in a kind with `serves=CLIENTS`, after they have
-      returned a `GroupReport`, and all vectors that nodes send have the size of the model
+      and 'int4' and 'int2' pack changes. Hubs send that model in a kind with `serves=CLIENTS`,
+      after they have returned a `GroupReport`, and all vectors that nodes send have its size
     - packs_itself: it applies `rule.codec` to what it sends, so its messages are not packed again
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
     - all_reduces: all nodes average in one hub group. It implies `follows_rounds`

@@ -8,7 +8,7 @@ import torch
 from simulate import bits, simulate
 from torch import nn
 
-from healmpi.algorithms.codecs.codec import rounding
+from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
 from healmpi.faults.behaviours.models import Trace

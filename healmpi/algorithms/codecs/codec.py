@@ -1,16 +1,16 @@
-"""The base class of codecs, and those that pack each model by itself.
+"""The base class of codecs, their options, and the sizes of packed models.
 
 A model is packed when it leaves a node, after Byzantine behaviours have altered it, and unpacked
 when another node handles the message. So rules see only whole float32 models, and everything
 between two nodes, such as links, counters and MPI, sees only what is sent. An average in an MPI
 communicator of hubs is not a message and stays float32.
 
-`Rounding` packs each number into fewer bits. `CommonModel` sends only the changes since the last
-global model (common_model.py).
+`Rounding` packs each number into fewer bits (whole_models.py). `CommonModel` sends only the changes
+since the last global model (common_model.py).
 
 Except with 'bf16', buffers such as BatchNorm's statistics travel as float32. A large variance
 would round the weights beside it to zero, and a rounded change could make a variance negative.
-For the same reason 'int8' packs the named vectors of a message one by one.
+For the same reason the named vectors of a message are packed one by one.
 """
 
 from __future__ import annotations
@@ -21,15 +21,7 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.algorithms.codecs.packing import (
-    pack_bfloat16,
-    pack_int8,
-    shape_of,
-    unpack_bfloat16,
-    unpack_int8,
-    words_of_few_bits,
-    words_of_int8,
-)
+from healmpi.algorithms.codecs.packing import shape_of, words_of_few_bits, words_of_int8
 from healmpi.messages import Message, numbered
 from healmpi.node import Action
 from healmpi.settings import option
@@ -37,7 +29,7 @@ from healmpi.settings import option
 NONE, BF16, INT8, INT4, INT2, TOPK = "none", "bf16", "int8", "int4", "int2", "topk"
 
 FEW_BITS = {INT4: 4, INT2: 2}
-"""The codecs that are too coarse for anything but differences, and their bits for each value."""
+"""The codecs that pack differences wherever nodes have a common model, and their bits per value."""
 
 ANSWER = 4
 """With 'topk', how many times more changes an answer has than a client's message."""
@@ -48,9 +40,9 @@ def codec_option() -> Any:
     return option(
         NONE,
         "How models are packed for messages between nodes. 'none': float32. 'bf16': half the "
-        "bytes. 'int8': a quarter. 'int4', 'int2': the changes since the last global model with 4 "
-        "or 2 bits, for all-reduces and rules with hubs or servers. 'topk': only the largest of "
-        "these changes, for rules with hubs or servers.",
+        "bytes. 'int8': a quarter. 'int4', 'int2': 4 or 2 bits for the changes since the last "
+        "global model, or for the whole model if the rule has no global one. 'topk': only the "
+        "largest changes, for rules with hubs or servers.",
         choices=(NONE, BF16, INT8, INT4, INT2, TOPK),
     )
 
@@ -143,65 +135,6 @@ class Codec:
 
     def restore(self, state: Any) -> None:
         """Restore what `state` returned."""
-
-
-class Rounding(Codec):
-    """Packs each number into fewer bits."""
-
-    def __init__(
-        self,
-        pack: Callable[[np.ndarray], np.ndarray],
-        unpack: Callable[[np.ndarray], np.ndarray],
-    ):
-        self._pack, self._unpack, self._unpacked = pack, unpack, Unpacked()
-
-    def encode(self, node: int, actions: Sequence[Action]) -> list[Action]:
-        packed: dict[int, np.ndarray] = {}
-        found = []
-        for action in actions:
-            if carries_model(action):
-                assert type(action) is Message
-                model = action.payload
-                if id(model) not in packed:
-                    packed[id(model)] = self._pack(model)
-                    packed[id(model)].flags.writeable = False
-                action = action._replace(payload=packed[id(model)])
-            found.append(action)
-        return found
-
-    def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
-        return [
-            one._replace(payload=self._unpacked(one, None, self._unpack))
-            if carries_model(one)
-            else one
-            for one in messages
-        ]
-
-    def as_received(self, node: int, actions: Sequence[Action]) -> list[Action]:
-        return [self.decode(node, [one])[0] if type(one) is Message else one for one in actions]
-
-
-def rounding(name: str, model_size: int, buffers: int = 0, vectors: int = 1) -> Rounding:
-    """Create the codec 'bf16' or 'int8' for models whose last `buffers` floats are buffers.
-
-    vectors: number of named vectors in a message, see `Rule.message_vectors`
-    """
-    if name == BF16:
-        return Rounding(pack_bfloat16, unpack_bfloat16)
-    rounded = model_size - buffers
-
-    def pack(payload: np.ndarray) -> np.ndarray:
-        if vectors > 1 and len(payload) == vectors * model_size:
-            return np.concatenate([pack_int8(one, buffers) for one in np.split(payload, vectors)])
-        return pack_int8(payload, exact_floats(len(payload), model_size, buffers))
-
-    def unpack(packed: np.ndarray) -> np.ndarray:
-        # The first word is the number of rounded floats in the first vector.
-        if packed.view(np.uint32)[0] == rounded and len(packed) > words_of_int8(rounded) + buffers:
-            return np.concatenate([unpack_int8(one) for one in np.split(packed, vectors)])
-        return unpack_int8(packed)
-
-    return Rounding(pack, unpack)
 
 
 class Unpacked:

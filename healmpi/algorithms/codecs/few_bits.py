@@ -4,7 +4,7 @@ A packed vector is a float32 array that holds other bits, as in packing.py. It h
 numpy_kernel.py, except that the codes of the last block fill only the words that they need. With
 its padding, a slice of 30 values would be longer than in float32.
 
-Rounding is biased and coarse, so the caller must add each error to later differences.
+Rounding is biased and coarse, so a caller that sends differences adds each error to later ones.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from healmpi.algorithms import participation
-from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, INT8, NONE
+from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, INT2, INT4, INT8, NONE
 from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, RULES, TOPOLOGIES, Choice
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.messages import GROUP_REDUCTION, Kind
@@ -93,12 +93,15 @@ def _check_codec(draft: Draft, choice: Choice, settings: Any) -> None:
         return
     if not any(one.carries_model and one != GROUP_REDUCTION for one in rule.kinds):
         raise section.refusal("codec", f"expected {NONE!r} with {label}, which sends no models")
-    if section.codec in (BF16, INT8) or (section.codec in FEW_BITS and rule.packs_itself):
+    if section.codec in (BF16, INT8):
         return
-    others = f"{NONE!r}, {BF16!r} or {INT8!r}"
+    if section.codec in FEW_BITS and (rule.packs_itself or not rule.common_model):
+        return
     if not rule.common_model:
         why = "because its nodes do not continue from a common model"
-        raise section.refusal("codec", f"expected {others} with {label}, {why}")
+        allowed = f"{NONE!r}, {BF16!r}, {INT8!r}, {INT4!r} or {INT2!r}"
+        raise section.refusal("codec", f"expected {allowed} with {label}, {why}")
+    others = f"{NONE!r}, {BF16!r} or {INT8!r}"
     with choice.called("vector_size"):
         alone = rule.vector_size(settings, 1) == 1
     if not alone:

@@ -10,9 +10,10 @@ import time
 
 import numpy as np
 
-from healmpi.algorithms.codecs.codec import TOPK, rounding
+from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.codecs.common_model import CommonModel
 from healmpi.algorithms.codecs.steps import LargestChanges
+from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.machine import allocator
 from healmpi.messages import MODEL, Message

@@ -260,6 +260,15 @@ def test_results_have_the_bytes_that_were_sent(codec, most):
     assert run.accuracy()[-1] > run.accuracy()[0]
 
 
+def test_gossip_learns_with_whole_models_of_4_bits_and_an_eighth_of_the_bytes():
+    gossip = *MLP, "run.algorithm=epidemic", "rule.fanout=1"
+    whole = simulate(*gossip)
+    packed = simulate(*gossip, "rule.codec=int4")
+    assert packed.column("bytes_out").sum() < 0.16 * whole.column("bytes_out").sum()
+    gain = whole.accuracy()[-1] - whole.accuracy()[0]
+    assert gain > 0.1 and packed.accuracy()[-1] > whole.accuracy()[-1] - 0.25 * gain
+
+
 def test_packed_models_arrive_sooner_in_simulated_time():
     network = ["clock.kind=virtual", "network.profile=uniform", "network.rate_mbit=1"]
     ends = [
@@ -273,6 +282,7 @@ RUNS = [
     [*MLP, "run.algorithm=heal+", "run.nodes=9", "rule.codec=topk", "faults.loss_fraction=0.05"],
     [*MLP, "run.algorithm=epidemic", "rule.fanout=3", "rule.codec=int8", "clock.kind=virtual",
      "network.profile=lan"],
+    [*MLP, "run.algorithm=gossip", "rule.codec=int4"],
     [*MLP, "run.algorithm=gaia", "topology.servers=2", "rule.hub_exchange=p2p", "rule.codec=bf16"],
     [*MLP, "run.algorithm=heal", "run.nodes=9", "rule.codec=int2", "faults.loss_fraction=0.05"],
 ]  # fmt: skip
@@ -293,7 +303,7 @@ def test_a_stopped_run_continues_with_the_same_errors(codec):
 @pytest.mark.parametrize(
     ("overrides", "words"),
     [
-        (["rule.codec=topk", "run.algorithm=gossip"], "'none', 'bf16' or 'int8' with rule.name"),
+        (["rule.codec=topk", "run.algorithm=gossip"], "'int8', 'int4' or 'int2' with rule.name"),
         (["rule.codec=topk", "run.algorithm=fedbuff"], "do not continue from a common model"),
         (["rule.codec=int8", "run.algorithm=central"], "which sends no models"),
         (["rule.codec=int8", "run.algorithm=elevator"], "which sends no models"),
@@ -302,8 +312,8 @@ def test_a_stopped_run_continues_with_the_same_errors(codec):
         (["rule.codec=int8", "rule.codec_share=0.1"], "0.02 unless rule.codec is 'topk'"),
         (["rule.codec=topk", "rule.average=median"], "most clients send no change"),
         (["rule.codec=zip"], "'none', 'bf16', 'int8', 'int4', 'int2', 'topk'"),
-        (["rule.codec=int4", "run.algorithm=epidemic"], "'none', 'bf16' or 'int8' with rule.name"),
-        (["rule.codec=int2", "run.algorithm=gossip"], "do not continue from a common model"),
+        (["rule.codec=int4", "run.algorithm=heal", "rule.control_variates=true",
+          "learner.optimizer=sgd"], "'none', 'bf16' or 'int8' with rule.name"),
         (["rule.codec=topk", "run.algorithm=butterfly"], "'int8', 'int4' or 'int2' with rule.name"),
         (["rule.codec=topk", "run.algorithm=heal-fast"], "'int8', 'int4' or 'int2' with rule.name"),
     ],

@@ -6,10 +6,11 @@ import numpy as np
 import pytest
 from actions import plain
 
-from healmpi.algorithms.codecs.codec import floats_sent, rounding
+from healmpi.algorithms.codecs.codec import floats_sent
 from healmpi.algorithms.codecs.common_model import CommonModel
 from healmpi.algorithms.codecs.packing import pack_changes, unpack_changes
 from healmpi.algorithms.codecs.steps import LargestChanges
+from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Message
@@ -44,6 +45,33 @@ def test_a_model_is_packed_and_unpacked_once_for_all_receivers(name, vectors, va
     assert not (first.payload.flags.writeable or packed[0].payload.flags.writeable)
     (negated,) = codec.decode(1, codec.encode(0, [actions[0]._replace(payload=-model)]))
     assert plain(negated.payload) == plain(-model)
+
+
+@pytest.mark.parametrize("vectors", [1, 2])
+@pytest.mark.parametrize(
+    ("name", "bits", "least_error"), [("int4", 4, 0.0095), ("int2", 2, 0.1175)]
+)
+def test_a_whole_model_in_few_bits_has_at_most_twice_the_least_error(
+    name, bits, least_error, vectors
+):
+    """least_error: of any quantizer for single normal values (Max 1960)."""
+    size = 5000
+    models = np.random.default_rng(0).normal(size=(vectors, size)).astype(np.float32)
+    models[:, -1] = 1_000_001
+    codec = rounding(name, size, buffers=1, vectors=vectors)
+    (packed,) = codec.encode(0, [Message(MODEL, 0, 1, 1, 0, models.ravel())])
+    assert bits < 32 * len(packed.payload) / models.size < bits + 0.2
+    (received,) = codec.decode(1, [packed])
+    errors = received.payload.reshape(vectors, size) - models
+    assert not errors[:, -1].any()
+    assert 0.9 * least_error < np.mean(errors**2) < 2 * least_error
+
+
+@pytest.mark.parametrize("values", [[], [0.5, 1_000_001]])
+def test_few_bits_leave_a_vector_alone_that_may_have_buffers_anywhere(values):
+    codec = rounding("int4", 9, buffers=1)
+    sent = [Message(MODEL, 0, 1, 1, 0, np.float32(values))]
+    assert plain(codec.decode(1, codec.encode(0, sent))) == plain(sent)
 
 
 @pytest.mark.parametrize(
