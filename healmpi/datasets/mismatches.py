@@ -23,7 +23,7 @@ _APART = 1.5
 """Ranges of so many deviations around two means must not touch. Pounds and kilograms do not."""
 
 _WIDER = 3.0
-"""Ratio of deviations that outliers cause. One -999 among 120 values of 110 ± 25 gives 4."""
+"""Ratio of deviations that outliers cause. One -999 among 120 values of 110 (s.d. 25) gives 4."""
 
 _OTHER_SCALE = 5.0
 """Ratio of the means and of the deviations of amounts, from which they have another unit."""
@@ -110,7 +110,7 @@ class _Comparison:
             return ""
 
         def values(owner: int) -> str:
-            return f"{means[owner]:.4g} ± {deviations[owner]:.3g} in {self._owners[owner]}"
+            return f"{means[owner]:.4g} (s.d. {deviations[owner]:.3g}) in {self._owners[owner]}"
 
         odd = first_of([*map(values, np.flatnonzero(is_odd).tolist())])
         return (

@@ -183,14 +183,15 @@ def _legend(score: str, goals: Sequence[str], timed: bool) -> str:
     medians = f"medians: {reached}models sent per cycle, final live nodes and hubs, seconds"
     return "\n".join(
         (
-            f"{score}: mean {models}; +-: deviation over seeds",
+            f"{score}: mean {models}",
+            "sd: its standard deviation over the seeds",
             textwrap.fill(medians, settings.COLUMNS, break_on_hyphens=False),
         )
     )
 
 
 def table(rows: Sequence[Row]) -> str:
-    """Format the rows: the score as mean +- standard deviation, other figures as medians.
+    """Format the rows: the score as mean and standard deviation, other figures as medians.
 
     Medians cover only the runs that have the figure. Rows with different scores, goals or units are in
     separate tables.
@@ -246,7 +247,7 @@ def _cells(row: Row) -> list[str]:
 def _spread(values: Sequence[float]) -> str:
     if not values:
         return "-"
-    deviation = f" +- {statistics.stdev(values):.4f}" if len(values) > 1 else ""
+    deviation = f" sd {statistics.stdev(values):.4f}" if len(values) > 1 else ""
     return f"{statistics.mean(values):.4f}{deviation}"
 
 

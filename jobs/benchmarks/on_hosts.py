@@ -123,7 +123,7 @@ def row(folder: Path, algorithm: str) -> list[str]:
         values = [one[name] for one in runs if name in one]
         if len(values) < 2:
             return "-"
-        return f"{statistics.mean(values):.{digits}f} +- {statistics.stdev(values):.{digits}f}"
+        return f"{statistics.mean(values):.{digits}f} sd {statistics.stdev(values):.{digits}f}"
 
     return [
         "; ".join(
@@ -147,7 +147,7 @@ def main() -> None:
         simulate(name, out / name)
     with ThreadPoolExecutor(len(names)) as pool:
         list(pool.map(lambda name: measure(name, out / name), names))
-    print("Each pair is simulated; measured. +- is the standard deviation over the seeds.")
+    print("Each pair is simulated; measured. sd is the standard deviation over the seeds.")
     print("scenario | algorithm | s to 0.85 | accuracy | updated | late | noticed | healed | valid")
     for name in names:
         for algorithm in ALGORITHMS:

@@ -215,7 +215,7 @@ def test_the_table_of_a_suite_shows_the_score_and_the_goals_of_its_task():
         ]
     )
     first, second = text.split("\n\n")
-    assert first.split()[:3] == ["runs", "perplexity", "12"] and "8.5000 +- 0.7071 3(1)" in first
+    assert first.split()[:3] == ["runs", "perplexity", "12"] and "8.5000 sd 0.7071 3(1)" in first
     assert "cycles until perplexity is 12, models" in first and "accuracy" not in first
     assert second.split()[:3] == ["runs", "accuracy", "0.85"] and "perplexity" not in second
 

@@ -451,7 +451,7 @@ def test_two_processes_share_a_suite_and_a_repetition_runs_nothing_again(tmp_pat
     assert "8 experiments: 8 valid, 0 invalid, 0 failed" in done.out.splitlines()[-1]
     lines = done.out.splitlines()
     row = next(line for line in lines if line.startswith("heal-half"))
-    assert "+-" in row and row.split()[1] == "2", "seeds are combined in one row"
+    assert " sd " in row and row.split()[1] == "2", "seeds are combined in one row"
     assert max(map(len, lines)) <= 80
     files = sorted((tmp_path / "out/tiny").iterdir())
     assert [path.name for path in files] == sorted(
