@@ -68,6 +68,11 @@ class Layout(NamedTuple):
         """The number of values in the longest fragment."""
         return max(stop - start for start, stop in self.fragments)
 
+    @property
+    def window_bytes(self) -> int:
+        """The bytes that may be under way, with any codec."""
+        return self.window * self.longest * np.float32().itemsize
+
     def cut_anew(self, parts: Sequence[np.ndarray]) -> list[np.ndarray]:
         """The fragments of a vector that may have been cut into another number of them."""
         if len(parts) == len(self.fragments):

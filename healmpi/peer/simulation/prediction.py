@@ -64,8 +64,7 @@ def simulate(miniature: Miniature, seed: int = 0) -> Freshness:
 
 
 def _fills_memory(window: int, codec: str, layout: Layout) -> bool:
-    most_bytes = layout.window * layout.longest * FLOAT32_BYTES
-    return (window + 1) * packed_bytes(codec, layout.longest) > most_bytes
+    return (window + 1) * packed_bytes(codec, layout.longest) > layout.window_bytes
 
 
 def _started_team(miniature: Miniature, seed: int) -> TeamOnMachines:

@@ -442,7 +442,7 @@ def _planner(plan: Plan, layout: Layout) -> Planner:
     return Planner(
         fragments=len(layout.fragments),
         fragment_values=layout.longest,
-        most_bytes=layout.window * layout.longest * np.float32().itemsize,
+        most_bytes=layout.window_bytes,
         codec=plan.exact.codec,
         steps=plan.cadence.steps,
         period=plan.cadence.period,
