@@ -39,6 +39,9 @@ STEP_S = 0.2
 ROUND_TRIP_MS = 20
 VICTIMS = 2
 
+FIRST_SEED = 3
+"""The simulation was built with the runs of earlier seeds in view, so they cannot test it."""
+
 
 def main() -> None:
     options = arguments()
@@ -64,7 +67,8 @@ def main() -> None:
 
 
 def runs_of(options: argparse.Namespace) -> list[Run]:
-    cases = itertools.product(range(options.seeds), options.mbit, (False, True))
+    seeds = range(FIRST_SEED, FIRST_SEED + options.seeds)
+    cases = itertools.product(seeds, options.mbit, (False, True))
     return [
         Run(
             model=MODEL,
@@ -98,7 +102,7 @@ def arguments() -> argparse.Namespace:
     add("--mbit", type=float, nargs="+", default=[5.0, 2.0], help="the rates of the links")
     add("--seeds", type=int, default=3, help="number of seeds")
     add("--steps", type=int, default=240)
-    add("--teams", type=int, default=2, help="number of teams at a time")
+    add("--teams", type=int, default=1, help="number of teams at a time")
     add("--results", type=Path, default=Path("out/predicted"))
     options = parser.parse_args()
 
