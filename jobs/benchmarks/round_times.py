@@ -2,14 +2,14 @@
 
     python jobs/benchmarks/round_times.py out/rounds [SEED ...]
 
-`heal-fast` and `butterfly` run with one node on each host, on equal and on unequal links, with and
-without kills. The real runs emulate no network. The simulation is given the rates, the delay, the slack
-and the time of a training as they are set here, and nothing that was measured. Then it prints a table.
+`heal-fast` runs with one node on each host, on equal and on unequal links, with and without kills.
+The real runs emulate no network. The simulation is given the rates, the delay, the slack and the time
+of a training as they are set here, and nothing that was measured. Then it prints a table.
 
-Without a profile `butterfly` knows no rates and takes equal slices, so its simulation does that too.
+`butterfly` cannot take part: four of its waits must fit into a period, which is too short a slack here.
 
-A seed takes five minutes on two cores. Results that exist are kept. It needs root, and the packages
-of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+A seed takes four minutes, and needs two idle cores. Results that exist are kept. It needs root, and
+the packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from __future__ import annotations
 import itertools
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,7 +27,7 @@ from healmpi.results.info import conclusion
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
 from hosts import Hosts
-from launch import finish, python, run_command, sets
+from launch import finish, healmpi, sets
 from realtime_runs import wait_for_start
 
 SEEDS = (1, 2, 3)
@@ -43,18 +42,15 @@ DELAY_MS = 10
 RATES_MBIT = {"equal": [4] * NODES, "unequal": [8, 8, 4, 4, 4, 4, 2, 2]}
 
 VICTIMS = {"none": {}, "kills": {13: 1, 25: 0}}
-"""cycle -> the node that dies. Node 1 averages a slice, and node 0 leads or coordinates at first."""
+"""cycle -> the node that dies. Node 1 averages a slice, and node 0 leads at first."""
 
-ALGORITHMS = {
-    # Nodes wait for the average, as in the all-reduce, so that a round shows the links. All may be
-    # hubs, so that the victim is one. Probes are larger than the burst of 16 kB that a link lets pass.
-    "heal-fast": ("rule.longest_wait=1000", "topology.hub_share=1", "rule.probe_share=0.125"),
-    "butterfly": (),
-}
-
-SLACK_MS = {"heal-fast": 600, "butterfly": 150}
-"""Small messages wait behind slices, so with less `heal-fast` takes live nodes for dead. `butterfly`
-must fit four such waits into a period."""
+HEAL_FAST = (
+    "run.algorithm=heal-fast",
+    "rule.longest_wait=1000",  # nodes wait for the average, so that a round shows the links
+    "topology.hub_share=1",  # the victim is a hub
+    "rule.probe_share=0.125",  # more than the burst of 16 kB that a link lets pass
+    "clock.slack_ms=600",  # small messages wait behind slices; with less, live nodes seem dead
+)
 
 RUN = (
     *(f"run.nodes={NODES}", "run.cycles=40", f"clock.period_s={PERIOD_S}", "evaluation.every=0"),
@@ -67,33 +63,19 @@ RUN = (
 
 REAL = ("clock.kind=realtime", "network.profile=none")
 
-RUNS_AT_ONCE = 2
-"""The ranks of a run and the programs that delay its packets take most of a core."""
-
-WITHOUT_CAPACITIES = """
-import runpy
-from healmpi.node.capacities import UNLIMITED
-from healmpi.network.links import Links
-Links.capacities = UNLIMITED
-runpy.run_module("healmpi", run_name="__main__")
-"""
-"""A healmpi whose links have their rates, but do not tell them to the rule."""
-
 
 class Case(NamedTuple):
-    """A row of the table: keys of ALGORITHMS, RATES_MBIT and VICTIMS."""
+    """A row of the table: keys of RATES_MBIT and VICTIMS."""
 
-    algorithm: str
     links: str
     faults: str
 
     def path(self, folder: Path, clock: str, seed: int) -> Path:
         return folder / f"{'-'.join(self)}-{clock}-s{seed}.h5"
 
-    def arguments(self, seed: int) -> list[str]:
-        algorithm = f"run.algorithm={self.algorithm}", *ALGORITHMS[self.algorithm]
-        slack = f"clock.slack_ms={SLACK_MS[self.algorithm]}"
-        return ["run", *sets(*RUN, *algorithm, slack, f"run.seed={seed}")]
+
+def arguments(seed: int) -> list[str]:
+    return ["run", *sets(*RUN, *HEAL_FAST, f"run.seed={seed}")]
 
 
 def simulate(case: Case, seed: int, folder: Path) -> None:
@@ -111,9 +93,7 @@ def simulate(case: Case, seed: int, folder: Path) -> None:
     plan = ", ".join(f"{{cycle={cycle}, nodes=[{node}]}}" for cycle, node in victims)
     network = f"network.profile={profile.name}"
     settings = sets("clock.kind=virtual", network, f"faults.plan=[{plan}]")
-    program = folder / "without_capacities.py"
-    program.write_text(WITHOUT_CAPACITIES)
-    done = run_command([python(), program, *case.arguments(seed), *settings, "-o", path], folder)
+    done = healmpi(*arguments(seed), *settings, "-o", path, cwd=folder)
     assert done.code == 0, done.err
 
 
@@ -125,7 +105,7 @@ def measure(case: Case, seed: int, folder: Path) -> None:
         for host, rate_mbit in zip(hosts.names, RATES_MBIT[case.links], strict=True):
             hosts.delay(host, DELAY_MS)
             hosts.limit(host, rate_mbit)
-        ranks = hosts.start([*case.arguments(seed), *sets(*REAL), "-o", path], folder)
+        ranks = hosts.start([*arguments(seed), *sets(*REAL), "-o", path], folder)
         wait_for_start(path)
         begun_s = time.monotonic()
         for cycle, node in VICTIMS[case.faults].items():
@@ -180,14 +160,14 @@ def main() -> None:
     folder = Path(sys.argv[1]).absolute()
     folder.mkdir(parents=True, exist_ok=True)
     seeds = [int(seed) for seed in sys.argv[2:] or SEEDS]
-    cases = [Case(*keys) for keys in itertools.product(ALGORITHMS, RATES_MBIT, VICTIMS)]
+    cases = [Case(*keys) for keys in itertools.product(RATES_MBIT, VICTIMS)]
     runs = [(case, seed) for seed in seeds for case in cases]
     for case, seed in runs:
         simulate(case, seed, folder)
-    with ThreadPoolExecutor(RUNS_AT_ONCE) as pool:
-        list(pool.map(lambda run: measure(*run, folder), runs))
+    for case, seed in runs:
+        measure(case, seed, folder)
     print("Each pair is simulated; measured, in seconds, as the mean over the seeds.")
-    print("algorithm | links | faults | round | % by seed | beyond the training | valid")
+    print("links | faults | round | % by seed | beyond the training | valid")
     for case in cases:
         print(" | ".join([*case, *row(case, seeds, folder)]))
 
