@@ -4,8 +4,8 @@
 
 It runs the experiments of the suite `realtime` that have no faults, with a real network and real
 faults in place of the emulated ones, and simulates the same. Then it prints a table. A scenario
-takes eight minutes, and the given ones run at the same time. Results that exist are kept. It needs
-root, and the packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+takes about ten minutes, and needs two idle cores. Results that exist are kept. It needs root, and the
+packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
 
 HEAL's timing differs for two reasons. Real nodes wait longer for each message, so new hubs average
 later after a kill. And real models arrive one by one, so some miss the hub's `rule.quorum`. Also, a
@@ -18,7 +18,6 @@ import contextlib
 import statistics
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -145,8 +144,7 @@ def main() -> None:
     for name in names:
         (out / name).mkdir(parents=True, exist_ok=True)
         simulate(name, out / name)
-    with ThreadPoolExecutor(len(names)) as pool:
-        list(pool.map(lambda name: measure(name, out / name), names))
+        measure(name, out / name)
     print("Each pair is simulated; measured. sd is the standard deviation over the seeds.")
     print("scenario | algorithm | s to 0.85 | accuracy | updated | late | noticed | healed | valid")
     for name in names:
