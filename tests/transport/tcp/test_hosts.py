@@ -163,8 +163,12 @@ def test_timeouts_follow_the_network_only_as_far_as_the_period_allows(hosts, tmp
 
 
 def test_learning_continues_when_the_host_with_all_hubs_dies(hosts, tmp_path):
-    """It also has rank 0, which would have written the results."""
-    arguments = real("x.h5", *UNHURRIED, "run.cycles=13")
+    """It also has rank 0, which would have written the results.
+
+    Healing can take nine cycles. New hubs first wait for the answers of the dead ones, then for a
+    coordinator whose proposal has expired meanwhile, and then for that coordinator's promise.
+    """
+    arguments = real("x.h5", *UNHURRIED, "run.cycles=20")
     ranks, path = hosts.start(arguments, tmp_path, ["h3", "h1", "h2"]), tmp_path / "x.h5"
     realtime_runs.wait_for_cycle(path, 5)
     hosts.crash("h3")
