@@ -375,11 +375,12 @@ class Exchange(Stateful):
         receipt = notes.receipt_in(answer)
         start, stop = span = notes.span_in(receipt)
         is_from_hub = self.spans.get(source) == span
-        values: np.ndarray | None = values_in(answer)
+        sent = values_in(answer)
+        values: np.ndarray | None = sent
         if stamp.is_move:
             if not is_from_hub:
                 return
-            values = self._after_move(span, values_in(answer))
+            values = self._after_move(span, sent)
         if values is None:
             state = State(Receipt.of(receipt).version)
             self._post(tick, NOTE, source, (*span, *state), UNPACK)
@@ -387,7 +388,7 @@ class Exchange(Stateful):
             return
         elif is_from_hub:
             self._queued.pop(source, None)
-            self._take(tick, answer, receipt, values)
+            self._take(tick, answer, stamp, receipt, values)
         elif self._hub.span == span:
             self._hub.fetched(tick, source, Receipt.of(receipt), values, self.waits)
 
@@ -401,9 +402,10 @@ class Exchange(Stateful):
         latest = arrived[-1] if arrived else self.copy.dealt[slice(*span)]
         return moved(self._codec, span, latest, move)
 
-    def _take(self, tick: int, answer: Message, ids: tuple[int, ...], values: np.ndarray) -> None:
+    def _take(
+        self, tick: int, answer: Message, stamp: Stamp, ids: tuple[int, ...], values: np.ndarray
+    ) -> None:
         hub = answer.source
-        stamp = Stamp.of(answer.number)
         receipt = Receipt.of(ids)
         span = receipt.span
         if receipt.version < max(self._latest.get(hub, 0), self.copy.version(span)):
