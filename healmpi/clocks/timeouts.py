@@ -132,7 +132,9 @@ def load_of(
     whole, vectors = chosen.vector_size(model_size), len(chosen.rule.message_vectors)
     each = whole // vectors
     exact = exact_floats(each, model_size, buffers)
-    usual, largest = floats_sent(config.rule, each, exact, chosen.rule.packs_itself)
+    usual, largest = floats_sent(
+        config.rule, each, exact, chosen.rule.packs_itself, chosen.rule.common_model
+    )
     samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
     if rehearsed:
         return Load(whole, rehearsed, rehearsed, samples, handover=model_size)

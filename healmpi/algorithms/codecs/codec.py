@@ -73,14 +73,14 @@ def exact_floats(length: int, model_size: int, buffers: int) -> int:
 
 
 def floats_sent(
-    settings: Any, size: int, exact: int = 0, packs_itself: bool = False
+    settings: Any, size: int, exact: int = 0, packs_itself: bool = False, common_model: bool = True
 ) -> tuple[int, int]:
     """Usual and largest length of a packed model, in floats.
 
     settings: has `codec` and `codec_share`
     size: number of floats in the model
     exact: see `exact_floats`
-    packs_itself: see `Rule`
+    packs_itself, common_model: see `Rule`
     """
     if settings.codec == BF16:
         usual = 1 + -(-size // 2)
@@ -88,7 +88,11 @@ def floats_sent(
         usual = words_of_int8(size - exact) + exact
     elif settings.codec in FEW_BITS:
         usual = words_of_few_bits(FEW_BITS[settings.codec], size - exact) + exact
-        return usual, words_of_int8(size - exact) + exact if packs_itself else size
+        if packs_itself:
+            return usual, words_of_int8(size - exact) + exact
+        if common_model:
+            return usual, size
+        usual += 1  # a whole model begins with its length
     elif settings.codec == TOPK and size:
         blocks, length = shape_of(size)
         changes = blocks * max(1, round(min(1.0, ANSWER * settings.codec_share) * length))

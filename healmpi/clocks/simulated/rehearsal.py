@@ -163,7 +163,9 @@ class _Rehearsal:
         if not carries_model(message):
             return length
         exact = exact_floats(length, self._learner.size, self._learner.buffers)
-        return floats_sent(self._config.rule, length, exact)[1]
+        common_model = self._config.chosen.rule.common_model
+        _, largest = floats_sent(self._config.rule, length, exact, common_model=common_model)
+        return largest
 
     def _cycle(self, cycle: int) -> Iterator[Action]:
         """Play a cycle, and yield the actions of all nodes."""

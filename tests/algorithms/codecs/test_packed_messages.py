@@ -90,6 +90,16 @@ def test_links_expect_the_floats_of_the_format(codec, share, floats):
     assert floats_sent(SimpleNamespace(codec=codec, codec_share=share), 9001, exact=10) == floats
 
 
+@pytest.mark.parametrize("codec", ["int4", "int2"])
+def test_deadlines_of_gossip_allow_for_the_packed_model_and_no_more(codec):
+    model = np.random.default_rng(0).normal(size=9001).astype(np.float32)
+    (sent,) = rounding(codec, 9001, buffers=10).encode(
+        0, [Message(GLOBAL_MODEL, 0, 1, 1, 0, model)]
+    )
+    expected = floats_sent(SimpleNamespace(codec=codec), 9001, exact=10, common_model=False)
+    assert expected == (len(sent.payload), len(sent.payload))
+
+
 SIZE = 64
 WHOLE_FLOATS = 2 + SIZE // 2
 
