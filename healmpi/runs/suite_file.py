@@ -291,16 +291,16 @@ class _Axis(NamedTuple):
 def read(name: str, only: Sequence[str] = ()) -> dict[str, Any]:
     """The tables of an included suite or of a file. Raises UsageError.
 
-    only: if these patterns fit just an earlier suite of that name, its tables are returned
+    only: if these patterns fit just earlier suites of that name, those of the newest are returned
     """
     path = SHIPPED / f"{name}.toml" if name in shipped() else path_of(name)
     allowed = f"expected a file ({{}}), or one of the included suites: {', '.join(shipped())}"
     table = read_toml("SUITE", path, missing=allowed)
-    replaced = SHIPPED / "earlier" / f"{name}.toml"
-    if name not in shipped() or not replaced.is_file() or _has_all(table, only):
+    if name not in shipped() or _has_all(table, only):
         return table
-    earlier = read_toml("SUITE", replaced)
-    return earlier if _has_all(earlier, only) else table
+    newest_first = sorted((SHIPPED / "earlier").glob(f"{name}-[0-9]*.toml"), reverse=True)
+    earlier_tables = (read_toml("SUITE", replaced) for replaced in newest_first)
+    return next((earlier for earlier in earlier_tables if _has_all(earlier, only)), table)
 
 
 def _has_all(table: dict[str, Any], patterns: Sequence[str]) -> bool:

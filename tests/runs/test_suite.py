@@ -241,17 +241,25 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
 
 
 def test_experiments_of_the_released_contest_run_if_they_are_named():
-    (earlier,) = suites.load("contest", only=["allreduce-aws-10mb-none-s1"]).experiments
-    (current,) = suites.load("contest", only=["butterfly-equal-none-s201"]).experiments
-    assert (earlier.config.run.nodes, current.config.run.nodes) == (100, 16)
+    (oldest,) = suites.load("contest", only=["allreduce-aws-10mb-none-s1"]).experiments
+    (earlier,) = suites.load("contest", only=["heal-equal-none-s201"]).experiments
+    (current,) = suites.load("contest", only=["heal-equal-none-s302"]).experiments
+    assert (oldest.config.run.nodes, earlier.config.run.nodes) == (100, 16)
+    assert (earlier.config.run.seconds, current.config.run.seconds) == (1000, 300)
     with pytest.raises(UsageError, match="no-such"):
         suites.load("contest", only=["no-such"])
+
+
+def test_in_the_contest_a_miss_counts_alike_for_all_entrants():
+    for race, limit_s in (("equal-none", 300), ("thousand-none", 60)):
+        entrants = suites.load("contest", only=[f"*-{race}-s302"]).experiments
+        assert [one.config.run.seconds for one in entrants] == 5 * [limit_s]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", suites.shipped())
 def test_every_shipped_suite_is_valid(name):
-    first_seed = 201 if name == "contest" else 1  # the others have the same configurations
+    first_seed = 302 if name == "contest" else 1  # the others have the same configurations
     suite = suites.load(name, only=[f"*-s{first_seed}"])
     names = [one.name for one in suite.experiments]
     assert len(set(names)) == len(names) and len(

@@ -335,7 +335,8 @@ def test_in_the_contest_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
 
 def test_in_the_contest_a_choice_ends_its_ladder_only_where_the_option_ends():
     contest = suites.read("contest")
-    limits = {"learner.local_steps", "rule.fanout", "rule.participation", "rule.quorum"}
+    limits = {"learner.local_steps": 1, "rule.fanout": 1, "rule.participation": 1, "rule.quorum": 1}
+    limits |= {"learner.momentum": 0, "rule.left_out": 0}
     assert len(contest["tuned"]) == 25
     for entrant, chosen in contest["tuned"].items():
         algorithm, field = entrant.rsplit("-", 1)
@@ -344,5 +345,5 @@ def test_in_the_contest_a_choice_ends_its_ladder_only_where_the_option_ends():
                 "field", [field]
             ):
                 for option, values in step.items():
-                    if "ladder" in values and not (option in limits and chosen[option] == 1):
+                    if "ladder" in values and chosen[option] != limits.get(option):
                         assert chosen[option] in values["ladder"][1:-1], (entrant, option)
