@@ -15,7 +15,7 @@ from matplotlib.figure import Figure
 PICTURE = DOCS / "contest-races.png"
 COLOURS = {"wins": "#d95f02", "ties": "black", "loses": "#1f5fa8"}
 GREY = "#77828d"
-TICKS = (0.7, 0.8, 0.9, 1, 1.2, 1.5, 2)
+TICKS = (0.8, 0.9, 1, 1.1, 1.2, 1.4, 1.7)
 
 
 class Race(NamedTuple):

@@ -22,9 +22,6 @@ ENTRANTS = {
 }
 """Column of the table -> name in the picture."""
 
-LONGEST_S = 500
-"""Runs of `heal` may last longer than the others. Its misses must not count more for that."""
-
 
 class Bar(NamedTuple):
     """An entrant's mean time. It is a lower bound if a run has missed the target."""
@@ -49,9 +46,8 @@ def races() -> list[dict[str, str]]:
 def bar_of(column: str) -> Bar:
     cells = [race[column] for race in races()]
     times_s = [float(cell.removeprefix(">")) for cell in cells]
-    seconds = geometric_mean(min(time_s, LONGEST_S) for time_s in times_s)
-    is_bound = max(times_s) > LONGEST_S or any(cell.startswith(">") for cell in cells)
-    return Bar(ENTRANTS[column], seconds, is_bound)
+    is_bound = any(cell.startswith(">") for cell in cells)
+    return Bar(ENTRANTS[column], geometric_mean(times_s), is_bound)
 
 
 def description() -> str:
@@ -73,9 +69,9 @@ def draw() -> Figure:
     axes.spines[:].set_visible(False)
     axes.set_title("Simulated time to the target (shorter is better)", loc="left", weight="bold")
     method = (
-        f"Geometric mean of {len(races())} races, each counted with at most {LONGEST_S} s.\n"
+        f"Geometric mean of {len(races())} races, whose time limits are the same for all.\n"
         '"More than": some runs missed the target. All are tuned; heal is the published\n'
-        "protocol plus Nesterov momentum, training during rounds and mostly int8."
+        "protocol plus Nesterov momentum, training during rounds and int8."
     )
     axes.set_xlabel(method, loc="left", color="0.35", size="small")
     return figure

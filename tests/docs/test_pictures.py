@@ -6,7 +6,6 @@ from itertools import pairwise
 import contest_races
 import contest_times
 import packages
-import pytest
 from PIL import Image
 
 
@@ -15,13 +14,14 @@ def test_the_picture_of_the_races_has_all_ratios_of_the_contest():
         shown = picture.info["Description"]
     assert shown == contest_races.description(), "run python docs/generators/contest_races.py"
     coloured = {race.name: race.verdict for race in contest_races.ratios() if race.survives_holm}
-    assert coloured == {"gpt, spot": "wins", "thousand, none": "loses"}
+    assert coloured == {"thousand, none": "loses"}
 
 
-def test_a_miss_counts_alike_in_all_bars(monkeypatch):
-    monkeypatch.setattr(contest_times, "races", lambda: [{"`heal`": ">1000", "server": ">500"}])
-    for column in ("`heal`", "server"):
-        assert contest_times.bar_of(column).seconds == pytest.approx(500)
+def test_a_bar_is_a_lower_bound_if_one_of_its_races_has_a_miss(monkeypatch):
+    races = [{"`heal`": ">300", "server": "300"}, {"`heal`": "75", "server": "75"}]
+    monkeypatch.setattr(contest_times, "races", lambda: races)
+    assert contest_times.bar_of("`heal`").label == "more than 150 s"
+    assert contest_times.bar_of("server").label == "150 s"
 
 
 def test_no_arrow_passes_behind_a_package():

@@ -61,7 +61,7 @@ ELSEWHERE = {
     r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
-    r"healmpi-report (\w+ )?out/(deaths|whole|same|slack|harder|spared|level|narrow|reference"
+    r"healmpi-report (\w+ )?out/(deaths|whole|same|hubs-wait|spared|level|narrow|reference"
     r"|objections|privacy)\b": "its suite is only listed",
     r"--with-ft ulfm": "tested by test_realtime.py",
     r"healmpi bench compare": "tested by test_bench.py",
