@@ -298,7 +298,9 @@ def read(name: str, only: Sequence[str] = ()) -> dict[str, Any]:
     table = read_toml("SUITE", path, missing=allowed)
     if name not in shipped() or _has_all(table, only):
         return table
-    newest_first = sorted((SHIPPED / "earlier").glob(f"{name}-[0-9]*.toml"), reverse=True)
+    earlier_files = (SHIPPED / "earlier").iterdir()
+    versions = [file for file in earlier_files if file.name.rpartition("-")[0] == name]
+    newest_first = sorted(versions, key=lambda file: file.name, reverse=True)
     earlier_tables = (read_toml("SUITE", replaced) for replaced in newest_first)
     return next((earlier for earlier in earlier_tables if _has_all(earlier, only)), table)
 
