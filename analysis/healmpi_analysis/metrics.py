@@ -195,11 +195,15 @@ def seconds_until_ready(record: Record, target: float) -> float:
 
 
 def time_to(record: Record, target: float) -> Time:
-    """The `seconds_until_ready` of an evaluated run or, if it misses, until its last evaluation."""
+    """The `seconds_until_ready` of an evaluated run or, if it misses, until its last evaluation.
+
+    A cycle without live nodes has no score, but is known to miss. So it counts as an evaluation.
+    """
     cycle = cycles_to(record, target)
     evaluations = record.series["elapsed"][record.main.index]
     if np.isnan(cycle):
-        return Time(max(float(evaluations.iloc[-1]), _TICK_S), is_missed=True)
+        without_nodes = record.series["elapsed"][record.series["live"] == 0]
+        return Time(float(max(_TICK_S, *evaluations, *without_nodes)), is_missed=True)
     before_s = float(evaluations[evaluations.index < cycle].to_numpy().max(initial=0.0))
     ready_s = max(seconds_until_ready(record, target), _TICK_S)
     return Time(ready_s, resolution_s=ready_s - before_s)

@@ -160,6 +160,18 @@ def test_the_median_time_to_a_goal_counts_the_runs_that_miss_it(runs):
     assert frame["cycles"].tolist() == [math.inf, 4]
 
 
+@pytest.mark.parametrize(("live", "bound_s"), [(0, 60), (3, 40)], ids=["all down", "not scored"])
+def test_a_miss_counts_until_the_end_if_all_nodes_are_down_in_the_last_cycles(runs, live, bound_s):
+    def without_last_scores(run: Record) -> Record:
+        series = run.series.copy()
+        series.loc[5:, ["accuracy", "live"]] = math.nan, live
+        return replace(run, series=series)
+
+    missing = [without_last_scores(run) for run in runs("heal", 10, [NEVER] * 3)]
+    (result,) = contest(missing, runs("gossip", 1, (2, 2, 2))).results
+    assert result.heal.mean_s == pytest.approx(bound_s)
+
+
 def test_runs_that_end_at_their_goal_are_not_ranked_by_final_scores(runs):
     options = {"run.until_goal": True}
     records = runs("heal", 1, [NEVER] * 3, options=options)
