@@ -109,7 +109,8 @@ class Loop:
 
 def _is_news(record: logging.LogRecord) -> bool:
     """The checkpoints differ by a few steps. That one replaces the others is part of the demo."""
-    return "trained model was replaced" not in record.getMessage()
+    expected = ("trained model was replaced", "from the folder of another address")
+    return not any(words in record.getMessage() for words in expected)
 
 
 def _schedule(share_done: float) -> float:

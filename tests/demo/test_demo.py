@@ -49,6 +49,7 @@ def test_the_team_keeps_what_it_has_learnt_through_both_kills(start_demo, tmp_pa
     demo = start_demo("--seconds", "10")
     done = finish(demo, 280)
     assert done.code == 0 and "trained model was replaced" not in done.err, done.err
+    assert "another address" not in done.err
     states = re.findall(r"at step (\d+) and loss (\d\.\d+)", done.out)
     assert len(states) == 4
     guessing = math.log(LETTERS)
