@@ -1,11 +1,12 @@
 """Compares simulated time with real time on four test hosts, for docs/findings.md.
 
-    python jobs/benchmarks/on_hosts.py out/hosts [SCENARIO ...]
+    python jobs/benchmarks/on_hosts.py out/hosts [SCENARIO ...] [ALGORITHM ...]
 
 It runs the experiments of the suite `realtime` that have no faults, with a real network and real
-faults in place of the emulated ones, and simulates the same. Then it prints a table. A scenario
-takes about ten minutes, and needs two idle cores. Results that exist are kept. It needs root, and the
-packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+faults in place of the emulated ones, and simulates the same. Then it prints a table. Without
+names it takes all scenarios and algorithms. Each pair of them takes about two minutes, and needs two
+idle cores. Results that exist are kept. It needs root, and the packages of
+`bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
 
 HEAL's timing differs for two reasons. Real nodes wait longer for each message, so new hubs average
 later after a kill. And real models arrive one by one, so some miss the hub's `rule.quorum`. Also, a
@@ -18,6 +19,7 @@ import contextlib
 import statistics
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -64,7 +66,7 @@ SCENARIOS = {
 }
 
 
-def simulate(name: str, folder: Path) -> None:
+def simulate(name: str, algorithms: Sequence[str], folder: Path) -> None:
     scenario = SCENARIOS[name]
     delays = list(enumerate(scenario.delays_ms))
     latency = [[(a != b) * (one + other) + 0.05 for b, other in delays] for a, one in delays]
@@ -72,19 +74,19 @@ def simulate(name: str, folder: Path) -> None:
     (folder / "hosts.toml").write_text(profile)
     plan = f"[{{cycle={FAULT_CYCLE}, {scenario.plan}}}]" if scenario.plan else "[]"
     settings = sets("network.profile=hosts.toml", f"faults.plan={plan}")
-    only = ["--only", "*-virtual-none-*"]
+    only = ["--only", *(f"{algorithm}-virtual-none-*" for algorithm in algorithms)]
     done = healmpi("suite", "realtime", *only, *settings, "-o", ".", cwd=folder)
     assert done.code == 0, done.err
 
 
-def measure(name: str, folder: Path) -> None:
+def measure(name: str, algorithms: Sequence[str], folder: Path) -> None:
     scenario = SCENARIOS[name]
     settings = sets("network.profile=none", f"clock.slack_ms={SLACK_MS}")
     with Hosts(4) as hosts:
         for host, ms in zip(hosts.names, scenario.delays_ms, strict=True):
             if ms:
                 hosts.delay(host, ms)
-        for run in (f"{one}-realtime-none-s{seed}" for seed in SEEDS for one in ALGORITHMS):
+        for run in (f"{one}-realtime-none-s{seed}" for seed in SEEDS for one in algorithms):
             if (folder / f"{run}.h5").exists():
                 continue
             arguments = ["suite", "realtime", "--only", run, *settings, "-o", "."]
@@ -140,15 +142,23 @@ def row(folder: Path, algorithm: str) -> list[str]:
 def main() -> None:
     if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
         sys.exit(__doc__)
-    out, names = Path(sys.argv[1]).absolute(), sys.argv[2:] or list(SCENARIOS)
+    out = Path(sys.argv[1]).absolute()
+    given = sys.argv[2:]
+    known = [*SCENARIOS, *ALGORITHMS]
+    if unknown := [name for name in given if name not in known]:
+        print(f"{unknown[0]!r} is not allowed: expected {', '.join(known)}", file=sys.stderr)
+        sys.exit(2)
+    names = [name for name in given if name in SCENARIOS] or list(SCENARIOS)
+    algorithms = [name for name in given if name in ALGORITHMS] or ALGORITHMS
+
     for name in names:
         (out / name).mkdir(parents=True, exist_ok=True)
-        simulate(name, out / name)
-        measure(name, out / name)
+        simulate(name, algorithms, out / name)
+        measure(name, algorithms, out / name)
     print("Each pair is simulated; measured. sd is the standard deviation over the seeds.")
     print("scenario | algorithm | s to 0.85 | accuracy | updated | late | noticed | healed | valid")
     for name in names:
-        for algorithm in ALGORITHMS:
+        for algorithm in algorithms:
             print(" | ".join([name, algorithm, *row(out / name, algorithm)]))
 
 
