@@ -8,7 +8,7 @@ After two thirds, all get SIGTERM and return. Then one process without a team ma
 the busiest host.
 
 The exit code is 0 if the team has followed one schedule, ends with one model, and has the lower
-held-out loss. It takes about ten minutes, and needs root for tests/support/hosts.py.
+held-out loss. It takes about seven minutes, and needs root for tests/support/hosts.py.
 """
 
 from __future__ import annotations
