@@ -11,12 +11,12 @@ from healmpi.version import __version__ as __version__
 TYPE_CHECKING = False  # as in `typing`
 if TYPE_CHECKING:
     from healmpi.api.experiment import Experiment
-    from healmpi.api.peer import Peer
     from healmpi.api.result import Result, intervals, plot
     from healmpi.api.suite import Suite
     from healmpi.api.world import rank
     from healmpi.engine.guard import RunFailed
     from healmpi.engine.stop_conditions import Stopped
+    from healmpi.peer.peer import Peer
     from healmpi.results import ResultsError
     from healmpi.settings import UsageError
 
@@ -36,7 +36,7 @@ __all__ = [
 
 _HOMES = {
     "Experiment": "api.experiment",
-    "Peer": "api.peer",
+    "Peer": "peer.peer",
     "Result": "api.result",
     "ResultsError": "results",
     "RunFailed": "engine.guard",

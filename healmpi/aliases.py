@@ -102,7 +102,7 @@ MODULES = {
     "launch.ledger_command": "cli.ledger ledger.optional_packages",
     "launch.ledger_run": "runs.ledger_run",
     "launch.preparation": "runs.preparation",
-    "launch.process": "runs.process runs.ranks runs.launchers runs.standard_streams",
+    "launch.process": "runs.process runs.ranks machine.launchers runs.standard_streams",
     "launch.progress": "runs.progress",
     "launch.real_time_run": "runs.real_time_run",
     "launch.references": "cli.check_reference runs.reference_check runs.reference_file",
@@ -112,7 +112,7 @@ MODULES = {
     "launch.run_bench": "cli.bench",
     "launch.run_one": "runs.run_one runs.ranks",
     "launch.run_output": "runs.final_lines",
-    "launch.run_pattern": "cli.pattern bench_runs.pattern_record",
+    "launch.run_pattern": "cli.pattern bench.pattern_record",
     "launch.run_suite": "runs.run_suite",
     "launch.suite": "runs.suite_file",
     "launch.trackers": "runs.trackers",
@@ -126,10 +126,10 @@ MODULES = {
     "learning.datasets.arrow.file": "datasets.formats.tables",
     "learning.datasets.arrow.formats": "datasets.arrow.files",
     "learning.datasets.arrow.hub": "datasets.formats.tables datasets.arrow.hub",
-    "learning.datasets.csv.arff": "text_tables.arff",
-    "learning.datasets.csv.dialect": "text_tables.dialect",
+    "learning.datasets.csv.arff": "files.text_tables.arff",
+    "learning.datasets.csv.dialect": "files.text_tables.dialect",
     "learning.datasets.csv.file": "datasets.formats.tables",
-    "learning.datasets.csv.packed": "text_tables.packed",
+    "learning.datasets.csv.packed": "files.text_tables.packed",
     "learning.datasets.csv_cells": "datasets.tables.cells",
     "learning.datasets.csv_columns": "datasets.formats.options datasets.tables.layout",
     "learning.datasets.csv_file": "datasets.formats.tables",
@@ -149,7 +149,7 @@ MODULES = {
     "learning.datasets.npy_files": "datasets.arrays.npy_files",
     "learning.datasets.npz_file": "datasets.formats.arrays",
     "learning.datasets.npz_texts": "datasets.arrays.tokens",
-    "learning.datasets.other_formats.recognition": "text_tables.recognition",
+    "learning.datasets.other_formats.recognition": "files.text_tables.recognition",
     "learning.datasets.python_items": "datasets.arrays.python_items",
     "learning.datasets.python_shards": "datasets.arrays.python_shards",
     "learning.datasets.python_values": "datasets.arrays.python_values",
@@ -208,7 +208,7 @@ MODULES = {
     "simulated.network": "network.profiles",
     "simulated.transport": "clocks.simulated.transport transport.timed_queue",
     "suite": "runs.suite_file",
-    "tables": "text_tables.dialect text_tables.packed",
+    "tables": "files.text_tables.dialect files.text_tables.packed",
     "transport.clock": "clocks.lockstep.clock clocks.simulated.clock clocks.realtime.clock clocks.timeouts",
     "transport.hub_groups": "clocks.lockstep.hub_groups",
     "transport.local": "clocks.lockstep.transport",
@@ -221,7 +221,7 @@ MODULES = {
     **{f"learning.{name}": "" for name in DATA_PACKAGES.split()},
     **{f"learning.{name}": f"datasets.{name}" for name in FROM_LEARNING.split()},
     **{f"learning.datasets.{name}": f"datasets.{name}" for name in FROM_LEARNING_DATASETS.split()},
-    **{f"runs.{name}": f"bench_runs.{name}" for name in BENCH_RUNS.split()},
+    **{f"runs.{name}": f"bench.{name}" for name in BENCH_RUNS.split()},
     **{f"overlay.{name}": "overlay.static" for name in GRAPHS.split()},
     **{
         f"algorithms.averages.{name}": "algorithms.averages.robust"
@@ -298,6 +298,21 @@ MODULES = {
 
 An earlier name may still be in use, as that of a package or of a module that has been split.
 """
+
+MOVED = {
+    "algorithms.numbered_round": "peer.round",
+    "api.option_tables": "option_tables",
+    "api.peer": "peer.peer",
+    "bench_runs": "bench",
+    "clocks.waits": "config.waits",
+    "demo": "peer.demo",
+    "runs.launchers": "machine.launchers",
+    "text_tables": "files.text_tables",
+    "transport.mpi.mailbox": "peer.transport.mailbox",
+    "transport.tcp.members": "peer.keys",
+    "transport.tcp.names": "peer.transport.names",
+}
+"""Modules and packages that have moved as a whole, with all modules in them."""
 
 ATTRIBUTES: dict[str, Callable[[], Any]] = {
     "algorithms.central.Central": lambda: _module("algorithms.heal.rule").Heal,
@@ -390,6 +405,14 @@ def _module(name: str) -> Any:
     return import_module(f"healmpi.{name}")
 
 
+def _successors(earlier: str) -> list[str]:
+    """The modules that now have the contents of a module. Without an alias that is itself."""
+    for before, now in MOVED.items():
+        if f"{earlier}.".startswith(f"{before}."):
+            return [now + earlier.removeprefix(before)]
+    return MODULES.get(earlier, earlier).split()
+
+
 def _chosen(title: str, section: Any) -> Any:
     """The object that a section of the configuration describes, with defaults in all others."""
     config = _module("config").Config()
@@ -450,6 +473,7 @@ _EXTENSIONS = {
 }
 _WITH_ATTRIBUTES = {name.rpartition(".")[0] for name in (*ATTRIBUTES, *RENAMED)}
 _WITH_ALIASES = {*MODULES, *_EXTENSIONS, *_WITH_ATTRIBUTES}
+_MOVED_PREFIXES = tuple(f"{name}." for name in MOVED)
 
 
 def _forward(module: ModuleType) -> None:
@@ -463,7 +487,7 @@ def _forward(module: ModuleType) -> None:
         # `from package import module` first asks for an attribute. That must not import others.
         inside = getattr(module.__spec__, "submodule_search_locations", None)
         if not (name.startswith("__") or (inside and PathFinder.find_spec(name, inside))):
-            for successor in map(_module, MODULES.get(earlier, earlier).split()):
+            for successor in map(_module, _successors(earlier)):
                 if name in vars(successor):
                     return vars(successor)[name]
         raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
@@ -489,7 +513,7 @@ class _Gone:
     @staticmethod
     def exec_module(module: ModuleType) -> None:
         earlier = module.__name__.removeprefix("healmpi.")
-        successors = MODULES[earlier].split()
+        successors = _successors(earlier)
         if len(successors) == 1 and earlier not in _WITH_ATTRIBUTES:
             # After this function, Python uses the module that is in sys.modules.
             sys.modules[module.__name__] = _module(successors[0])
@@ -503,7 +527,13 @@ class _Finder:
     @staticmethod
     def find_spec(name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
         top, _, earlier = name.partition(".")
-        if top != "healmpi" or earlier not in _WITH_ALIASES:
+        if top != "healmpi":
+            return None
+        if f"{earlier}.".startswith(_MOVED_PREFIXES):
+            # Python would find the file in the moved package, and load it a second time.
+            exists = earlier in MOVED or PathFinder.find_spec(name, path)
+            return ModuleSpec(name, _Gone) if exists else None  # type: ignore[arg-type]
+        if earlier not in _WITH_ALIASES:
             return None
         spec = PathFinder.find_spec(name, path)
         # A folder without code, such as one that has kept only its __pycache__, has no origin.

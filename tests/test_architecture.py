@@ -52,24 +52,24 @@ SHARED = {
 
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
-    "mpi4py": ("bench/", "transport/mpi/", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
+    "mpi4py": ("bench/", "transport/mpi/", "peer/transport/mailbox.py", "clocks/realtime/mpi.py", "clocks/simulated/idle_ranks.py"),
     "torch": (
-        "learning/", "datasets/", "demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
-        "peer/simulation/team.py", "api/result.py", "api/peer.py", "bench/buffers.py", "peer/integrations/trainers/",
+        "learning/", "datasets/", "peer/demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
+        "peer/simulation/team.py", "api/result.py", "peer/peer.py", "bench/buffers.py", "peer/integrations/trainers/",
         "peer/training/sampler.py",
     ),
-    "cryptography": ("ledger/", "transport/tcp/members/certificates.py"),
+    "cryptography": ("ledger/", "peer/keys/certificates.py"),
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "datasets/other_formats/advice.py"),
     "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
     "fcntl": ("files/locks.py",),
-    "zmq": ("transport/tcp/",),
+    "zmq": ("transport/tcp/", "peer/keys/links.py"),
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip
 PURE = (
     "overlay/", "algorithms/", "config/", "node/", "state.py", "messages.py",
     "streams.py", "settings.py",
-    "faults/plan.py", "faults/kinds.py",
+    "faults/plan.py", "faults/kinds.py", "peer/round/",
 )  # fmt: skip
 WORLD_BOUND = {
     "time",
@@ -147,6 +147,17 @@ def test_imports_form_no_circle():
     assert_none(", ".join(sorted(group)) for group in groups if len(group) > 1)
 
 
+def test_the_library_needs_nothing_that_runs_a_benchmark():
+    graph = module_graph()
+    library = [name for name in graph if package_of(name) == "peer"]
+    chains = networkx.multi_source_dijkstra_path(graph, library)
+    assert_none(
+        " imports ".join(chain)
+        for name, chain in chains.items()
+        if package_of(name) in ("api", "runs", "clocks", "engine")
+    )
+
+
 def test_only_the_listed_files_compute_what_they_import():
     computing = {
         str(path)
@@ -200,7 +211,12 @@ def test_protocol_code_imports_no_io_clock_torch_or_mpi():
 
 def test_the_protocol_of_peers_gets_time_randomness_and_transport_from_outside():
     banned = WORLD_BOUND | {"queue", "secrets", "datetime"}
-    drivers = ("healmpi.transport.tcp", "healmpi.peer.transport", "healmpi.peer.training")
+    drivers = (
+        "healmpi.transport.tcp",
+        "healmpi.peer.keys",
+        "healmpi.peer.transport",
+        "healmpi.peer.training",
+    )
     assert_none(
         f"{path} imports {name}"
         for path, name in all_imports()

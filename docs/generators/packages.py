@@ -17,23 +17,17 @@ import networkx
 ROOT = Path(__file__).resolve().parents[2]
 PICTURE = ROOT / "docs" / "packages.svg"
 
-CALLBACKS = ("healmpi.peer.integrations.lightning", "healmpi.peer.integrations.transformers")
-"""They lie among the integrations of peer/, but call Peer, so they count as api/."""
-
 LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
         ("", "cli: one file for each command", "aliases: names of earlier versions"),
-        ("", "", "demo: peers that are killed"),
-        ("", "api: Experiment, Suite, Result, Peer", ""),
-        ("bench_runs: bench and pattern", "", "peer: a node in the user's loop"),
-        ("", "runs: prepare, execute, resume", ""),
-        ("bench: benchmarks of MPI", "", ""),
+        ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", ""),
+        ("", "runs: prepare, execute, resume", "peer: the library, with Peer"),
     ],
     "What runs the nodes": [
         ("", "clocks: lockstep, simulated, real time", ""),
         ("", "engine: the cycles of one rank", ""),
-        ("", "ledger: signed records, proofs", "results: HDF5 files, verdict"),
+        ("option_tables: options from Python", "ledger: signed records, proofs", "results: HDF5 files, verdict"),
         ("", "config: sections, resolution, identity", ""),
         ("", "faults: plan, boundary, attacks", ""),
         ("", "transport: one process, MPI, TCP", ""),
@@ -47,8 +41,8 @@ LAYERS = {
     ],
     "Used everywhere, so drawn without arrows": [
         ("plugins: finds custom classes", "messages: kinds and fields", "streams: seeded random numbers"),
-        ("settings: options and TOML", "machine: cores and memory", "version: its number"),
-        ("text_tables: csv as people save it", "files: read, lock and replace safely", ""),
+        ("settings: options and TOML", "machine: cores, memory, launchers", "version: its number"),
+        ("", "files: locks, replacing, text tables", ""),
     ],
 }  # fmt: skip
 """Groups of rows, from top to bottom. A package may import only from the rows below its own."""
@@ -116,8 +110,6 @@ def module_graph() -> networkx.DiGraph:
 
 def package_of(module: str) -> str:
     """The folder or file directly in healmpi/ that a module belongs to."""
-    if module in CALLBACKS:
-        return "api"
     return [*module.split("."), "__init__"][1]
 
 

@@ -2,11 +2,10 @@
 
 experiment  Experiment
 suite       Suite
-peer        Peer, which needs only `option_tables` of the others
 result      Result: what a results file says
 groups      which runs are compared as one, and by which score; `labels` names them
 plotting    draws them; `interval_table` lists their final scores
-inputs      turns live objects into a configuration; `option_tables` does so for dictionaries
+inputs      turns live objects into a configuration
 call        what surrounds each call: ranks, errors, a temporary folder
 world       the ranks of a script, over many calls
 hygiene     leaves the process as it was

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.api import hygiene, running, world
-from healmpi.api.option_tables import File
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.option_tables import File
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
 from healmpi.runs.ranks import Ranks, Refused

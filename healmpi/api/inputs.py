@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from healmpi.api.option_tables import OPTIONS, CodeOffering, Table, flat, merged, nested
-from healmpi.api.option_tables import plain as plain
-from healmpi.api.option_tables import read as read
 from healmpi.datasets.formats.arrays import InPython
 from healmpi.datasets.formats.in_python import Given, data_of, is_partitioner
+from healmpi.option_tables import OPTIONS, CodeOffering, Table, flat, merged, nested
+from healmpi.option_tables import plain as plain
+from healmpi.option_tables import read as read
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError
 

@@ -85,7 +85,7 @@ def execute(options: argparse.Namespace) -> int:
     ranks = process.join(options, lambda: "nothing was written")
     with ranks.refuse_together():
         cases, warning = _cases(options, ranks)
-    from healmpi.bench_runs.bench_run import Options, measure  # needs mpi4py
+    from healmpi.bench.bench_run import Options, measure  # needs mpi4py
 
     how = Options(*(getattr(options, name) for name in Options._fields))
     return measure(ranks, cases, how, warning)

@@ -14,7 +14,7 @@ from healmpi.runs.process import VALID, say
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
-    from healmpi.demo.story import Outcome
+    from healmpi.peer.demo.story import Outcome
 
 SECONDS = 45
 FEWEST_SECONDS = 5
@@ -54,7 +54,7 @@ def execute(options: argparse.Namespace) -> int:
             signal.signal(number, lambda number, _: signals.append(number))
     print(INTRODUCTION, flush=True)
 
-    from healmpi.demo import loops, picture, story
+    from healmpi.peer.demo import loops, picture, story
 
     loops.prepare()
     try:

@@ -45,12 +45,12 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.peer.checkpoint.folder import Folder
     from healmpi.peer.checkpoint.revocations import SavedRevocations
     from healmpi.peer.checkpoint.writer import interval_of
+    from healmpi.peer.keys.keyring import Keyring
     from healmpi.peer.protocol.membership.download import largest_envelope
     from healmpi.peer.serve import serve
     from healmpi.peer.shutdown import STOP_SIGNALS, other_fatal_signals
     from healmpi.peer.transport.authentication import fingerprint_of, open_key
     from healmpi.peer.transport.tcp import TcpTransport
-    from healmpi.transport.tcp.members.keyring import Keyring
 
     if options.max_values < 1:
         raise UsageError("--max-values", options.max_values, "expected at least 1")

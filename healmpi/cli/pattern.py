@@ -72,17 +72,17 @@ def execute(options: argparse.Namespace) -> int:
             raise UsageError("--timeout", options.timeout, "more than 0, and at most 86400")
     path = path_of(options.names[-1])
     if exports:
-        from healmpi.bench_runs.pattern_export import export
+        from healmpi.bench.pattern_export import export
 
         times = options.training or 0.0, options.message_cost or 0.0
         chosen = options.ranks, *times, bool(options.collective), options.force
         ranks.of_first(lambda: print(export(path, options.out, *chosen)))
         return process.VALID
     if records:
-        from healmpi.bench_runs.pattern_record import record
+        from healmpi.bench.pattern_record import record
 
         return record(ranks, path, options.out, options.force)
-    from healmpi.bench_runs.pattern_replay import replay
+    from healmpi.bench.pattern_replay import replay
 
     return replay(ranks, path, options.repeat, options.timeout)
 

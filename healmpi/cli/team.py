@@ -60,7 +60,7 @@ def execute(options: argparse.Namespace) -> int:
 
 
 def _create(options: argparse.Namespace) -> int:
-    from healmpi.transport.tcp.members.owner import create_team
+    from healmpi.peer.keys.owner import create_team
 
     create_team(options.owner)
     print(f"wrote {options.owner}; keep it safe, and give it to no member")
@@ -68,8 +68,8 @@ def _create(options: argparse.Namespace) -> int:
 
 
 def _invite(options: argparse.Namespace) -> int:
-    from healmpi.transport.tcp.members.certificates import NEVER, date_of
-    from healmpi.transport.tcp.members.owner import invite
+    from healmpi.peer.keys.certificates import NEVER, date_of
+    from healmpi.peer.keys.owner import invite
 
     path = options.out or Path(f"{options.name}.key")
     member = invite(options.owner, options.name, path, Role(options.role), options.days)
@@ -79,8 +79,8 @@ def _invite(options: argparse.Namespace) -> int:
 
 
 def _revoke(options: argparse.Namespace) -> int:
+    from healmpi.peer.keys.owner import revoke
     from healmpi.peer.transport.tcp import address_in
-    from healmpi.transport.tcp.members.owner import revoke
 
     for address in options.at:
         address_in("--at", address)

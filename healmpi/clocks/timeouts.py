@@ -34,11 +34,11 @@ from typing import NamedTuple
 
 from healmpi import streams
 from healmpi.algorithms.codecs.codec import exact_floats, floats_sent
-from healmpi.clocks.waits import given_slack, way_of
-from healmpi.clocks.waits import group_patience as group_patience
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, MOST_CYCLES
+from healmpi.config.waits import given_slack, way_of
+from healmpi.config.waits import group_patience as group_patience
 from healmpi.engine import budget
 from healmpi.network.links import Links
 from healmpi.network.machines import Machines

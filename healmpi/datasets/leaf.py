@@ -42,8 +42,8 @@ from healmpi.datasets.sentences.options import refuse_unused
 from healmpi.datasets.targets import FLAGS, NUMBERS, TOKENS
 from healmpi.datasets.user_files import UserFile, UserFiles, in_order
 from healmpi.files.nesting import TooDeep, parse_json
+from healmpi.files.text_tables.recognition import format_of
 from healmpi.settings import UsageError
-from healmpi.text_tables.recognition import format_of
 
 _IMAGE = (28, 28)  # FEMNIST's images are lists of 784 numbers
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from healmpi.faults import spot_machines
 from healmpi.files.nesting import TooDeep, parse_json
-from healmpi.text_tables import dialect, packed
+from healmpi.files.text_tables import dialect, packed
 
 SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}
 """The included traces by name, see data/README.md."""

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi import streams
+from healmpi.files.text_tables import dialect
 from healmpi.settings import UsageError
-from healmpi.text_tables import dialect
 
 NONE, STRAGGLERS = "none", "stragglers"
 

@@ -30,8 +30,8 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
+from healmpi.files.text_tables import dialect
 from healmpi.settings import Section, UsageError, from_table, option, read_toml, shown_value
-from healmpi.text_tables import dialect
 
 SHIPPED = resources.files("healmpi") / "network" / "shipped"
 

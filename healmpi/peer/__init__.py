@@ -1,8 +1,9 @@
-"""Fault-tolerant averaging around the user's own training loop: what is behind `healmpi.Peer`.
+"""Fault-tolerant averaging around the user's own training loop: the library `healmpi.Peer`.
 
 The processes that train one model are a *team*. Its *members* are peers, which have a loop, and
-dedicated hubs, which have none. Any of them may die. Begin with session.py.
+dedicated hubs, which have none. Any of them may die. Begin with peer.py.
 
+peer.py            the class that users call
 session.py         one Peer: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
 shared_state.py    what that thread and the training loop leave for each other
@@ -13,10 +14,13 @@ status.py          `Peer.status` and `healmpi status`
 serve.py           `healmpi hub`; hub_limits.py says which teams it can serve
 
 protocol/          messages, membership and averaging, without threads, clocks, sockets or torch
+round/             the default way to average, which protocol/ drives
 transport/         TCP with authentication, and MPI
+keys/              a key for each member: roles, handshake and revocation
 checkpoint/        saves a team's state, and resumes from it
 training/          reads and loads the user's model, in the user's thread
 privacy/           clipping, noise and their budget
 integrations/      DDP, FSDP, Lightning and the Hugging Face Trainer
 simulation/        a whole team in one thread, on a simulated network
+demo/              `healmpi demo`, which uses Peer as a user's loop would
 """

@@ -16,7 +16,6 @@ from healmpi.algorithms import outer_optimizers
 from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
-from healmpi.algorithms.numbered_round.views import Codec
 from healmpi.config.effects.table import notes_on_options
 from healmpi.config.protocol.catalogue import TOPOLOGIES
 from healmpi.config.protocol.configuration import ProtocolConfig
@@ -29,6 +28,7 @@ from healmpi.overlay.roster.topology import RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
 from healmpi.peer.algorithms import AUTO
+from healmpi.peer.round.views import Codec
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.clock import TICKS_IN_S
 

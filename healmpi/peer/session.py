@@ -1,4 +1,4 @@
-"""One process as a member of a team: from joining, over its steps, to leaving (api/peer.py)."""
+"""One process as a member of a team: from joining, over its steps, to leaving (peer/peer.py)."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE
+from healmpi.machine import launchers
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.lock import LEASE_S
 from healmpi.peer.checkpoint.resume import start_of
 from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
+from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_exact
 from healmpi.peer.privacy.guard import Guard
@@ -44,11 +46,9 @@ from healmpi.peer.transport.authentication import Key, fingerprint_of, open_key,
 from healmpi.peer.transport.interface import BlockingTransport
 from healmpi.peer.transport.mpi import MpiTransport
 from healmpi.peer.transport.tcp import TcpTransport
-from healmpi.runs import launchers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Role, is_reachable
-from healmpi.transport.tcp.members.keyring import Keyring
 
 LOG = logging.getLogger("healmpi.peer")
 

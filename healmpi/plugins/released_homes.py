@@ -46,18 +46,33 @@ _HOMES = {name: _LEARNING + home for home, names in _CONTENTS.items() for name i
 _RENAMED = {
     "healmpi.datasets.pretrained_folders": "models.huggingface.folders",
     "healmpi.datasets.ranks": "peers",
-    "healmpi.text_tables.arff": "datasets.csv.arff",
-    "healmpi.text_tables.dialect": "datasets.csv.dialect",
-    "healmpi.text_tables.packed": "datasets.csv.packed",
-    "healmpi.text_tables.recognition": "datasets.other_formats.recognition",
+    "healmpi.files.text_tables.arff": "datasets.csv.arff",
+    "healmpi.files.text_tables.dialect": "datasets.csv.dialect",
+    "healmpi.files.text_tables.packed": "datasets.csv.packed",
+    "healmpi.files.text_tables.recognition": "datasets.other_formats.recognition",
 }
 
-_FROM_THE_ROOT = {
+_MOVED = {
+    "healmpi.bench.bench_run": "healmpi.bench_runs.bench_run",
+    "healmpi.bench.pattern_export": "healmpi.bench_runs.pattern_export",
+    "healmpi.bench.pattern_record": "healmpi.bench_runs.pattern_record",
+    "healmpi.bench.pattern_replay": "healmpi.bench_runs.pattern_replay",
+    "healmpi.config.waits": "healmpi.clocks.waits",
     "healmpi.files.nesting": "healmpi.nesting",
+    "healmpi.files.text_tables": "healmpi.text_tables",
+    "healmpi.machine.launchers": "healmpi.runs.launchers",
     "healmpi.node.capacities": "healmpi.capacities",
     "healmpi.node.lineage": "healmpi.lineage",
     "healmpi.node.pace": "healmpi.pace",
+    "healmpi.option_tables": "healmpi.api.option_tables",
+    "healmpi.peer.demo": "healmpi.demo",
+    "healmpi.peer.keys": "healmpi.transport.tcp.members",
+    "healmpi.peer.peer": "healmpi.api.peer",
+    "healmpi.peer.round": "healmpi.algorithms.numbered_round",
+    "healmpi.peer.transport.mailbox": "healmpi.transport.mpi.mailbox",
+    "healmpi.peer.transport.names": "healmpi.transport.tcp.names",
 }
+"""Today's modules and packages, and their released names."""
 
 _AT_THE_TOP = {"census", "data", "gaps", "lazy_rows", "padding", "partition", "splits", "targets"}
 """These lay in healmpi.learning itself, and the others in healmpi.learning.datasets."""
@@ -65,10 +80,11 @@ _AT_THE_TOP = {"census", "data", "gaps", "lazy_rows", "padding", "partition", "s
 
 def home_of(module: str, qualified_name: str) -> str:
     """The released module of a class or function that is in this module today."""
-    if module in _FROM_THE_ROOT:
-        return _FROM_THE_ROOT[module]
     if module in _RENAMED:
         return _LEARNING + _RENAMED[module]
+    for now, released in _MOVED.items():
+        if f"{module}.".startswith(f"{now}."):
+            return released + module.removeprefix(now)
     if not str(module).startswith(_DATASETS):  # the module of a class can be None
         return module
     outermost = qualified_name.partition(".")[0]

@@ -18,9 +18,9 @@ from typing import Any
 from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.machine import cores
+from healmpi.machine.launchers import in_notebook
 from healmpi.results.folder import PartsFolder
 from healmpi.results.headline import NOT_MEANINGFUL
-from healmpi.runs.launchers import in_notebook
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.suite_file import Experiment, Suite

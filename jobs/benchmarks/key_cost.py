@@ -24,9 +24,9 @@ from costs.common import machine
 from learners.tables import Row, interval, markdown
 
 import healmpi
-from healmpi.demo.story import reserve_address
+from healmpi.peer.demo.story import reserve_address
+from healmpi.peer.keys.owner import create_team, invite
 from healmpi.transport.tcp.key import write_key
-from healmpi.transport.tcp.members.owner import create_team, invite
 
 PEERS = 3
 OPTIONS = {"rule.codec": "none"}

@@ -74,7 +74,7 @@ def main() -> None:
 def prepare(models: list[str]) -> None:
     """Import and load here what each forked process would otherwise have to."""
     torch.set_num_threads(1)
-    importlib.import_module("healmpi.api.peer")
+    importlib.import_module("healmpi.peer.peer")
     optimizer_for(torch.nn.Linear(1, 1), "adamw").step()
     for model in models:
         WORKLOADS[model].split()

@@ -22,10 +22,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from healmpi.algorithms.allreduce.quorum import COPIES, folded
-from healmpi.bench import pattern
+from healmpi.bench import pattern, pattern_export, pattern_record
 from healmpi.bench.pattern import Row
 from healmpi.bench.simgrid import Trace, Transfer
-from healmpi.bench_runs import pattern_export, pattern_record
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, PACKET_IDS
 from healmpi.runs.ranks import Ranks

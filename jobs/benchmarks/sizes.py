@@ -87,7 +87,7 @@ def prepare() -> None:
     """Import here what would otherwise count as the memory of a peer."""
     os.environ["OMP_NUM_THREADS"] = "1"  # for the ranks of mpirun
     torch.set_num_threads(1)
-    importlib.import_module("healmpi.api.peer")
+    importlib.import_module("healmpi.peer.peer")
     torch.optim.SGD([torch.zeros(1)])
     gc.freeze()  # or the first collection in each process would copy most of the memory
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too

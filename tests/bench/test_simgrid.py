@@ -11,8 +11,7 @@ import pytest
 from launch import healmpi, shell
 from simgrid_cycles import built_cycle, settled_cycle
 
-from healmpi.bench import pattern, simgrid
-from healmpi.bench_runs import pattern_export
+from healmpi.bench import pattern, pattern_export, simgrid
 from healmpi.messages import PACKET_IDS
 from healmpi.settings import UsageError
 

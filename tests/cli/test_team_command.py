@@ -13,11 +13,11 @@ from peers import free_address
 from healmpi import UsageError
 from healmpi.cli import team as command
 from healmpi.cli.dispatch import main
+from healmpi.peer.keys import owner
+from healmpi.peer.keys.certificates import MOST_REVOKED
+from healmpi.peer.keys.key_file import LARGEST_FILE
 from healmpi.peer.transport.authentication import fingerprint_of, open_key
 from healmpi.transport.tcp.framing import PIECE_BYTES
-from healmpi.transport.tcp.members import owner
-from healmpi.transport.tcp.members.certificates import MOST_REVOKED
-from healmpi.transport.tcp.members.key_file import LARGEST_FILE
 
 OWNER = Path("owner.key")
 ADA = Path("ada.key")

@@ -49,7 +49,7 @@ def test_no_format_derives_from_another():
 def test_no_reader_copies_attributes_or_searches_the_text_of_an_error():
     offences = []
     for name, path in modules().items():
-        if name.startswith(("healmpi.datasets.", "healmpi.text_tables.")):
+        if name.startswith(("healmpi.datasets.", "healmpi.files.text_tables.")):
             for node in ast.walk(ast.parse((ROOT / path).read_text(encoding="utf-8"))):
                 copies = isinstance(node, ast.Name) and node.id == "vars"
                 if copies or (isinstance(node, ast.Compare) and "str(error" in ast.unparse(node)):

@@ -12,9 +12,9 @@ from peers import DEADLINE_S, Tally
 from healmpi import UsageError
 from healmpi.cli.dispatch import main
 from healmpi.peer.event_log import path_for
+from healmpi.peer.keys import keyring
+from healmpi.peer.keys.certificates import MICROSECONDS_IN_DAY, now_us
 from healmpi.results import peer_log
-from healmpi.transport.tcp.members import keyring
-from healmpi.transport.tcp.members.certificates import MICROSECONDS_IN_DAY, now_us
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ import torch
 from invited_teams import Cable, InvitedTeam
 
 from healmpi import UsageError
-from healmpi.transport.tcp.members.keyring import Keyring
-from healmpi.transport.tcp.members.owner import invite
+from healmpi.peer.keys.keyring import Keyring
+from healmpi.peer.keys.owner import invite
 
 pytestmark = pytest.mark.slow
 

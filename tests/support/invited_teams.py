@@ -8,10 +8,10 @@ import threading
 from peers import DEADLINE_S, QUICK, Team
 
 from healmpi.cli.dispatch import main
+from healmpi.peer.keys.owner import create_team, invite
 from healmpi.peer.status import Inquiry
 from healmpi.transport.identity import Role
 from healmpi.transport.tcp.address import Address
-from healmpi.transport.tcp.members.owner import create_team, invite
 
 NAMES = "ada", "ben", "cleo", "dan", "eve"
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 from healmpi import UsageError
 from healmpi.peer.checkpoint.revocations import SavedRevocations
+from healmpi.peer.keys.handshake import Note, first_note, introduction_in
+from healmpi.peer.keys.keyring import Keyring
+from healmpi.peer.keys.owner import create_team, invite, revoke
 from healmpi.peer.transport.authentication import open_key
-from healmpi.transport.tcp.members.handshake import Note, first_note, introduction_in
-from healmpi.transport.tcp.members.keyring import Keyring
-from healmpi.transport.tcp.members.owner import create_team, invite, revoke
 
 INSERTED = b"", b"", b"0", b"f", b" ", b"\n", b"\0", b"\xff", b"9" * 5000, b"train", "٣".encode()
 

@@ -13,8 +13,8 @@ import torch
 from peer_network import Network
 from torch import nn
 
-from healmpi.algorithms.numbered_round import outliers
-from healmpi.algorithms.numbered_round.outliers import TRUSTED, OutlierFilter
+from healmpi.peer.round import outliers
+from healmpi.peer.round.outliers import TRUSTED, OutlierFilter
 
 CLASSES = 8
 FEATURES = 16

@@ -20,7 +20,6 @@ from observed_models import Odd
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
 
-from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.messages import LOST, Message
 from healmpi.peer.hub_limits import plan_for
 from healmpi.peer.protocol import wire_format
@@ -30,6 +29,7 @@ from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.serializer import HISTORY, TEXT, VERSIONS, deserialize, serialize
 from healmpi.peer.protocol.wire_format import Code, Frame
+from healmpi.peer.round import messages as numbered
 from healmpi.peer.status import status_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address

@@ -26,10 +26,10 @@ from peers import Tally
 
 import healmpi
 from healmpi.peer.checkpoint.folder import Snapshot, read_latest
+from healmpi.peer.keys.owner import create_team, invite
 from healmpi.peer.status import Inquiry
 from healmpi.transport.tcp.framing import PIECE_BYTES
 from healmpi.transport.tcp.key import write_key
-from healmpi.transport.tcp.members.owner import create_team, invite
 
 PLACES = 10
 STEP_S = 0.04

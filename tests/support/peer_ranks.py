@@ -28,7 +28,7 @@ if scene == "funneled":
 
 from mpi4py import MPI  # noqa: E402
 
-from healmpi.transport.mpi import mailbox  # noqa: E402
+from healmpi.peer.transport import mailbox  # noqa: E402
 
 world = MPI.COMM_WORLD
 rank, last = world.rank, world.size - 1

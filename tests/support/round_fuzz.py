@@ -10,10 +10,10 @@ from typing import Literal, get_args, get_origin, get_type_hints
 import numpy as np
 from round_parts import PLANNER, floats, fragment_of, trainer, view_of
 
-from healmpi.algorithms.numbered_round.encoding import decode, encode
-from healmpi.algorithms.numbered_round.messages import Heartbeat, Message, State
-from healmpi.algorithms.numbered_round.node import Node
-from healmpi.algorithms.numbered_round.outbox import Steps
+from healmpi.peer.round.encoding import decode, encode
+from healmpi.peer.round.messages import Heartbeat, Message, State
+from healmpi.peer.round.node import Node
+from healmpi.peer.round.outbox import Steps
 
 NUMBERS = (0, 0, 0, 1, 1, 1, 2, 2, 3, 2**60 - 1)
 SCRAPS = (b"", b"-1", b"1.5", b"null", b"true", b"[]", b"{}", b'"a"', b"9" * 30, b"\xff", b"[" * 99)

@@ -7,11 +7,11 @@ import random
 import numpy as np
 
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.numbered_round.fragment import NO_MOMENTUM, Fragment, Rules
-from healmpi.algorithms.numbered_round.heads import Entry
-from healmpi.algorithms.numbered_round.messages import Change
-from healmpi.algorithms.numbered_round.planning import Planner
-from healmpi.algorithms.numbered_round.views import Pace, Profile, View
+from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
+from healmpi.peer.round.heads import Entry
+from healmpi.peer.round.messages import Change
+from healmpi.peer.round.planning import Planner
+from healmpi.peer.round.views import Pace, Profile, View
 
 PLANNER = Planner(fragments=2, fragment_values=2, most_bytes=1000, codec="none")
 GATHERING = 100

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round.fragment import Fragment
+from healmpi.peer.round.fragment import Fragment
 
 TOLERANCE = 1e-4
 

@@ -20,12 +20,12 @@ import numpy as np
 from round_record import TOLERANCE, Record, RecordedFragment
 
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.numbered_round.fragment import NO_MOMENTUM, Rules
-from healmpi.algorithms.numbered_round.messages import Change, Control, Move, State
-from healmpi.algorithms.numbered_round.node import Node
-from healmpi.algorithms.numbered_round.outbox import Steps
-from healmpi.algorithms.numbered_round.planning import Planner
-from healmpi.algorithms.numbered_round.views import Profile, Speed
+from healmpi.peer.round.fragment import NO_MOMENTUM, Rules
+from healmpi.peer.round.messages import Change, Control, Move, State
+from healmpi.peer.round.node import Node
+from healmpi.peer.round.outbox import Steps
+from healmpi.peer.round.planning import Planner
+from healmpi.peer.round.views import Profile, Speed
 from healmpi.transport.clock import TICKS_IN_S
 
 MS = TICKS_IN_S // 1000

@@ -19,8 +19,8 @@ from healmpi.datasets.reading import Reading
 from healmpi.datasets.tables.whole_samples import ARRAYS, IMAGES, WholeColumns
 from healmpi.datasets.targets import FLAGS, IGNORED, TOKENS
 from healmpi.datasets.user_files import UserFiles
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import UsageError
-from healmpi.text_tables.dialect import TableError
 
 _TOKENS = "input_ids"
 

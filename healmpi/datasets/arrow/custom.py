@@ -13,8 +13,8 @@ from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.tables.sources import Source, piece_unless_text
 from healmpi.datasets.user_files import Listing
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import error_text
-from healmpi.text_tables.dialect import TableError
 
 _KINDS = (
     ("pyarrow", "Table"),

@@ -9,9 +9,9 @@ from healmpi.datasets.arrow import json_lines, workbooks
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.other_formats.advice import what_is
+from healmpi.files.text_tables.dialect import TableError
+from healmpi.files.text_tables.recognition import format_of
 from healmpi.settings import error_text
-from healmpi.text_tables.dialect import TableError
-from healmpi.text_tables.recognition import format_of
 
 _PARQUET = b"PAR1"
 _ARROW_FILE = b"ARROW1"

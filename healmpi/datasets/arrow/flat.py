@@ -19,7 +19,7 @@ from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.table import Block, Coded, Request, Table
 from healmpi.datasets.targets import FLAGS, TOKENS
-from healmpi.text_tables.dialect import Line, TableError, mark_in
+from healmpi.files.text_tables.dialect import Line, TableError, mark_in
 
 _HEAD_ROWS = 200  # with the names, as for a csv file
 _FEWEST_HEAD_ROWS = 20

@@ -10,8 +10,8 @@ from typing import Any
 
 from healmpi.datasets.arrow import libraries
 from healmpi.datasets.arrow.piece import Piece
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import UsageError, error_text
-from healmpi.text_tables.dialect import TableError
 
 _END = "Partitioner"
 

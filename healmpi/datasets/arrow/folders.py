@@ -22,7 +22,7 @@ from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
 from healmpi.datasets.user_files import in_order
 from healmpi.files.nesting import parse_json
-from healmpi.text_tables.dialect import TableError
+from healmpi.files.text_tables.dialect import TableError
 
 _STATE = "state.json"
 _SPLITS = "dataset_dict.json"

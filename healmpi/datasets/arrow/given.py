@@ -16,8 +16,8 @@ from healmpi.datasets.arrow import custom, flower, libraries
 from healmpi.datasets.arrow.custom import is_table, piece_of
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.user_files import part_of
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import UsageError, error_text
-from healmpi.text_tables.dialect import TableError
 
 
 class Tables(NamedTuple):

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.text_tables.dialect import TableError
+from healmpi.files.text_tables.dialect import TableError
 
 _UNNAMED_INDEX = re.compile(r"index|level_\d+")
 

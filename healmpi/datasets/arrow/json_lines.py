@@ -14,8 +14,8 @@ from healmpi.datasets.arrow import json_frames, key_order
 from healmpi.datasets.arrow.piece import INDEX, Piece, from_extra
 from healmpi.datasets.arrow.values import column_of
 from healmpi.files.nesting import TooDeep, is_too_deep, parse_json
-from healmpi.text_tables import packed
-from healmpi.text_tables.dialect import TableError
+from healmpi.files.text_tables import packed
+from healmpi.files.text_tables.dialect import TableError
 
 _HEAD_BYTES = 2**20
 

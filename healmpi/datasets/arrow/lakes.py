@@ -14,8 +14,8 @@ from typing import Any
 
 from healmpi.datasets.arrow.piece import from_extra
 from healmpi.files.nesting import parse_json
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import error_text
-from healmpi.text_tables.dialect import TableError
 
 _LOG = "_delta_log"
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from healmpi.datasets.arrow.piece import from_extra
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import installing
-from healmpi.text_tables.dialect import TableError
 
 _WITHOUT_SCRIPTS = 4
 """First version of datasets that cannot run the code of a data set."""

@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import installing
-from healmpi.text_tables.dialect import TableError
 
 INDEX = "the index of pandas"
 

@@ -13,8 +13,8 @@ from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.user_files import UserFiles
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.state import record
-from healmpi.text_tables.dialect import TableError
 
 _OF_FEATURES = ("missing", "keep", "categories", "dates", "text")
 

@@ -19,8 +19,8 @@ from healmpi.datasets.arrow.values import column_of, text_of
 from healmpi.datasets.tables.decisions import Question, Undecided
 from healmpi.datasets.tables.header import is_header
 from healmpi.datasets.tables.table import Table
+from healmpi.files.text_tables.dialect import Line, TableError, sure_marks
 from healmpi.settings import UsageError, plural
-from healmpi.text_tables.dialect import Line, TableError, sure_marks
 
 _HEAD = 200  # number of rows that show titles, names and the decimal mark, as in a csv file
 

@@ -1,1 +1,1 @@
-"""Supplies the columns of csv files (blocks.py). healmpi.text_tables detects their dialect."""
+"""Supplies the columns of csv files (blocks.py). healmpi.files.text_tables detects their dialect."""

@@ -17,8 +17,8 @@ import numpy as np
 from healmpi.datasets.csv import libraries
 from healmpi.datasets.other_formats.advice import what_is
 from healmpi.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
-from healmpi.text_tables import dialect, packed
-from healmpi.text_tables.dialect import Line
+from healmpi.files.text_tables import dialect, packed
+from healmpi.files.text_tables.dialect import Line
 
 _CHARACTERS = 2**21
 _MOST_CHARACTERS = 2**23

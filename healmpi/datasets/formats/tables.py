@@ -75,7 +75,7 @@ class TableData(UserData):
     def samples(self) -> int:
         """The number of rows, estimated from the first file; 0 if `load` will refuse it."""
         from healmpi.datasets.csv.blocks import estimated_lines
-        from healmpi.text_tables.dialect import TableError
+        from healmpi.files.text_tables.dialect import TableError
 
         try:
             if not (paths := self.files()):
@@ -313,7 +313,7 @@ class CustomTable(TablesInMemory):
     def load(self, seed: int) -> Dataset:
         from healmpi.datasets.arrow import custom
         from healmpi.datasets.tables import loading
-        from healmpi.text_tables.dialect import TableError
+        from healmpi.files.text_tables.dialect import TableError
 
         name = type(self).__name__
         try:

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi.datasets.images.layout import is_image_folder
+from healmpi.files.text_tables.recognition import IN_WORDS, format_of
 from healmpi.settings import installing
-from healmpi.text_tables.recognition import IN_WORDS, format_of
 
 _IN_WORDS = {
     **IN_WORDS,

@@ -21,8 +21,8 @@ from healmpi.datasets.tables.joined import Joined
 from healmpi.datasets.tables.layout import FEWEST_COUNTED, Layout
 from healmpi.datasets.tables.spread import Spread
 from healmpi.datasets.targets import NUMBERS
+from healmpi.files.text_tables import dialect
 from healmpi.state import record
-from healmpi.text_tables import dialect
 
 MOST_DIFFERENT = 0.75
 """Ratio of different texts to samples from which a column would only tell the samples apart."""

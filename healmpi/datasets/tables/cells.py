@@ -19,8 +19,8 @@ from healmpi.datasets.tables.joined import Joined
 from healmpi.datasets.tables.layout import Layout
 from healmpi.datasets.tables.table import LARGEST, Block, Coded, OtherWidth, Request, Table
 from healmpi.datasets.targets import FLAGS, NUMBERS
+from healmpi.files.text_tables.dialect import MISSING, NO_NUMBER
 from healmpi.settings import UsageError
-from healmpi.text_tables.dialect import MISSING, NO_NUMBER
 
 _MOST_LABELS = 100_000
 """Reading stops with an error if there are more distinct labels than this."""

@@ -19,10 +19,10 @@ from healmpi.datasets.tables.decisions import Undecided
 from healmpi.datasets.tables.header import is_header
 from healmpi.datasets.tables.joined import differing_columns
 from healmpi.datasets.user_files import Listing, in_order, may_have_samples
+from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
-from healmpi.text_tables import dialect
-from healmpi.text_tables.dialect import TableError
 
 _COMPARED_ROWS = 10
 

@@ -15,9 +15,9 @@ from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.phrases import first_of
 from healmpi.datasets.tables import header
 from healmpi.datasets.tables.table import Block, Coded, Request, Table
+from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables.dialect import Line
 from healmpi.state import record
-from healmpi.text_tables import dialect
-from healmpi.text_tables.dialect import Line
 
 _TRUTHS = {"TRUE": "True", "true": "True", "FALSE": "False", "false": "False"}
 

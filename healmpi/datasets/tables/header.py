@@ -9,8 +9,8 @@ from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.tables import roles
 from healmpi.datasets.tables.layout import FEWEST_COUNTED
 from healmpi.datasets.tables.table import Table
-from healmpi.text_tables import dialect
-from healmpi.text_tables.dialect import MISSING, Line
+from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables.dialect import MISSING, Line
 
 _FEWEST_NAMED = 50
 """With fewer samples, whole numbers such as ages can all differ by chance."""

@@ -20,8 +20,8 @@ from healmpi.datasets.tables.habits import Writing
 from healmpi.datasets.tables.header import is_header
 from healmpi.datasets.tables.table import Block, Coded, OtherWidth, Request, Table
 from healmpi.datasets.user_files import UserFiles
-from healmpi.text_tables import dialect
-from healmpi.text_tables.dialect import DoubtfulNumbers, Line, TableError
+from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables.dialect import DoubtfulNumbers, Line, TableError
 
 _HEAD_LINES = 1000
 _FEWEST_OF_A_FILE = 20

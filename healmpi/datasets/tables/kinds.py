@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from healmpi.files.text_tables import dialect
 from healmpi.state import record
-from healmpi.text_tables import dialect
 
 FEW_TEXTS = 10
 

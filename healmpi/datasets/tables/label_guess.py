@@ -15,7 +15,7 @@ from healmpi.datasets.tables import roles
 from healmpi.datasets.tables.decisions import Question, Undecided, undecided
 from healmpi.datasets.tables.layout import MANY_CLASSES, named, title_of
 from healmpi.datasets.tables.table import Table
-from healmpi.text_tables.dialect import MISSING
+from healmpi.files.text_tables.dialect import MISSING
 
 
 class Guess(NamedTuple):

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from healmpi.datasets.tables.table import Table
+from healmpi.files.text_tables.dialect import MISSING
 from healmpi.state import record
-from healmpi.text_tables.dialect import MISSING
 
 MANY_CLASSES = 20
 FEWEST_OF_A_CLASS = 5

@@ -13,7 +13,7 @@ from healmpi.datasets.tables.label_guess import LabelGuesser
 from healmpi.datasets.tables.layout import Layout, column_and_value, title_of
 from healmpi.datasets.tables.table import Table
 from healmpi.datasets.targets import FLAGS, NUMBERS, TOKENS
-from healmpi.text_tables import dialect
+from healmpi.files.text_tables import dialect
 
 
 class LayoutFinder:

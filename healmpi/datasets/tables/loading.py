@@ -33,8 +33,8 @@ from healmpi.datasets.tables.sources import Source
 from healmpi.datasets.tables.table import Table
 from healmpi.datasets.tables.whole_samples import WholeColumns
 from healmpi.datasets.user_files import UserFile, UserFiles
+from healmpi.files.text_tables.dialect import DoubtfulNumbers, TableError
 from healmpi.settings import UsageError
-from healmpi.text_tables.dialect import DoubtfulNumbers, TableError
 
 Pieces = Mapping[Path, Piece]
 """The tables with types among the files that are here."""

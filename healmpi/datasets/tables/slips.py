@@ -11,7 +11,7 @@ from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.tables import dates, kinds
 from healmpi.datasets.tables.decisions import Question
 from healmpi.datasets.tables.layout import Layout
-from healmpi.text_tables import dialect
+from healmpi.files.text_tables import dialect
 
 MOST_MARKS = 5
 """Largest number of different texts in a column that may all be marks for gaps."""

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.text_tables import dialect
-from healmpi.text_tables.dialect import Line, TableError
+from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables.dialect import Line, TableError
 
 LARGEST = float(np.finfo(np.float32).max)
 

@@ -21,7 +21,7 @@ from healmpi.datasets.tables.date_columns import DateColumn
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.layout import Layout
 from healmpi.datasets.tables.spread import Spread
-from healmpi.text_tables import dialect
+from healmpi.files.text_tables import dialect
 
 MOST_TEXTS = 100
 """Largest number of categories in a feature column, apart from those for rare texts and gaps."""

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from healmpi.files import atomic
 from healmpi.peer.checkpoint.folder import sync_folder
+from healmpi.peer.keys.key_file import read_lines
+from healmpi.peer.keys.keyring import Keyring
 from healmpi.settings import UsageError
-from healmpi.transport.tcp.members.key_file import read_lines
-from healmpi.transport.tcp.members.keyring import Keyring
 
 LOG = logging.getLogger("healmpi.peer")
 

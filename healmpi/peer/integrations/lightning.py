@@ -9,13 +9,13 @@ from lightning.pytorch import Callback, LightningModule, Trainer
 from lightning.pytorch.callbacks import StochasticWeightAveraging
 from lightning.pytorch.utilities.data import extract_batch_size
 
-from healmpi.api.peer import Peer
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.lightning_data import reseed_loaders, restart_loaders
 from healmpi.peer.integrations.trainers.lightning_schedule import LightningSchedule
 from healmpi.peer.integrations.trainers.reporting import record_figures, stopping_early
 from healmpi.peer.integrations.trainers.reseeding import reseed_process
 from healmpi.peer.integrations.trainers.schedule import Phases, check_follow_team
+from healmpi.peer.peer import Peer
 
 
 class PeerCallback(Callback):

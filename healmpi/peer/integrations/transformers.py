@@ -11,7 +11,6 @@ from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState,
 from transformers.trainer_callback import CallbackHandler, DefaultFlowCallback
 from transformers.trainer_pt_utils import LayerWiseDummyScheduler
 
-from healmpi.api.peer import Peer
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.reporting import record_figures, stopping_early
 from healmpi.peer.integrations.trainers.reseeding import reseed_loader, reseed_process
@@ -22,6 +21,7 @@ from healmpi.peer.integrations.trainers.schedule import (
     warn_of_own_schedule,
 )
 from healmpi.peer.integrations.trainers.transformers_schedule import TrainerSchedule
+from healmpi.peer.peer import Peer
 
 LOG = logging.getLogger("healmpi.peer")
 

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round import messages as numbered
-from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.messages import Message
+from healmpi.peer.round import messages as numbered
+from healmpi.peer.round.heads import Head
 
 NO_SCHEMA = ""
 """The schema hash of `healmpi status`, and of a hub that does not know its team's model yet."""

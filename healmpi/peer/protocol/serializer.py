@@ -6,12 +6,12 @@ from typing import Any, assert_never
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round.encoding import decode_head, encode_head
 from healmpi.messages import Message
 from healmpi.peer.options import PROTOCOL_NAME
 from healmpi.peer.protocol import messages, wire_format
 from healmpi.peer.protocol.messages import NO_SCHEMA, Body, Envelope, Header
 from healmpi.peer.protocol.wire_format import Code, Frame
+from healmpi.peer.round.encoding import decode_head, encode_head
 from healmpi.transport.wire import WireError
 
 TEXT = "text"

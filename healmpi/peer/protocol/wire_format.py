@@ -1,7 +1,7 @@
 """The frame in which every message between members travels (docs/formats.md).
 
 A frame has four bytes for the length of its head, the head as JSON, and maybe a message in the
-format of healmpi/transport/wire.py, or a batch in that of algorithms/numbered_round/encoding.py.
+format of healmpi/transport/wire.py, or a batch in that of peer/round/encoding.py.
 All releases can read the head, so that two which differ can tell their users why.
 """
 
@@ -12,11 +12,11 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.algorithms.numbered_round import encoding
-from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.files.nesting import parse_json
 from healmpi.messages import Message
 from healmpi.peer.protocol.messages import LARGEST, Header
+from healmpi.peer.round import encoding
+from healmpi.peer.round import messages as numbered
 from healmpi.transport import wire
 from healmpi.transport.wire import WireError
 

@@ -2,5 +2,6 @@
 
 tcp.py              over ZeroMQ, for members with `listen` or `join`
 authentication.py   the key that they share, or that of each
-mpi.py              over MPI, for the ranks of mpirun or srun
+names.py            looks up the names of hosts in the background
+mpi.py              over MPI, for the ranks of mpirun or srun; mailbox.py makes its calls
 """

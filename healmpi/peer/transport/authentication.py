@@ -3,7 +3,7 @@
 - With the shared secret of `healmpi key`, the protocol sees only messages from those who have it,
   and trusts the sender that they name (healmpi/transport/tcp/links.py).
 - With the keys of `healmpi team`, each connection proves its member's name and role
-  (healmpi/transport/tcp/members).
+  (healmpi/peer/keys).
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import logging
 import os
 from typing import Any
 
+from healmpi.peer.keys.certificates import MICROSECONDS_IN_DAY, NEVER, date_of, now_us
+from healmpi.peer.keys.key_file import read_member_key
+from healmpi.peer.keys.keyring import Keyring
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 from healmpi.transport.identity import Role
 from healmpi.transport.tcp.key import is_member_key, read_key
-from healmpi.transport.tcp.members.certificates import MICROSECONDS_IN_DAY, NEVER, date_of, now_us
-from healmpi.transport.tcp.members.key_file import read_member_key
-from healmpi.transport.tcp.members.keyring import Keyring
 
 LOG = logging.getLogger("healmpi.peer")
 

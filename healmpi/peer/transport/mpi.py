@@ -48,7 +48,7 @@ class MpiTransport:
 
     def __init__(self, launched: int, timeout_s: float):
         try:
-            from healmpi.transport.mpi.mailbox import Mailbox
+            from healmpi.peer.transport.mailbox import Mailbox
         except (ImportError, RuntimeError) as error:  # the latter: mpi4py finds no MPI
             raise UsageError(
                 f"under mpirun or srun a Peer needs mpi4py and MPI ({str(error).splitlines()[0]}). "

@@ -17,7 +17,10 @@ import zlib
 from collections.abc import Iterator
 from typing import Any
 
+from healmpi.peer.keys.keyring import Keyring
+from healmpi.peer.keys.links import MemberLinks
 from healmpi.peer.transport.authentication import Key, open_key
+from healmpi.peer.transport.names import Names
 from healmpi.settings import UsageError
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import (
@@ -31,9 +34,6 @@ from healmpi.transport.identity import (
 from healmpi.transport.tcp.address import PORT, PORTS, Address
 from healmpi.transport.tcp.lane import Callee
 from healmpi.transport.tcp.links import Links
-from healmpi.transport.tcp.members.keyring import Keyring
-from healmpi.transport.tcp.members.links import MemberLinks
-from healmpi.transport.tcp.names import Names
 from healmpi.transport.tcp.sockets import Sockets
 
 LOG = logging.getLogger("healmpi.peer")

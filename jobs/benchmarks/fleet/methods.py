@@ -105,8 +105,8 @@ TORCHFT = Method(
     "torchft", train_with_torchft, 0.004, functools.partial(lighthouse, TORCHFT_SILENCE_MS)
 )
 METHODS = {
-    PEER: Method("healmpi.api.peer", train_as_peer, 0.008),
-    WAITING_PEER: Method("healmpi.api.peer", train_as_peer, 0.008),
+    PEER: Method("healmpi.peer.peer", train_as_peer, 0.008),
+    WAITING_PEER: Method("healmpi.peer.peer", train_as_peer, 0.008),
     "torchft": TORCHFT,
     "torchft-mortal": TORCHFT._replace(is_coordinator_mortal=True),
     "torchrun": Method("torch.distributed.run", elastic.agent, 0.004, elastic.rendezvous_store),

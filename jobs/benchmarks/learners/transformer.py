@@ -5,7 +5,7 @@ from __future__ import annotations
 import torch
 from torch import nn
 
-from healmpi.demo.workload import LETTERS, POSITIONS
+from healmpi.peer.demo.workload import LETTERS, POSITIONS
 
 WIDTH = 160
 HEADS = 4

@@ -12,7 +12,13 @@ from learners.transformer import DeepTransformer
 from teams.team import digits
 from torch import nn
 
-from healmpi.demo.workload import HELD_OUT_SAMPLES, Samples, Split, Transformer, split_shakespeare
+from healmpi.peer.demo.workload import (
+    HELD_OUT_SAMPLES,
+    Samples,
+    Split,
+    Transformer,
+    split_shakespeare,
+)
 
 HELD_OUT_BATCH = 50
 

@@ -200,7 +200,7 @@ class Program(NamedTuple):
 
 PROGRAMS = {
     "bare": Program("torch", bare),
-    "healmpi": Program("healmpi.api.peer", peer),
+    "healmpi": Program("healmpi.peer.peer", peer),
     "torchft-local": Program("torchft", local_sgd, lighthouse),
     "torchft-step": Program("torchft", each_step, lighthouse),
     "hivemind": Program("hivemind", swarm),

@@ -16,8 +16,8 @@ from data_files import csv
 
 from healmpi.datasets.csv import blocks
 from healmpi.datasets.formats.tables import Csv
+from healmpi.files.text_tables import dialect
 from healmpi.settings import UsageError
-from healmpi.text_tables import dialect
 
 TEXT = "a,b,c\n0.5,2,1\n1.5,-2,0\n-1,1e3,2\n"
 ROWS = [(-1.0, 1e3, 2), (0.5, 2.0, 1), (1.5, -2.0, 0)]

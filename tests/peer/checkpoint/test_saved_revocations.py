@@ -10,8 +10,8 @@ from peers import DEADLINE_S
 from healmpi import UsageError
 from healmpi.peer.checkpoint import revocations
 from healmpi.peer.checkpoint.revocations import SavedRevocations
+from healmpi.peer.keys.owner import revoke
 from healmpi.peer.transport.authentication import open_key
-from healmpi.transport.tcp.members.owner import revoke
 
 
 @pytest.fixture

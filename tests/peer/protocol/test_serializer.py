@@ -6,12 +6,12 @@ import typing
 import numpy as np
 import pytest
 
-from healmpi.algorithms.numbered_round import messages as numbered
-from healmpi.algorithms.numbered_round.heads import Entry
 from healmpi.messages import Message
 from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.messages import Envelope, Header
 from healmpi.peer.protocol.serializer import deserialize, serialize
+from healmpi.peer.round import messages as numbered
+from healmpi.peer.round.heads import Entry
 from healmpi.transport import wire
 from healmpi.transport.wire import WireError
 

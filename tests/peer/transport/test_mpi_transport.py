@@ -44,7 +44,7 @@ def ranks(monkeypatch):
             return True
 
     monkeypatch.setitem(
-        sys.modules, "healmpi.transport.mpi.mailbox", SimpleNamespace(Mailbox=Mailbox)
+        sys.modules, "healmpi.peer.transport.mailbox", SimpleNamespace(Mailbox=Mailbox)
     )
     monkeypatch.setattr(mpi, "PIECE_VALUES", 2)
     return [mpi.MpiTransport(4, 60) for _ in range(4)]

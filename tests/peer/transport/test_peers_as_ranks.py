@@ -106,7 +106,7 @@ def test_under_a_launcher_a_peer_with_join_alone_dials_out(launched, tmp_path):
 
 def test_without_mpi4py_a_rank_gets_a_sentence(launched, monkeypatch):
     monkeypatch.setitem(sys.modules, "mpi4py", None)
-    monkeypatch.delitem(sys.modules, "healmpi.transport.mpi.mailbox", raising=False)
+    monkeypatch.delitem(sys.modules, "healmpi.peer.transport.mailbox", raising=False)
     with pytest.raises(healmpi.UsageError, match="a Peer needs mpi4py"):
         healmpi.Peer(Tally())
 

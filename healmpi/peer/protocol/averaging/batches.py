@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from healmpi.algorithms.numbered_round.messages import (
+from healmpi.peer.round.messages import (
     Change,
     Control,
     Heartbeat,
@@ -13,7 +13,7 @@ from healmpi.algorithms.numbered_round.messages import (
     Pull,
     State,
 )
-from healmpi.algorithms.numbered_round.views import View
+from healmpi.peer.round.views import View
 
 BATCH_BYTES = 2**18
 """A batch ends once it has about so many bytes, so that its receiver can begin to work."""

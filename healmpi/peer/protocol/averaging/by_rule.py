@@ -15,7 +15,6 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
-from healmpi.algorithms.numbered_round.outliers import LEAST_WEIGHTS, distance
 from healmpi.messages import Message
 from healmpi.node import (
     HUBS,
@@ -42,6 +41,7 @@ from healmpi.peer.protocol.averaging.runner import (
     TeamPosition,
 )
 from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.round.outliers import LEAST_WEIGHTS, distance
 from healmpi.peer.shared_state import Update
 
 LAST_ROUNDS = 2

@@ -1,6 +1,6 @@
 """Connects a peer's loop to the numbered round, in which each step counts once, with its share.
 
-algorithms/numbered_round has the round. sync_schedule.py says when the loop submits a fragment, and
+peer/round has the round. sync_schedule.py says when the loop submits a fragment, and
 share.py with which share.
 """
 
@@ -13,13 +13,7 @@ import numpy as np
 
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.heal.settings import BY_SAMPLES
-from healmpi.algorithms.numbered_round.fragment import NO_MOMENTUM, Fragment, Rules
-from healmpi.algorithms.numbered_round.heads import Head
-from healmpi.algorithms.numbered_round.node import Node
-from healmpi.algorithms.numbered_round.outbox import Steps
-from healmpi.algorithms.numbered_round.planning import Planner
-from healmpi.algorithms.numbered_round.views import Profile, Speed
-from healmpi.clocks.waits import TICKS_IN_MS, given_slack
+from healmpi.config.waits import TICKS_IN_MS, given_slack
 from healmpi.messages import Message
 from healmpi.node import NEVER
 from healmpi.peer.options import Plan
@@ -36,6 +30,12 @@ from healmpi.peer.protocol.averaging.share import Share
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
+from healmpi.peer.round.heads import Head
+from healmpi.peer.round.node import Node
+from healmpi.peer.round.outbox import Steps
+from healmpi.peer.round.planning import Planner
+from healmpi.peer.round.views import Profile, Speed
 from healmpi.peer.shared_state import Freshness, Reset, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Average
-from healmpi.clocks.waits import group_patience
+from healmpi.config.waits import group_patience
 from healmpi.messages import GROUP_REDUCTION, Message
 from healmpi.node import EnterGroup, Event, GroupAbandoned
 from healmpi.node.pace import Pace

@@ -1,7 +1,7 @@
 """Chooses which peers become hubs, for the algorithms that elect them with Elevator.
 
 Each peer tells the leader whether it is elected. In the default algorithm the leader chooses by the
-links instead: algorithms/numbered_round/planning.py.
+links instead: peer/round/planning.py.
 """
 
 from __future__ import annotations

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.algorithms.numbered_round import messages as numbered
-from healmpi.algorithms.numbered_round.heads import Head
-from healmpi.clocks import waits
+from healmpi.config import waits
 from healmpi.messages import Message
 from healmpi.overlay.topology import Start
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.round import messages as numbered
+from healmpi.peer.round.heads import Head
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 

@@ -11,7 +11,7 @@ import logging
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from healmpi.clocks.waits import TICKS_IN_MS
+from healmpi.config.waits import TICKS_IN_MS
 from healmpi.files.nesting import parse_json
 from healmpi.peer.options import printable
 from healmpi.peer.protocol.environment import Environment

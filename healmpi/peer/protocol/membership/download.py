@@ -18,10 +18,10 @@ from typing import NamedTuple, Protocol
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round.fragment import id_of
-from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.wire_format import LONGEST_HEAD
+from healmpi.peer.round.fragment import id_of
+from healmpi.peer.round.heads import Head
 
 LOG = logging.getLogger("healmpi.peer")
 

@@ -7,7 +7,6 @@ from typing import Protocol
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round.messages import Control, State
 from healmpi.peer import options
 from healmpi.peer.protocol.environment import LARGE, SMALL, Environment
 from healmpi.peer.protocol.membership.access_log import AccessLog
@@ -24,6 +23,7 @@ from healmpi.peer.protocol.messages import (
     StatusRequest,
 )
 from healmpi.peer.protocol.serializer import deserialize, serialize
+from healmpi.peer.round.messages import Control, State
 from healmpi.transport.identity import Access, AccessEvent, Role, is_reachable
 from healmpi.transport.wire import WireError
 

@@ -11,7 +11,6 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.numbered_round import messages as numbered
 from healmpi.learning.privacy.options import NONE
 from healmpi.messages import LOST, Message
 from healmpi.peer.options import Plan
@@ -38,6 +37,7 @@ from healmpi.peer.protocol.membership.states import Event, MemberState, next_sta
 from healmpi.peer.protocol.messages import Body, Envelope, Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.round import messages as numbered
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Access, is_reachable
 

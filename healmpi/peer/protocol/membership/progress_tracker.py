@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.clocks.waits import TICKS_IN_MS
+from healmpi.config.waits import TICKS_IN_MS
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,

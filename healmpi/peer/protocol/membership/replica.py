@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from healmpi.algorithms.numbered_round.heads import Head
 from healmpi.peer import options
 from healmpi.peer.protocol.averaging.exact import ExactRunner
 from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
@@ -16,6 +15,7 @@ from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training
+from healmpi.peer.round.heads import Head
 from healmpi.peer.shared_state import Update
 
 INCARNATION_BITS = 40

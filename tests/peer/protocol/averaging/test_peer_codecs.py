@@ -8,8 +8,8 @@ import pytest
 from marked_teams import MarkedTeam
 from peer_network import Network
 
-from healmpi.algorithms.numbered_round.messages import Change, Move
 from healmpi.peer.protocol import wire_format
+from healmpi.peer.round.messages import Change, Move
 
 each_codec = pytest.mark.parametrize("codec", ["bf16", "int8"])
 each_codec_and_cut = pytest.mark.parametrize(("codec", "fragments"), [("bf16", 1), ("int8", 5)])

@@ -7,7 +7,6 @@ import pytest
 from marked_teams import MarkedTeam
 from scripted_peers import S, contact
 
-from healmpi.algorithms.numbered_round.heads import Head, Mark
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.membership.carried_refresh import CarriedRefresh
 from healmpi.peer.protocol.membership.download import Download, Upload, largest_envelope
@@ -15,6 +14,7 @@ from healmpi.peer.protocol.membership.proposals import proposals_of
 from healmpi.peer.protocol.messages import Piece
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.round.heads import Head, Mark
 from healmpi.peer.shared_state import SharedState
 
 PIECE = 2**16

@@ -11,8 +11,6 @@ from launch import wait_until
 from peer_fuzz import any_of
 from peers import DEADLINE_S
 
-from healmpi.algorithms.numbered_round import messages as numbered
-from healmpi.algorithms.numbered_round.heads import WHOLE, Entry
 from healmpi.messages import Message
 from healmpi.peer.member_thread import real_environment
 from healmpi.peer.protocol import messages
@@ -21,6 +19,8 @@ from healmpi.peer.protocol.membership.endpoint import Endpoint
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.messages import Envelope, Header
 from healmpi.peer.protocol.serializer import deserialize, serialize
+from healmpi.peer.round import messages as numbered
+from healmpi.peer.round.heads import WHOLE, Entry
 from healmpi.peer.transport.tcp import TcpTransport
 
 VALUES = np.ones(300, np.float32)

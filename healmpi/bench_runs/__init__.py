@@ -1,1 +1,0 @@
-"""What `healmpi bench` and `healmpi pattern` do with the benchmarks in bench/."""

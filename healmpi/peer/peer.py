@@ -1,0 +1,285 @@
+"""`Peer`: HEAL around the user's own training loop."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence, Sized
+from typing import TYPE_CHECKING, Any
+
+from healmpi import option_tables
+from healmpi.learning.privacy.options import SAMPLE
+from healmpi.option_tables import CodeOffering, File
+from healmpi.peer.event_log import figures_of
+from healmpi.peer.integrations.site import Site
+from healmpi.peer.integrations.sites.process_group import check_alone
+from healmpi.peer.options import Plan, plan_of
+from healmpi.peer.protocol.schema import SchemaMismatch
+from healmpi.peer.session import Arguments, Session
+from healmpi.peer.shutdown import SHUTDOWN
+from healmpi.peer.status import TeamStatus
+from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.buffer_roles import can_follow
+from healmpi.peer.training.sampler import TeamSampler
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from torch import nn
+    from torch.distributed import ProcessGroup
+    from torch.optim import Optimizer
+    from torch.utils.data import DataLoader, Sampler
+
+
+class Peer:
+    """Averages a model that you train yourself with the models of other peers.
+
+    It returns when it has loaded the team's model into `model`, or has founded a team.
+
+    - model: its trainable parameters and floating-point buffers are averaged, except those that
+      the option `model.local` names. A tied tensor stays local if one of its names matches, and
+      names may omit the prefix of a wrapper such as DDP
+    - optimizer: the one that trains `model` or its master weights, or a list of all that do. It may
+      be a wrapper, and each rank of `process_group` names its own. Without it, the peer watches all
+      optimizers through torch's global hook, and may search the process for master weights
+    - listen: "HOST:PORT" at which other peers reach this one. With `join` alone, it only dials
+      out. With neither, the peers are the ranks of mpirun or srun, which need no `key`
+    - advertise: the address under which others reach it, if that is not `listen`
+    - join: addresses of peers or hubs, of which one must be running. The first peer has none
+    - key: the file that `healmpi key` has written, which all peers share, or this member's file
+      from `healmpi team invite`
+    - options: healmpi's options, or a TOML file with them; all peers have the same
+    - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among
+      ranks. If given, it also limits the wait of 180 s for a folder that another machine has locked
+    - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
+      until all have finished. Unless it is 0, steps that are under way get further time
+    - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address,
+      and is added among ranks if it is missing
+    - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`,
+      unless the peer only dials out. After a kill it may count one training too many
+    - checkpoint: a folder in which it keeps the team's state, and from which it continues; also
+      with `{peer}`
+    - checkpoint_every: the seconds between two checkpoints: 60
+    - progress: the steps that `model` has had, if you have loaded a checkpoint of your own. The
+      furthest model of all peers wins
+    - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
+      one peer. All make the same calls, and only the first one's other arguments count
+    - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with an exact
+      round, such as the default
+
+    After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.
+    Raises UsageError, also if the team has another model, other options or an unrelated training.
+    """
+
+    def __init__(
+        self,
+        model: nn.Module,
+        *,
+        optimizer: Optimizer | Sequence[Optimizer] | None = None,
+        listen: str | None = None,
+        join: Sequence[str] | str | None = None,
+        key: File | None = None,
+        options: Mapping[str, Any] | File | None = None,
+        timeout: float | None = None,
+        linger: float | None = None,
+        log: File | None = None,
+        spent: File | None = None,
+        process_group: ProcessGroup | None = None,
+        advertise: str | None = None,
+        checkpoint: File | None = None,
+        checkpoint_every: float | None = None,
+        progress: int | None = None,
+        wait: bool = False,
+    ):
+        given = Arguments(
+            optimizer=optimizer,
+            listen=listen,
+            join=join,
+            key=key,
+            timeout=timeout,
+            linger=linger,
+            log=log,
+            spent=spent,
+            advertise=advertise,
+            checkpoint=checkpoint,
+            checkpoint_every=checkpoint_every,
+            progress=progress,
+            wait=wait,
+        )
+        try:
+            self._part = _part_of(model, options, process_group, given, team=None)
+        except SchemaMismatch as other:
+            # The ranks of a launcher can only begin together.
+            if given.are_ranks or not can_follow(model, other.ours, other.theirs):
+                raise
+            self._part = _part_of(model, options, process_group, given, other.theirs)
+
+    def make_private(
+        self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
+    ) -> tuple[Optimizer, DataLoader[Any]]:
+        """With `privacy.unit = "sample"`: the optimizer and the loader that your loop must use.
+
+        Batches then have random sizes, and each step clips the gradient of each sample and adds
+        noise. loss_reduction: "mean" or "sum", as your loss treats a batch. Raises UsageError.
+
+        The first two steps repeat your call of the model as a trial. To pass it, use a weight only
+        by calling a layer that has it: tie an output layer to an embedding instead of calling
+        `linear` with its weight, and expand positions to one row for each sample.
+
+        A penalty on the weights is not clipped, and is refused if it depends on samples. A
+        `GradScaler` never skips a step: a sample whose gradient is not finite adds nothing. Other
+        changes of `grad` are ignored, with a warning. The sum and its noise have 32 bits, also for
+        a model in 16.
+        """
+        if not self._part.is_open:
+            raise UsageError("this Peer is closed; make a new one to join again")
+        if not isinstance(self._part, Session) or self._part.unit != SAMPLE:
+            raise UsageError("privacy.unit", self._part.unit, "expected 'sample' for make_private")
+        return self._part.make_private(optimizer, loader, loss_reduction)
+
+    @property
+    def epsilon(self) -> float:
+        """What this peer has spent at `privacy.delta`, with the lives that `spent` remembers.
+
+        It is infinite without `privacy`. With the unit "node", rounds without steps are free, and
+        `close` may spend the last training.
+        """
+        return self._part.status.epsilon
+
+    @property
+    def has_budget(self) -> bool:
+        """Whether `privacy.epsilon` allows another step. Without that option it is always true."""
+        return self._part.status.has_budget
+
+    @property
+    def needs_samples(self) -> bool:
+        """Whether `step` must be told the number of samples."""
+        return self._part.needs_samples
+
+    def step(self, samples: int | None = None) -> None:
+        """Call this after each step of your optimizer. By default it does not wait for the network.
+
+        When a round begins, it sends what the steps have changed. When an average has arrived, it
+        changes the parameters in place, and keeps what they have learnt in the meantime.
+        With `privacy`, it raises UsageError for a step that the guarantee does not cover.
+
+        If `optimizer` is one that accelerate has prepared, the calls for the micro-batches of an
+        update count as one step, and their samples are added.
+
+        With `wait=True`, it returns once it has loaded the average of what it has sent. A dead
+        member holds it up until that is suspected. A signal such as SIGTERM ends the wait, and so do
+        600 s in which no part of the average comes, with a warning. Neither loses a step.
+
+        - samples: how many the step has used; needed with `rule.weighting = "samples"`. With
+          `process_group`, each rank gives its own number, and they are added
+        """
+        if not self._part.is_open:
+            raise UsageError("this Peer is closed; make a new one to join again")
+        SHUTDOWN.stay_first()
+        shutdowns = self._part.shutdowns
+        self._part.step(samples)
+        if self._part.shutdowns > shutdowns:
+            SHUTDOWN.hold()  # further steps would be lost
+
+    def record(self, /, **figures: Any) -> None:
+        """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
+
+        It does not wait for the disk. Without a log, it only checks them. Raises UsageError.
+        After `close` it still takes the last model's figures, and writes them at once.
+        """
+        self._part.record(figures_of(figures))
+
+    @property
+    def progress(self) -> int:
+        """The steps of all peers together, with those before any restart.
+
+        Use it for your scheduler, and to end the loop. Steps of others count about a second after
+        they are submitted. A step of a `process_group` counts once.
+        """
+        return self._part.status.progress
+
+    @property
+    def seed(self) -> int:
+        """A random number below 2³¹ that is new for each peer and each restart.
+
+        Use it to shuffle your data. The ranks of a `process_group` have the same.
+        """
+        return self._part.status.seed
+
+    def sampler(self, dataset: Sized) -> Sampler[int]:
+        """A sampler for a data set that all peers have: `DataLoader(data, sampler=...)`.
+
+        An epoch has this process's part of the samples, in a new order. The parts follow the peers
+        that come and go, also within an epoch. With `process_group`, all ranks need loaders with
+        the same settings. Raises UsageError.
+        """
+        part = self._part
+        return TeamSampler(dataset, self.seed, lambda: part.place, part.in_site)
+
+    def status(self) -> TeamStatus:
+        """The team's members and figures, as a dictionary. `print` shows it as a table.
+
+        It sends nothing. With `process_group`, only the first rank has it.
+        """
+        return self._part.team_status()
+
+    @property
+    def round(self) -> int:
+        """The number of rounds in which the team has averaged. A peer that is alone adds none."""
+        return self._part.status.round
+
+    @property
+    def is_hub(self) -> bool:
+        """Whether this peer is a hub at present."""
+        return self._part.is_open and self._part.status.is_hub
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The addresses of this peer and of the live ones to which it is connected."""
+        return self._part.status.members
+
+    def global_model(self) -> nn.Module:
+        """A copy of the model with the values of the last average. It shares frozen parameters.
+
+        The tensors of `model.local` have this peer's own values. With `process_group`, all ranks
+        call it, unless the peer is closed; a sharded model cannot be copied.
+        """
+        return self._part.global_model()
+
+    def close(self) -> None:
+        """Leave the team. `with` does this at its end; after an exception it waits for no other loop.
+
+        The peer first waits for the others to finish too, for at most `linger` seconds, and then
+        for the last average. So they end with the same model. Otherwise it logs a warning that says
+        what is missing. If the last save fails, it logs an error that counts the unsaved steps.
+        """
+        self._part.close()
+
+    def __deepcopy__(self, _: object) -> Peer:
+        return self  # the module that `global_model` copies may refer to its peer
+
+    def __enter__(self) -> Peer:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self._part.leave()
+            SHUTDOWN.hold()  # a signal may have caused the exception
+
+
+def _part_of(
+    model: nn.Module, options: Any, group: Any, given: Arguments, team: Mapping[str, str] | None
+) -> Session | Site:
+    """team: see BorrowedModel."""
+    if group is not None:
+        return Site(model, group, lambda: _plan_of(options), given, team)
+    plan = _plan_of(options)
+    check_alone(model)
+    borrowed = BorrowedModel(model, plan.config.model.local, team, given.optimizer)
+    return Session(borrowed, plan, given)
+
+
+def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:
+    with contextlib.ExitStack() as stack:
+        table, folder = option_tables.read(options, CodeOffering(stack))
+        return plan_of(table, folder)

@@ -1,0 +1,263 @@
+"""One member's copy of one fragment: its head, its values, and all arithmetic on them.
+
+Every member adds the same packed move to the same values, so all get the same bits. What packing
+rounds away is kept, and goes with the member's next change or move. That is error feedback in both
+directions (DoubleSqueeze: Tang et al. 2019, arXiv 1905.05957).
+"""
+
+from __future__ import annotations
+
+import collections
+import zlib
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from healmpi.algorithms.averages.mean import Mean
+from healmpi.algorithms.averaging import Average, is_finite, mean_of_buffers
+from healmpi.algorithms.codecs import changes as codecs
+from healmpi.algorithms.codecs.codec import NONE
+from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
+from healmpi.peer.round.heads import WHOLE, Entry, Head, merged
+from healmpi.peer.round.messages import Change, Move, Position, State
+from healmpi.peer.round.views import Codec
+
+ID_BITS = 48
+
+LOGGED_MOVES = 32
+LOGGED_SHARE = 0.2
+"""The last moves are kept for members that miss some, up to this share of the fragment's bytes."""
+
+NO_MOMENTUM = np.zeros(0, np.float32)
+
+
+class Rules(NamedTuple):
+    """What all fragments of a member have in common.
+
+    - outer: the settings of the outer optimizer (heal_fast/momentum.py)
+    - spare_bytes: that each fragment may use for its history, however small it is
+    """
+
+    average: Average
+    outer: Any
+    random_bits: Callable[[int], int]
+    spare_bytes: int
+
+
+class Fragment:
+    """Its arrays are replaced, and never changed.
+
+    - head: that of downloaded values; by default they contain no changes
+    - trained: the number of values before the buffers
+    - momentum: empty without an outer optimizer
+    - history_bytes: how much a list of its recent moves or changes may take
+    """
+
+    def __init__(
+        self,
+        index: int,
+        values: np.ndarray,
+        momentum: np.ndarray,
+        trained: int,
+        rules: Rules,
+        head: Head | None = None,
+    ):
+        self.index = index
+        self.values = values
+        self.momentum = momentum
+        self.trained = trained
+        self.history_bytes = max(rules.spare_bytes, LOGGED_SHARE * values.nbytes)
+        self.head = head or Head(id_of(values, momentum))
+        self._rules = rules
+        self._error: np.ndarray | None = None
+        self._log = collections.deque[Move](maxlen=LOGGED_MOVES)
+
+    @property
+    def position(self) -> Position:
+        return Position(self.index, self.head.id, self.head.number)
+
+    @property
+    def state(self) -> State:
+        return State(
+            self.index, self.head, self.values.view(np.uint8), self.momentum.view(np.uint8)
+        )
+
+    # Payloads.
+
+    def _split(self, codec: Codec, payload: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """The packed values, and the buffers."""
+        length = codecs.packed_bytes(codec, self.trained)
+        return payload[:length], payload[length:].view(np.float32)
+
+    def accepts(self, codec: Codec, payload: np.ndarray) -> bool:
+        """Whether a payload from the network has the right length, and is finite."""
+        packed, buffers = self._split(codec, payload)
+        has_buffers = len(buffers) == len(self.values) - self.trained and is_finite(buffers)
+        return has_buffers and codecs.is_sound(codec, packed, self.trained)
+
+    def accepts_state(self, state: State) -> bool:
+        """Whether it has the right length and a sound head, and does not spoil finite values."""
+        if not state.head.is_within_reach_of(self.head):
+            return False
+        sizes = len(state.values), len(state.momentum)
+        if sizes != (self.values.nbytes, self.momentum.nbytes):
+            return False
+        arrays = state.values.view(np.float32), state.momentum.view(np.float32)
+        return all(map(is_finite, arrays)) or not is_finite(self.values)
+
+    def unpacked(self, codec: Codec, payload: np.ndarray) -> np.ndarray:
+        """The differences in a payload, without the buffers."""
+        differences = np.zeros(self.trained, np.float32)
+        packed, _ = self._split(codec, payload)
+        codecs.add_unpacked(codec, packed, differences, differences)
+        return differences
+
+    @property
+    def has_error(self) -> bool:
+        return self._error is not None
+
+    def _carried(self) -> np.ndarray:
+        if self._error is None:
+            self._error = np.zeros(self.trained, np.float32)
+        return self._error
+
+    def carry(self, differences: np.ndarray) -> None:
+        """Add differences to the member's next payload."""
+        error = self._carried()
+        error += differences
+
+    def pack(self, codec: Codec, values: np.ndarray, base: np.ndarray, share: float) -> np.ndarray:
+        """The payload for this share of what has changed from `base` to `values`."""
+        trained = self.trained
+        packed = codecs.pack(codec, self._carried(), values[:trained], base[:trained], share)
+        return self._payload(codec, packed, values[trained:])
+
+    def _payload(self, codec: Codec, packed: np.ndarray, buffers: np.ndarray) -> np.ndarray:
+        if codec == NONE:
+            self._error = None
+        if not len(buffers):
+            return packed
+        return np.concatenate((packed, np.nan_to_num(buffers).view(np.uint8)))
+
+    # The next head.
+
+    def move_for(self, changes: Sequence[Change], total_weight: int) -> Move:
+        """Sum up changes, in the finest of their precisions."""
+        if type(self._rules.average) is Mean:
+            total = self._carried()
+            for change in changes:
+                packed, _ = self._split(change.codec, change.payload)
+                codecs.add_unpacked(change.codec, packed, total, total)
+        elif self.trained:
+            vectors = [self.unpacked(change.codec, change.payload) for change in changes]
+            average, accepted = self._rules.average.sift(vectors)
+            if average is not None:
+                self.carry(average * np.float32(len(accepted)))
+        codec = min((change.codec for change in changes), key=codecs.CODECS.index)
+        weights = [max(1, change.entry.weight) for change in changes]
+        part = sum(weights) / max(sum(weights), total_weight)
+        # Others may have finished since the steps were made, and are no longer in `total_weight`.
+        shares = sum(change.share for change in changes) / WHOLE
+        buffers = self._next_buffers(changes, weights, min(part, shares))
+        return Move(
+            fragment=self.index,
+            parent=self.head.id,
+            id=self._rules.random_bits(ID_BITS),
+            turn=max(self.head.turn, *(change.turn for change in changes)),
+            entries=tuple(change.entry for change in changes),
+            part=round(part * WHOLE),
+            codec=codec,
+            payload=self._payload(codec, codecs.pack(codec, self._carried()), buffers),
+        )
+
+    def _next_buffers(
+        self, changes: Sequence[Change], weights: Sequence[int], part: float
+    ) -> np.ndarray:
+        """A mean of values, since a sum of differences could make a variance negative."""
+        former = self.values[self.trained :]
+        if not len(former):
+            return former
+        sent = [self._split(change.codec, change.payload)[1] for change in changes]
+        if type(self._rules.average) is Mean:
+            average = mean_of_buffers(sent, weights)
+        else:
+            sifted, _ = self._rules.average.sift(sent, weights)
+            average = former if sifted is None else sifted
+        return _between(former, average, part)
+
+    def apply(self, move: Move) -> None:
+        """Go on to the child of the present head."""
+        trained = self.trained
+        values = np.empty_like(self.values)
+        packed, values[trained:] = self._split(move.codec, move.payload)
+        if len(self.momentum):
+            np.add(self.values[:trained], self._outer_step(move), out=values[:trained])
+        else:
+            codecs.add_unpacked(move.codec, packed, self.values[:trained], values[:trained])
+        values.flags.writeable = False
+        self.values = values
+        self.head = self.head.child(move.id, move.turn, move.entries)
+        self._log.append(move)
+
+    def _outer_step(self, move: Move) -> np.ndarray:
+        outer = self._rules.outer
+        passes = min(max(1, move.part), WHOLE) / WHOLE
+        coast = self.momentum[: self.trained]
+        step = move_of(outer, self.unpacked(move.codec, move.payload), coast, passes)
+        self.momentum = np.zeros_like(self.momentum)
+        self.momentum[: self.trained] = coast_after(outer, step, coast, passes)
+        return step
+
+    def advance_alone(self, values: np.ndarray, entry: Entry, turn: int) -> None:
+        """Go on to the very values that the only member has trained."""
+        head = self.head.child(self._rules.random_bits(ID_BITS), turn, [entry])
+        self._replace(head, values, self.momentum)
+
+    def install(self, state: State) -> None:
+        """Take a head that contains the present one, or else merge the two."""
+        values = state.values.view(np.float32)
+        momentum = state.momentum.view(np.float32)
+        if state.head.contains(self.head):
+            self._replace(state.head, values, momentum.copy())
+        else:
+            head, part = merged(self._rules.random_bits(ID_BITS), self.head, state.head)
+            values = _between(self.values, values, part)
+            self._replace(head, values, _between(self.momentum, momentum, part))
+
+    def _replace(self, head: Head, values: np.ndarray, momentum: np.ndarray) -> None:
+        self.head = head
+        self.values = values
+        self.momentum = momentum
+        self._log.clear()
+
+    # Earlier heads.
+
+    def moves_after(self, id: int) -> list[Move] | None:
+        """The moves from the head with this id to the present one; None if they are unknown."""
+        if id == self.head.id:
+            return []
+        moves = []
+        for move in reversed(self._log):
+            moves.append(move)
+            if move.parent == id:
+                return moves[::-1]
+        return None
+
+    def trim_log(self) -> None:
+        excess = sum(len(move.payload) for move in self._log) - self.history_bytes
+        while excess > 0:
+            excess -= len(self._log.popleft().payload)
+
+
+def id_of(values: np.ndarray, momentum: np.ndarray = NO_MOMENTUM) -> int:
+    """The id of a head that no hub has made."""
+    crc = zlib.crc32(momentum.data, zlib.crc32(values.data))
+    return zlib.adler32(values.data) << 28 ^ crc
+
+
+def _between(ours: np.ndarray, theirs: np.ndarray, their_part: float) -> np.ndarray:
+    """A weighted mean that is exact where both are equal."""
+    mean = theirs if their_part == 1 else ours + np.float32(their_part) * (theirs - ours)
+    mean.flags.writeable = False
+    return mean

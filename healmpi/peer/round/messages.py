@@ -1,0 +1,140 @@
+"""The messages of the round. Any may be lost, but those of one lane must keep their order.
+
+A payload is bytes: the packed trained values of a fragment, and then its buffers as float32.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.peer.round.heads import WHOLE, Entry, Head
+from healmpi.peer.round.views import Codec, Profile, View
+
+# The control lane. A View is a message too.
+
+
+class Heartbeat(NamedTuple):
+    """Says whom the sender follows, and the number of its view."""
+
+    profile: Profile
+    leader: int
+    view: int
+    is_reply: bool = False
+
+
+class Handover(NamedTuple):
+    """Shows a new leader the sender's last view, so that its members keep their shares."""
+
+    view: View
+
+
+class Call(NamedTuple):
+    """A hub says that another trainer has begun the round that follows this head."""
+
+    fragment: int
+    number: int
+
+
+# The data lane: a round.
+
+
+class Position(NamedTuple):
+    """The id and number of the sender's head. As a message, it asks for the next moves."""
+
+    fragment: int
+    id: int
+    number: int
+
+
+class Change(NamedTuple):
+    """What a member has learnt in a fragment since its last change, times its share.
+
+    - share: of WHOLE, rounded up. The buffers in the payload are values, and still lack it
+    """
+
+    position: Position
+    entry: Entry
+    serial: int
+    turn: int
+    is_last: bool
+    codec: Codec
+    payload: np.ndarray
+    share: int = WHOLE
+
+
+class Move(NamedTuple):
+    """The sum of some changes, which leads from the head `parent` to the head `id`.
+
+    - part: of WHOLE, how much of the team they stand for
+    - held: the ticks for which the receiver's change has waited at the hub
+    """
+
+    fragment: int
+    parent: int
+    id: int
+    turn: int
+    entries: tuple[Entry, ...]
+    part: int
+    codec: Codec
+    payload: np.ndarray
+    held: int = 0
+
+
+# The data lane: recovery.
+
+
+class Poll(NamedTuple):
+    """Reports a client's heads. Once the reply is there, all that went before has come or is lost."""
+
+    serial: int
+    sent_at: int
+    view: int
+    author: int
+    positions: tuple[Position, ...]
+
+
+class Receipt(NamedTuple):
+    """The id of a hub's head, and the serial of the last change that it has from the receiver."""
+
+    fragment: int
+    id: int
+    serial: int
+
+
+class PollReply(NamedTuple):
+    serial: int
+    sent_at: int
+    receipts: tuple[Receipt, ...]
+
+
+class Pull(NamedTuple):
+    """A client has this head, which is not its hub's."""
+
+    fragment: int
+    head: Head
+
+
+class Fetch(NamedTuple):
+    """A hub whose head has this id wants the client's, which has further changes."""
+
+    fragment: int
+    id: int
+
+
+class State(NamedTuple):
+    """A head with its values and its outer momentum, if any, as the bytes of float32."""
+
+    fragment: int
+    head: Head
+    values: np.ndarray
+    momentum: np.ndarray
+
+
+Control = Heartbeat | Handover | View | Call
+Message = Control | Position | Change | Move | Poll | PollReply | Pull | Fetch | State
+
+Send = Callable[[int, Message], None]
+"""Queues a message for the member with this id, which may be the sender."""

@@ -1,0 +1,318 @@
+"""One member in the numbered round: client of all fragments, hub of some, and maybe the leader."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Callable, Sequence
+
+from healmpi.peer.round import messages
+from healmpi.peer.round.client import Client
+from healmpi.peer.round.fragment import Fragment
+from healmpi.peer.round.heads import Entry
+from healmpi.peer.round.hub import Hub
+from healmpi.peer.round.leadership import Leadership
+from healmpi.peer.round.messages import Message
+from healmpi.peer.round.outbox import Outbox, Steps
+from healmpi.peer.round.outliers import OutlierFilter
+from healmpi.peer.round.planning import Planner
+from healmpi.peer.round.views import Codec, Profile, View
+
+
+class _Queues:
+    """What a node's parts send. If they referred to the node, a cycle would keep its model alive."""
+
+    def __init__(self, own_id: int):
+        self._id = own_id
+        self.outgoing: list[tuple[int, Message]] = []
+        self.to_itself = collections.deque[Message]()
+
+    def send(self, receiver: int, message: Message) -> None:
+        if receiver == self._id:
+            self.to_itself.append(message)
+        else:
+            self.outgoing.append((receiver, message))
+
+
+class Node:
+    """Its owner adds steps to the outboxes, and calls `receive`, `seal` and `run`. Times are ticks.
+
+    - profile: a founder's is current from the start
+    - renewed, called: the fragments that have a new head, and a Call. The owner empties these sets
+    - averaged: those of `renewed` that have had a round of the team
+    """
+
+    def __init__(self, profile: Profile, fragments: Sequence[Fragment], planner: Planner, now: int):
+        self._id = profile.id
+        self._author = profile.author
+        self._planner = planner
+        self._queues = _Queues(profile.id)
+        self._send = self._queues.send
+        self._waits = profile.waits
+        self._turn = 0
+        self._never_level = set() if profile.is_current else {*range(len(fragments))}
+        self._requests: set[tuple[int, type, int]] = set()  # since the last `run`
+        self.view = View()
+        self.renewed: set[int] = set()
+        self.averaged: set[int] = set()
+        self.called: set[int] = set()
+
+        self.fragments = fragments
+        self.outboxes = [Outbox(fragment, profile.author) for fragment in fragments]
+        self.outliers = OutlierFilter(profile.id, fragments, self.outboxes)
+        self.leadership = Leadership(profile, planner, self._send, now)
+        self.client = Client(profile, fragments, self.outboxes, self._send)
+        calls = planner.is_sparse and not planner.is_fixed
+        self._hubs = [Hub(profile.id, fragment, self._send, calls) for fragment in fragments]
+        self._serving: dict[int, Hub] = {}
+        self._follow_turn(max(fragment.head.turn for fragment in fragments))
+        self.follow_view(now)
+
+    @property
+    def wake(self) -> int:
+        """When `run` must be called even if nothing arrives."""
+        hubs = (hub.wake for hub in self._serving.values())
+        return min(self.leadership.wake, self.client.wake, *hubs)
+
+    @property
+    def is_alone(self) -> bool:
+        return len(self.view.members) == 1
+
+    @property
+    def is_current(self) -> bool:
+        """Whether it has had the team's head of each fragment."""
+        return not self._never_level
+
+    def is_level(self, index: int) -> bool:
+        """Whether its head of a fragment is the team's, as far as it knows."""
+        hub = self._hubs[index]
+        return hub.is_settled if hub.is_serving else self.client.is_level(index)
+
+    def has_delivered(self, index: int) -> bool:
+        """Whether another member, if there is any, has all its changes of a fragment."""
+        if not (self.outboxes[index].is_empty and self.is_level(index)):
+            return False
+        if self.is_alone or index not in self._serving:
+            return True
+        last = self.fragments[index].head.mark_of(self._author)
+        return self._hubs[index].copied >= last.number
+
+    @property
+    def window(self) -> int:
+        """How many of its changes may be under way."""
+        own = self.leadership.profile
+        pace = self.view.pace
+        if own.is_leaving:
+            return self._planner.most_window(self._last_codec)
+        if self._id in self.view.awaited or not own.speed.rate:
+            return max(1, pace.window)
+        return self._planner.window_for(own.speed, pace.codec)
+
+    def by_turn(self) -> list[int]:
+        """The fragments in the order in which the team averages them next."""
+        if self._waits:
+            return [*range(len(self.fragments))]
+        turns = [fragment.head.turn for fragment in self.fragments]
+        return sorted(range(len(turns)), key=turns.__getitem__)
+
+    # The member's own steps.
+
+    def seal(self, share_of: Callable[[int], float], now: int) -> list[int]:
+        """Send unsent steps as far as the window allows. Returns their fragments.
+
+        - share_of: returns the share of a fragment's unsent steps; 0 if it is not known yet
+        """
+        if not (self.view.number and any(box.unsent for box in self.outboxes)):
+            return []
+        self.outliers.screen(now)
+        room = self.window - sum(box.sealed is not None for box in self.outboxes)
+        sealed: list[int] = []
+        for index in self._sealing_order():
+            box = self.outboxes[index]
+            is_ready = box.unsent and not box.sealed and self.outliers.may_seal(index)
+            if len(sealed) < room and is_ready and (share := share_of(index)):
+                self._seal_fragment(index, share)
+                sealed.append(index)
+        self.client.send_changes(sealed, now)
+        return sealed
+
+    def _seal_fragment(self, index: int, share: float) -> None:
+        box = self.outboxes[index]
+        assert box.unsent is not None
+        codec = self._last_codec if box.unsent.is_last else self.view.pace.codec
+        seal = box.seal_probe if self.outliers.is_in_doubt else box.seal
+        seal(codec, share, self._weight, self._next_turn(box.unsent))
+        assert box.sealed is not None
+        box.sealed = box.sealed._replace(entry=self.outliers.label(index, box.sealed.entry))
+
+    def _sealing_order(self) -> list[int]:
+        """A slow member sends its oldest steps first. In turn, it might always miss the same ones."""
+        order = self.by_turn()
+        if self._id not in self.view.awaited and not self.leadership.profile.is_leaving:
+            efforts = [box.unsent.effort if box.unsent else 0 for box in self.outboxes]
+            order.sort(key=efforts.__getitem__, reverse=True)
+        return order
+
+    def train_alone(self, index: int, steps: Steps, now: int) -> None:
+        """Make the only member's values the head. Its steps must have begun at the present one."""
+        fragment = self.fragments[index]
+        turn = max(self._next_turn(steps), fragment.head.turn)
+        if fragment.values.nbytes <= fragment.history_bytes:
+            self.outboxes[index].add(steps)  # it remembers them for a merge
+            self.outboxes[index].seal("none", 1.0, self._weight, turn)
+        fragment.advance_alone(steps.values, Entry(self._author, self._weight, steps.effort), turn)
+        self._follow_head(index, now)
+        self.renewed.discard(index)
+
+    @property
+    def _weight(self) -> int:
+        return max(1, self.leadership.profile.weight)
+
+    @property
+    def _last_codec(self) -> Codec:
+        """No change follows the last one to carry its error, so it has at least 8 bits."""
+        pace = self.view.pace
+        if self._planner.codec is None and self._planner.is_fast(self.leadership.profile.speed):
+            return "none"
+        return pace.codec if pace.codec in ("none", "bf16") else "int8"
+
+    def _next_turn(self, steps: Steps) -> int:
+        """If the loop waits, all changes of a step have one turn, and those of no step are late."""
+        if self._waits:
+            return self._turn + 1 if steps.effort or steps.is_last else 0
+        self._turn += 1
+        return self._turn
+
+    def _follow_turn(self, turn: int) -> None:
+        if not self._waits:
+            self._turn = max(self._turn, turn)
+        elif all(box.is_empty for box in self.outboxes):
+            self._turn = min(fragment.head.turn for fragment in self.fragments)
+
+    # Events.
+
+    def run(self, now: int) -> list[tuple[int, Message]]:
+        """Do what is due. Returns the messages to send, each after the id of its receiver."""
+        self.follow_view(now)
+        while self._queues.to_itself:
+            self.receive(self._id, self._queues.to_itself.popleft(), now)
+        for index, hub in self._serving.items():
+            while hub.wake <= now and (move := hub.next_move(now)):
+                self.fragments[index].apply(move)
+                self.outliers.note_move(index, move.entries)
+                self._follow_head(index, now)
+        self.client.review(now)
+        self._never_level = {index for index in self._never_level if not self.is_level(index)}
+        self._requests.clear()
+        outgoing = self._queues.outgoing
+        self._queues.outgoing = []
+        return outgoing
+
+    def follow_view(self, now: int) -> None:
+        """Take the leader's view, or as the leader make one."""
+        self.leadership.review(now)
+        view = self.leadership.view
+        if view is self.view:
+            return
+        gone = {member for member, _ in self.view.authors.items() - view.authors.items()}
+        self.view = view
+        for hub in self._hubs:
+            hub.take_view(view, gone, now)
+        self._serving = {index: hub for index, hub in enumerate(self._hubs) if hub.is_serving}
+        self.client.take_view(view, gone, now)
+        self.outliers.take_view(view)
+
+    def receive(self, sender: int, message: Message, now: int) -> None:
+        """Handle a message. One that does not fit the model counts as lost."""
+        match message:
+            case messages.Change():
+                self._on_change(sender, message, now)
+            case messages.Heartbeat():
+                self.leadership.on_heartbeat(sender, message, now)
+            case messages.Handover(view):
+                self.leadership.on_handover(view, now)
+            case View():
+                self.leadership.on_view(sender, message, now)
+                self.follow_view(now)
+            case messages.Poll():
+                self._on_poll(sender, message, now)
+            case messages.PollReply():
+                self.client.on_reply(sender, message, now)
+            case _ if message.fragment >= len(self.fragments):
+                pass
+            case messages.Move():
+                self._on_move(sender, message, now)
+            case messages.Position(index):
+                self._hubs[index].on_position(sender, message)
+            case messages.Call(index, number):
+                if self.outboxes[index].is_empty or number > self.fragments[index].head.number:
+                    self.called.add(index)
+            case messages.Pull() | messages.Fetch():
+                self._on_request(sender, message, now)
+            case messages.State():
+                self._on_state(sender, message, now)
+
+    def _on_request(self, sender: int, request: messages.Pull | messages.Fetch, now: int) -> None:
+        """The answer may be a whole fragment, so a heap of equal requests gets only one."""
+        subject = sender, type(request), request.fragment
+        if subject in self._requests:
+            return
+        self._requests.add(subject)
+        if isinstance(request, messages.Pull):
+            self._hubs[request.fragment].on_pull(sender, request.head, now)
+        else:
+            self.client.on_fetch(sender, request.fragment, request.id, now)
+
+    def _on_change(self, sender: int, change: messages.Change, now: int) -> None:
+        index = change.position.fragment
+        if index >= len(self.fragments):
+            return
+        if sender == self._id or self.fragments[index].accepts(change.codec, change.payload):
+            self._hubs[index].on_change(sender, change, now)
+
+    def _on_poll(self, sender: int, poll: messages.Poll, now: int) -> None:
+        receipts = tuple(
+            self._hubs[position.fragment].on_poll(sender, poll, position, now)
+            for position in poll.positions
+            if position.fragment < len(self.fragments)
+        )
+        self._send(sender, messages.PollReply(poll.serial, poll.sent_at, receipts))
+
+    def _on_move(self, sender: int, move: messages.Move, now: int) -> None:
+        """A child of the own head is taken from anybody, such as a former hub."""
+        index = move.fragment
+        fragment = self.fragments[index]
+        if move.parent == fragment.head.id and fragment.accepts(move.codec, move.payload):
+            fragment.apply(move)
+            self.outliers.note_move(index, move.entries)
+            self.client.note_head(sender, index, move, now)
+            self._follow_head(index, now)
+
+    def _on_state(self, sender: int, state: messages.State, now: int) -> None:
+        """Only a hub merges, so that all get the same result."""
+        index = state.fragment
+        fragment = self.fragments[index]
+        self._hubs[index].end_fetch(sender, now)
+        if index in self._serving:
+            is_wanted = not fragment.head.contains(state.head)
+        else:
+            is_wanted = sender == self.view.hub_of(index) and state.head.contains(fragment.head)
+        if is_wanted and fragment.accepts_state(state):
+            fragment.install(state)
+            self.outliers.note_state(index)
+            self._hubs[index].forget_copies()
+            self.client.note_head(sender, index, None, now)
+            self._follow_head(index, now)
+
+    def _follow_head(self, index: int, now: int) -> None:
+        fragment = self.fragments[index]
+        box = self.outboxes[index]
+        sealed = box.sealed
+        box.follow_head()
+        if sealed and box.sealed and box.sealed.serial != sealed.serial:
+            self.client.send_changes([index], now)
+        self._follow_turn(fragment.head.turn)
+        self._hubs[index].follow_head(now)
+        fragment.trim_log()
+        self.renewed.add(index)
+        if not (self.is_alone or index in self._never_level):
+            self.averaged.add(index)

@@ -1,0 +1,81 @@
+"""Some seeds of tests/support/round_soak.py, and defects that it must find."""
+
+import inspect
+import sys
+import textwrap
+
+import pytest
+from round_fuzz import odd_messages
+from round_soak import life
+
+from healmpi.peer.round.client import Client
+from healmpi.peer.round.fragment import Fragment
+from healmpi.peer.round.hub import Hub
+from healmpi.peer.round.node import Node
+from healmpi.peer.round.outbox import Outbox
+
+HARD_SEEDS = {
+    47: "a client pulls while moves are on their way",
+    119: "moves are sent again after a loss",
+    122: "a newcomer trains on its download, and then merges",
+    153: "waiting loops are out of step after a join",
+    192: "a newcomer is alone from its first step",
+    399: "waiting loops are out of step",
+    424: "waiting loops are out of step",
+    493: "a member returns with a view of two dead leaders",
+    941: "two hubs merge the same fork",
+    1615: "three sides share some changes",
+    5378: "many waiting loops end one after the other",
+    17796508: "a first step comes before its member knows its weight",
+    17799737: "the same",
+    836491120: "the same",
+    836493412: "the same",
+    836491933: "a slow member always misses the turn of one fragment",
+}
+
+# The invariant that breaks, a method, a part of its source, and what replaces that.
+DEFECTS = [
+    (1, Fragment.install, "(state.head, values,", "(state.head, self.values,"),
+    (2, Fragment.install, "state.head.contains(self.head)", "True"),
+    (3, Hub.next_move, "in ready.values()]", "in ready.values()] * 2"),
+    (3, Fragment._payload, "codec == NONE", "True"),
+    (3, Outbox.add, "base=base,", ""),
+    (3, Outbox._correct, "np.float32(shortfall)", "np.float32(2 * shortfall)"),
+    (3, Outbox.seal, "self._correct(mark)", "self._balanced = mark.dilutions"),
+    (4, Outbox.follow_head, "mark.serial >= self.sealed.serial", "True"),
+    (4, Node.has_delivered, ">= last.number", ">= 0"),
+    (5, Fragment.install, "values, part)", "values, part + 1)"),
+    (6, Node.seal, "len(sealed) < room", "True"),
+    (6, Client.on_reply, "route.sent_after < reply.serial", "True"),
+    (7, Client.on_reply, "self._send_change(index)", "pass"),
+    (7, Hub.on_pull, "self._source == sender or not self._is_fetching(now)", "False"),
+]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_team_keeps_the_invariants(seed):
+    life(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", HARD_SEEDS)
+def test_a_team_keeps_the_invariants_in_hard_cases(seed):
+    life(seed)
+
+
+def test_odd_messages_do_no_harm():
+    for seed in range(20):
+        odd_messages(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("invariant", "method", "right", "wrong"), DEFECTS)
+def test_the_simulation_finds_a_defect(monkeypatch, invariant, method, right, wrong):
+    source = textwrap.dedent(inspect.getsource(method))
+    assert source.count(right) == 1
+    defined = {}
+    exec(source.replace(right, wrong), vars(sys.modules[method.__module__]), defined)
+    monkeypatch.setattr(f"{method.__module__}.{method.__qualname__}", defined[method.__name__])
+    with pytest.raises(AssertionError, match=f"^{invariant}: "):
+        for seed in range(200):
+            life(seed)
