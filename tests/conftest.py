@@ -6,9 +6,9 @@ import os
 import signal
 import sys
 
-import launch
 import pytest
 from hypothesis import settings
+from testbed import launching
 
 from healmpi.plugins.finding import PREFIX
 
@@ -57,7 +57,7 @@ def _gpu(request):
 
             if not torch.cuda.is_available():
                 patch = undo.enter_context(pytest.MonkeyPatch.context())
-                patch.setattr(launch, "program", [gpu_stand_in.__file__])
+                patch.setattr(launching, "program", [gpu_stand_in.__file__])
                 undo.enter_context(gpu_stand_in.active())
         yield
 
@@ -97,7 +97,7 @@ def pytest_collection():
 def pytest_runtest_setup(item):
     """Decide whether the processes of a test are forked by a server (launch.py) or new."""
     new = item.get_closest_marker("new_processes") or os.environ.get("HEALMPI_NEW_PROCESSES")
-    launch.forked = not new
+    launching.forked = not new
 
 
 settings.register_profile(

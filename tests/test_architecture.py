@@ -243,6 +243,15 @@ def test_modules_that_the_analysis_uses_import_only_each_other():
         assert {name for name in found if name.startswith("healmpi")} <= allowed, module
 
 
+def test_benchmarks_need_nothing_of_the_tests():
+    benchmarks = TOP / "jobs" / "benchmarks"
+    own = {path.stem for path in benchmarks.iterdir()}
+    banned = {"pytest", *(path.stem for path in (TESTS / "support").glob("*.py"))} - own
+    paths = [path.relative_to(TOP) for path in benchmarks.rglob("*.py")]
+    assert_none(f"{path} imports {name}" for path in paths for name in imports_of(path) & banned)
+    assert_none(f"{path} names tests/" for path in paths if "tests" in map(text, nodes(path)))
+
+
 def test_tests_share_helpers_and_import_no_other_tests():
     assert_none(
         f"{path.name} imports {name}"

@@ -8,7 +8,7 @@ After two thirds, all get SIGTERM and return. Then one process without a team ma
 the busiest host.
 
 The exit code is 0 if the team has followed one schedule, ends with one model, and has the lower
-held-out loss. It takes about seven minutes, and needs root for tests/support/hosts.py.
+held-out loss. It takes about seven minutes, and needs root for testbed/hosts.py.
 """
 
 from __future__ import annotations
@@ -29,13 +29,12 @@ import numpy as np
 import peft
 import torch
 import transformers
+from testbed.hosts import Hosts
 
 from healmpi.results import peer_log
 from healmpi.transport.tcp.key import write_key
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "tests" / "support"))
-from hosts import Hosts  # noqa: E402
 
 EXAMPLE = ROOT / "docs" / "examples" / "trainer_peer.py"
 

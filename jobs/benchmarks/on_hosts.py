@@ -6,7 +6,7 @@ It runs the experiments of the suite `realtime` that have no faults, with a real
 faults in place of the emulated ones, and simulates the same. Then it prints a table. Without
 names it takes all scenarios and algorithms. Each pair of them takes about two minutes, and needs two
 idle cores. Results that exist are kept. It needs root, and the packages of
-`bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+`bash jobs/setup.sh test`: the hosts are those of testbed/hosts.py.
 
 HEAL's timing differs for two reasons. Real nodes wait longer for each message, so new hubs average
 later after a kill. And real models arrive one by one, so some miss the hub's `rule.quorum`. Also, a
@@ -25,13 +25,10 @@ from typing import NamedTuple
 
 import h5py
 import numpy as np
+from testbed.hosts import Hosts
+from testbed.launching import finish, healmpi, sets, wait_for_start
 
 from healmpi.results.info import conclusion
-
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
-import realtime_runs
-from hosts import Hosts
-from launch import finish, healmpi, sets
 
 ALGORITHMS, SEEDS = ("heal", "heal+", "federated", "gossip", "epidemic"), (1, 2, 3)
 
@@ -91,7 +88,7 @@ def measure(name: str, algorithms: Sequence[str], folder: Path) -> None:
                 continue
             arguments = ["suite", "realtime", "--only", run, *settings, "-o", "."]
             ranks = hosts.start(arguments, folder, scenario.order)
-            realtime_runs.wait_for_start(folder / f"{run}.h5")
+            wait_for_start(folder / f"{run}.h5")
             time.sleep(FAULT_CYCLE - 1 + 0.1)
             if name == "killed-host":
                 hosts.crash("h3")

@@ -9,7 +9,7 @@ of a training as they are set here, and nothing that was measured. Then it print
 `butterfly` cannot take part: four of its waits must fit into a period, which is too short a slack here.
 
 A seed takes four minutes, and needs two idle cores. Results that exist are kept. It needs root, and
-the packages of `bash jobs/setup.sh test`: the hosts are those of tests/support/hosts.py.
+the packages of `bash jobs/setup.sh test`: the hosts are those of testbed/hosts.py.
 """
 
 from __future__ import annotations
@@ -22,13 +22,10 @@ from typing import NamedTuple
 
 import h5py
 import numpy as np
+from testbed.hosts import Hosts
+from testbed.launching import finish, healmpi, sets, wait_for_start
 
 from healmpi.results.info import conclusion
-
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
-from hosts import Hosts
-from launch import finish, healmpi, sets
-from realtime_runs import wait_for_start
 
 SEEDS = (1, 2, 3)
 NODES = 8

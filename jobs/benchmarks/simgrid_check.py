@@ -2,7 +2,7 @@
 
     . jobs/mpi-env.sh && python jobs/benchmarks/simgrid_check.py [--hosts 8] [--mbit 100]
 
-Each of several test hosts (tests/support/hosts.py, which needs root) has one rank, and a link that
+Each of several test hosts (testbed/hosts.py, which needs root) has one rank, and a link that
 the kernel limits. SimGrid gets the rate of these links, and the time of an empty tick as latency.
 Then two ranks share memory. For them, artificial patterns also give the rate and the cost of a
 message. Nothing is fitted to the patterns that are compared, which are cycles of recorded runs.
@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import re
 import subprocess
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -27,13 +26,11 @@ from simgrid_cycles import (
     simulated_s,
     written,
 )
+from testbed import launching
+from testbed.hosts import Hosts
 
 from healmpi.bench.pattern import Row
 from healmpi.messages import HEADER_BYTES
-
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests" / "support"))
-import launch
-from hosts import Hosts
 
 NODES, WARMUP_CYCLES = 32, 12
 
@@ -98,7 +95,7 @@ def on_hosts(paths: list[Path], flavour: str, count: int, mbit: float) -> None:
 
 
 def in_shared_memory(paths: list[Path], flavour: str) -> None:
-    launcher = launch.mpirun(flavour, 2)
+    launcher = launching.mpirun(flavour, 2)
     empty_s, burst_s, large_s = (
         tick_s(launcher, paths[0].parent, count, size, 30)
         for count, size in ((0, HEADER_BYTES), (BURST, HEADER_BYTES), (1, LARGE))

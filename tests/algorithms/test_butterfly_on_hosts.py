@@ -5,8 +5,8 @@ from pathlib import Path
 import h5py
 import pytest
 import realtime_runs
-from hosts import Hosts
 from launch import finish, sets
+from testbed.hosts import Hosts
 
 pytestmark = pytest.mark.hosts
 

@@ -8,10 +8,10 @@ import subprocess
 import h5py
 import numpy as np
 import pytest
-from hosts import Hosts
 from hypothesis import given
 from hypothesis import strategies as st
 from launch import SUPPORT, healmpi, healmpi_mpi, mpirun, run_command, without
+from testbed.hosts import Hosts
 
 from healmpi.bench import benchmarks, buffers, statistics, summary
 from healmpi.bench.benchmarks import BENCHMARKS, check_names, messages

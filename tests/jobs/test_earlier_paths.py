@@ -1,6 +1,7 @@
 """The scripts and recipes that earlier manuals named still work at their paths, through links."""
 
 import re
+import runpy
 import sys
 
 import pytest
@@ -45,6 +46,15 @@ def test_a_script_starts_through_its_link(link, tmp_path):
     program = "bash" if link.endswith(".sh") else sys.executable
     done = finish(start([program, ROOT / link, *arguments.split()], tmp_path), 280)
     assert done.code == code and expected in done.out + done.err, done
+
+
+@pytest.mark.parametrize(
+    ("earlier", "now"), [("firewalled_team", "firewalls"), ("learning_team", "divergence")]
+)
+def test_a_benchmark_starts_from_its_earlier_place_among_the_tests(earlier, now, monkeypatch):
+    monkeypatch.setattr(f"{now}.main", lambda: sys.exit(now))
+    with pytest.raises(SystemExit, match=now):
+        runpy.run_path(str(ROOT / f"tests/support/{earlier}.py"), run_name="__main__")
 
 
 def test_the_conda_recipe_builds_this_checkout():

@@ -4,9 +4,9 @@ import re
 import shlex
 
 import pytest
-from hosts import Hosts
 from launch import HUGGING_FACE, ROOT, SUPPORT, finish, start
 from slurm_jobs import interpreter
+from testbed.hosts import Hosts
 from tiny_models import CAUSAL, make, packages
 
 SCRIPT = ROOT / "jobs/benchmarks/fine_tune.py"

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pip
 import pytest
-from hosts import Hosts
 from launch import ROOT, finish, mpirun, run_command, sets, start, start_forked, wait_until
+from testbed.hosts import Hosts
 
 SCRIPT = """
 squeue() { echo "${SQUEUE_FORMAT:-}${SQUEUE_PARTITION:-}${SLURM_TIME_FORMAT:-}" >&2; echo "$ANSWER"; }

@@ -10,8 +10,8 @@ import launch
 import numpy as np
 import pytest
 import torch
-from hosts import Hosts
 from paced_script import BOARD
+from testbed.hosts import Hosts
 
 from healmpi.transport.tcp.key import write_key
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 import torch
-from hosts import Hosts
 from launch import wait_until
 from peers import DEADLINE_S, QUICK, Tally, Team, free_address
+from testbed.hosts import Hosts
 
 import healmpi
 from healmpi.cli.dispatch import main

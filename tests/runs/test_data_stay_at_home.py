@@ -9,9 +9,9 @@ import hospitals
 import numpy as np
 import pytest
 from compare import tables
-from hosts import Hosts
 from launch import ROOT, finish, sets, start
 from simulate import execute
+from testbed.hosts import Hosts
 
 pytestmark = [pytest.mark.hosts, pytest.mark.mpi]
 

@@ -58,7 +58,7 @@ ELSEWHERE = {
     r"import PeerCallback": "part of a program; tested by test_trainer_callbacks.py",
     r"healmpi demo|python train\.py 127": "tested by test_demo.py and test_readme.py",
     r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_death_of_all.py",
-    r"jobs/benchmarks/on_hosts\.py|firewalled_team\.py": "takes minutes and needs root",
+    r"jobs/benchmarks/(on_hosts|firewalls)\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
     r"healmpi-report (\w+ )?out/(deaths|whole|same|hubs-wait|spared|level|narrow|reference"

@@ -131,20 +131,6 @@ def complaints(path: Path) -> list[str]:
     return found if report.good else [*found, report.text]
 
 
-def wait_for_start(path: Path) -> None:
-    """Wait until the run that writes this file has begun its first cycle."""
-
-    def has_events() -> bool:
-        with (
-            contextlib.suppress(FileNotFoundError),
-            PartsFolder(path).journal(0).open("rb") as file,
-        ):
-            return any(file.read(8))
-        return False
-
-    wait_until(has_events, 120, f"the run of {path.name} has begun")
-
-
 def wait_for_cycle(path: Path, cycle: int, rank: int = 0) -> None:
     """Wait until a rank of the run that writes this file has begun this cycle."""
 

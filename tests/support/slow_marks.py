@@ -17,8 +17,8 @@ from collections import Counter
 from collections.abc import Generator
 from pathlib import Path
 
-import launch
 import pytest
+from testbed import launching
 
 QUICK_BELOW_S = 0.5
 SLOW_ABOVE_S = 2.0
@@ -62,7 +62,7 @@ def processor_time_s() -> float:
     """Return the time of this process, and of the ended processes that it has started."""
     times = os.times()
     own_s = times.user + times.system
-    return own_s + times.children_user + times.children_system + launch.forked_time_s()
+    return own_s + times.children_user + times.children_system + launching.forked_time_s()
 
 
 class Measurement:

@@ -13,6 +13,7 @@ from pathlib import Path
 import launch
 import pytest
 from launch import PREFIXES, ROOT, Done, finish, python, start
+from testbed import launching
 
 SCRIPT = ROOT / "jobs/slurm/local-cluster.sh"
 IMPOSSIBLE = 77
@@ -150,9 +151,11 @@ class Cluster:
 
 def interpreter(folder: Path, flavour: str = "openmpi") -> Path:
     """Return a program that acts as Python. If the test allows it, a server forks its processes."""
-    if not launch.forked:
+    if not launching.forked:
         return python(flavour)
-    client = shlex.join(map(str, [python(flavour), "-I", "-S", launch.SERVER, launch._server()]))
+    client = shlex.join(
+        map(str, [python(flavour), "-I", "-S", launching.SERVER, launching.server_socket()])
+    )
     path = folder / "python"
     # The server knows neither -c nor -u.
     lines = [

@@ -3,8 +3,8 @@
 import h5py
 import pytest
 import realtime_runs
-from hosts import Hosts
 from launch import finish, sets
+from testbed.hosts import Hosts
 
 pytestmark = pytest.mark.hosts
 

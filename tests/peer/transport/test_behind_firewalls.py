@@ -2,8 +2,8 @@
 
 import launch
 import pytest
-from firewalled_team import DEADLINE_S, INTERVAL_STEPS, PORT, both_runs, loss_alone
-from hosts import Hosts
+from firewalls import DEADLINE_S, INTERVAL_STEPS, PORT, both_runs, loss_alone
+from testbed.hosts import Hosts
 
 pytestmark = pytest.mark.hosts
 

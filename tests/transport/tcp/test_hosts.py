@@ -11,9 +11,9 @@ import pytest
 import realtime_runs
 from compare import assert_same, tables
 from healmpi_analysis.cli import main as report
-from hosts import Hosts
-from launch import finish, python, run_command, sets, start
+from launch import finish, python, run_command, sets, start, wait_for_start
 from simulate import execute
+from testbed.hosts import Hosts
 
 from healmpi.clocks.realtime.journal import Code, entries
 from healmpi.results import info
@@ -133,7 +133,7 @@ def slowed_down(hosts, path, *settings):
     """Execute a run in which h3 gets a delay of 60 ms. Return how each rank has ended."""
     begin_delay = hosts.prepare_delay("h3", 60)
     ranks = hosts.start(real(path.name, "clock.slack_ms=10", *settings), path.parent)
-    realtime_runs.wait_for_start(path)
+    wait_for_start(path)
     begin_delay()
     ended = [finish(one, 120) for one in ranks]
     assert realtime_runs.complaints(path) == []

@@ -9,7 +9,7 @@ import h5py
 import numpy as np
 import pytest
 import realtime_runs
-from launch import python, sets, start_forked, wait_until
+from launch import python, sets, start_forked, wait_for_start, wait_until
 
 from healmpi.results.folder import PartsFolder
 
@@ -66,7 +66,7 @@ def run(tmp_path):
             return started[-1]
 
         first = [another() for _ in range(3)]
-        realtime_runs.wait_for_start(tmp_path / "x.h5")
+        wait_for_start(tmp_path / "x.h5")
         return sorted(first, key=lambda one: re.findall(r"this is rank (\d)", one.text)), another
 
     yield begin

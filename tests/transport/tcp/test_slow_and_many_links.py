@@ -10,9 +10,9 @@ import threading
 import time
 
 import pytest
-from hosts import Hosts
 from launch import SUPPORT, wait_until
 from peers import DEADLINE_S, free_address
+from testbed.hosts import Hosts
 
 from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
 from healmpi.transport.connection_state import State

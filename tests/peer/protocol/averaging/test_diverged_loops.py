@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 import torch
-from learning_team import (
+from divergence import (
     LearningTeam,
     accuracy_after,
     accuracy_of,

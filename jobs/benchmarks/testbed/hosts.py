@@ -23,8 +23,8 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-import launch
-import pytest
+from testbed import launching
+from testbed.launching import Unavailable
 
 SUBNET = "10.77.0"
 """The address of h1 is this followed by .1."""
@@ -55,14 +55,14 @@ table inet firewall {
 
 
 def _require(*programs: str) -> None:
-    """Skip the test if a program is missing."""
+    """Raise Unavailable if a program is missing."""
     for program in programs:
         if shutil.which(program) is None:
-            pytest.skip(f"no {program}: as root, HEALMPI_SYSTEM_PACKAGES=1 installs it")
+            raise Unavailable(f"no {program}: as root, HEALMPI_SYSTEM_PACKAGES=1 installs it")
 
 
 class Hosts:
-    """Context manager for `count` hosts. Skips the test if they cannot be created."""
+    """Context manager for `count` hosts. Raises Unavailable if they cannot be created."""
 
     def __init__(self, count: int = 4):
         self.names = [f"h{number}" for number in range(1, count + 1)]
@@ -72,7 +72,9 @@ class Hosts:
     def __enter__(self) -> Hosts:
         _require("ip", "unshare", "nsenter")
         if subprocess.run(["unshare", "--net", "--uts", "true"], capture_output=True).returncode:
-            pytest.skip("test hosts need root, with the permission to create network namespaces")
+            raise Unavailable(
+                "test hosts need root, with the permission to create network namespaces"
+            )
         with contextlib.ExitStack() as undo:
             self._folder = Path(undo.enter_context(tempfile.TemporaryDirectory(prefix="hosts-")))
             undo.callback(self._remove)
@@ -129,8 +131,8 @@ class Hosts:
         subprocess.run([*self.on(host), "ip", "-batch", "-"], input=lines, text=True, check=True)
 
     def mpirun(self, flavour: str, ranks: int, *options: str) -> list[str | Path]:
-        """Like launch.mpirun, but mpirun runs on h1 and gives the hosts one rank after another."""
-        launcher, *_, python = launch.mpirun(flavour, ranks)
+        """Like launching.mpirun, but mpirun runs on h1 and gives the hosts one rank after another."""
+        launcher, *_, python = launching.mpirun(flavour, ranks)
         used = [self.address(name) for name in self.names[:ranks]]
         if flavour == "openmpi":
             slots = ",".join(f"{address}:{ranks}" for address in used)
@@ -153,9 +155,9 @@ class Hosts:
     ) -> list[subprocess.Popen]:
         """Start healmpi with --hosts, once on each host. order: the host of each rank."""
         listed = ",".join(f"{self.address(name)}:{port}" for name in order or self.names)
-        command = [launch.python(), "-m", "healmpi", *arguments, "--hosts", listed]
+        command = [launching.python(), "-m", "healmpi", *arguments, "--hosts", listed]
         return [
-            launch.start_forked([*self.on(name), *command], cwd) for name in order or self.names
+            launching.start_forked([*self.on(name), *command], cwd) for name in order or self.names
         ]
 
     def with_own_disk(self, disks: Path, place: Path) -> list[str]:
@@ -173,7 +175,7 @@ class Hosts:
         _require("nft")
         command = [*self.on(host), "nft"]
         if subprocess.run([*command, "list", "tables"], capture_output=True).returncode:
-            pytest.skip("firewalls of test hosts need a kernel with nftables")
+            raise Unavailable("firewalls of test hosts need a kernel with nftables")
         subprocess.run([*command, "--file", "-"], input=FIREWALL, text=True, check=True)
 
     def dropped_calls(self, host: str) -> int:
@@ -223,7 +225,7 @@ class Hosts:
         """
         _require("vde_switch", "wirefilter")
         if not Path("/dev/net/tun").exists():
-            pytest.skip("delays between test hosts need /dev/net/tun")
+            raise Unavailable("delays between test hosts need /dev/net/tun")
         near, far, bridge = f"{host}-a", f"{host}-b", f"{host}-br"
         self.ip(
             SWITCH,
@@ -248,7 +250,7 @@ class Hosts:
             return self._is_up(near) and self._is_up(far)
 
         start("vde_switch", "--hub", "--tap", near, "--sock", socket)
-        launch.wait_until(is_ready, 30, "wirefilter has started")
+        launching.wait_until(is_ready, 30, "wirefilter has started")
         return lambda: self.ip(SWITCH, f"link set {host} master {bridge}")
 
     def _is_up(self, link: str) -> bool:

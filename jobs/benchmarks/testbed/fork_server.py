@@ -1,6 +1,6 @@
 """Starts Python processes that have already imported torch and healmpi.
 
-    python -I -S tests/support/fork_server.py SOCKET -m healmpi run ...
+    python -I -S testbed/fork_server.py SOCKET -m healmpi run ...
 
 does what `python -m healmpi run ...` does, without 2 s of imports. This process, the client, sends
 its standard streams to the server that listens at SOCKET, and waits. The server forks a process with
@@ -10,7 +10,7 @@ imports the modules that the client's variable FORK_SERVER_IMPORTS lists, so tha
 
 One server serves both MPIs: the forked process uses the one of the client's environment.
 
-tests/support/launch.py starts the server and decides which processes are started in this way.
+launching.py starts the server and decides which processes are started in this way.
 """
 
 # Each start of a rank runs the client, so that it imports only what Python has already loaded, and
@@ -47,7 +47,7 @@ def client() -> None:
         _signal.signal(number, forward)
     answer = server.recv(4)
     if not answer:
-        sys.exit("tests/support/fork_server.py: the server has ended")
+        sys.exit("testbed/fork_server.py: the server has ended")
     code = os.waitstatus_to_exitcode(int.from_bytes(answer, sys.byteorder))
     if code < 0:  # ended by a signal
         if -code != _signal.SIGKILL:
