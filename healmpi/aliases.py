@@ -364,7 +364,8 @@ RENAMED = {
     "peer.model.own_weights.OwnWeights": "WeightCopies",
     "peer.model.ramp.Ramp": "Warmup",
     "peer.options.mark_of": "schema_hash_of",
-    "peer.post.Post": "Transport",
+    "peer.post.Post": "MemberTransport",
+    "peer.post.Transport": "MemberTransport",
     "peer.post.TcpPost": "TcpTransport",
     "peer.private_loop.batches.PoissonBatches": "PoissonSampler",
     "peer.private_loop.calls.Call": "ForwardCall",
@@ -386,6 +387,11 @@ RENAMED = {
     "peer.start.belongings_of": "model_info_of",
     "peer.terms.Terms": "Schema",
     "peer.turns.Turns": "SyncSchedule",
+    "peer.simulation.network.SimulatedTransport": "SimulatedLink",
+    "peer.protocol.environment.Transport": "MemberTransport",
+    "peer.round.views.Pace": "TeamPace",
+    "peer.round.hub.Hub": "FragmentHub",
+    "peer.round.node.Node": "RoundNode",
 }
 """Earlier names, and those that they have in the successors of their modules."""
 

@@ -10,7 +10,7 @@ import numpy as np
 
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.event_log import EventLog
-from healmpi.peer.protocol.environment import Environment, Transport
+from healmpi.peer.protocol.environment import Environment, MemberTransport
 from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.shared_state import SharedState
 from healmpi.peer.transport.interface import BlockingTransport
@@ -23,7 +23,9 @@ BYTES_IN_TICK = 300
 
 
 def real_environment(
-    transport: Transport, writer: CheckpointWriter | None = None, event_log: EventLog | None = None
+    transport: MemberTransport,
+    writer: CheckpointWriter | None = None,
+    event_log: EventLog | None = None,
 ) -> Environment:
     """The clocks and the randomness of the operating system."""
     return Environment(

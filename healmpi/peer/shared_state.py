@@ -1,7 +1,12 @@
 """The state that the training loop and the background thread of a peer share.
 
-Each attribute is written by one of them only, and replaced as a whole or entry by entry, so neither
-needs a lock. Two counters tell stale entries from current ones:
+There is no lock: an attribute is replaced as a whole or entry by entry, and most have one writer.
+Both write these two:
+
+- taken: the loop notes the offer that it has loaded; the thread replaces one that an update outdates
+- reset: the thread sets it, and the loop clears it before it loads those values
+
+Two counters tell stale entries from current ones:
 
 - epoch: how many teams the peer has entered, so it is new if one is entered again
 - serial: the number of an update in that team, from 1; elsewhere the last that the thread has seen

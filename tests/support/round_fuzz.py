@@ -12,7 +12,7 @@ from round_parts import PLANNER, floats, fragment_of, trainer, view_of
 
 from healmpi.peer.round.encoding import decode, encode
 from healmpi.peer.round.messages import Heartbeat, Message, State
-from healmpi.peer.round.node import Node
+from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 
 NUMBERS = (0, 0, 0, 1, 1, 1, 2, 2, 3, 2**60 - 1)
@@ -75,7 +75,7 @@ def odd_messages(seed):
     """No message of the right types makes a node raise, or send what others cannot read."""
     rng = random.Random(seed)
     fragments = [fragment_of(0, 0, index=index, buffers=index) for index in range(2)]
-    node = Node(trainer(1), fragments, PLANNER, 0)
+    node = RoundNode(trainer(1), fragments, PLANNER, 0)
     node.leadership.set_live([0, 2], 0)
     node.receive(2, Heartbeat(trainer(2), 1, 0), 0)
     if rng.random() < 0.5:

@@ -11,7 +11,7 @@ from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
 from healmpi.peer.round.heads import Entry
 from healmpi.peer.round.messages import Change
 from healmpi.peer.round.planning import Planner
-from healmpi.peer.round.views import Pace, Profile, View
+from healmpi.peer.round.views import Profile, TeamPace, View
 
 PLANNER = Planner(fragments=2, fragment_values=2, most_bytes=1000, codec="none")
 GATHERING = 100
@@ -60,4 +60,4 @@ def trainer(id, **fields):
 
 
 def view_of(*ids, number=1, hubs=(0,)):
-    return View(number, tuple(map(trainer, ids)), hubs, ids, Pace(gathering=GATHERING))
+    return View(number, tuple(map(trainer, ids)), hubs, ids, TeamPace(gathering=GATHERING))

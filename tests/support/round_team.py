@@ -22,7 +22,7 @@ from round_record import TOLERANCE, Record, RecordedFragment
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.peer.round.fragment import NO_MOMENTUM, Rules
 from healmpi.peer.round.messages import Change, Control, Move, State
-from healmpi.peer.round.node import Node
+from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import Planner
 from healmpi.peer.round.views import Profile, Speed
@@ -76,7 +76,7 @@ class Member:
             is_current=donor is None,
             waits=team.waits,
         )
-        self.node = Node(profile, self.fragments, team.planner, team.now)
+        self.node = RoundNode(profile, self.fragments, team.planner, team.now)
 
     def _fragment(self, index, donor):
         team = self.team

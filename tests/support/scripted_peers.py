@@ -4,7 +4,7 @@ from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.messages import Envelope, Header
 from healmpi.peer.protocol.serializer import deserialize, serialize
-from healmpi.peer.simulation.network import SimulatedTransport
+from healmpi.peer.simulation.network import SimulatedLink
 
 S = 1_000_000
 """A second in ticks."""
@@ -19,7 +19,7 @@ class ScriptedPeer:
 
     def __init__(self, network, number, listens=True, **header):
         self._network = network
-        self._transport = SimulatedTransport(network, number, listens=listens, wake=self._read)
+        self._transport = SimulatedLink(network, number, listens=listens, wake=self._read)
         if "schema_hash" not in header:
             header["schema_hash"] = network.members[0].replica.schema_hash
         self.header = Header(self._transport.address, **header)

@@ -20,7 +20,7 @@ LARGE = 1
 """The lanes of a transport. Small messages must not wait behind models."""
 
 
-class Transport(Protocol):
+class MemberTransport(Protocol):
     """Carries bytes between members, in order within a lane. No method waits.
 
     - address: that of this member. Addresses are texts, whatever carries the bytes
@@ -77,7 +77,7 @@ class Environment(NamedTuple):
     - cpu_ticks: returns the processor time of the member, given the bytes that it has moved
     """
 
-    transport: Transport
+    transport: MemberTransport
     shared: SharedState
     rng: Random
     wall_ticks: Callable[[], int]

@@ -1,6 +1,6 @@
 """The numbered round, in which a team averages a model fragment by fragment (docs/teams.md).
 
-It has no I/O and no clock: a `Node` takes messages and the time, and returns messages.
+It has no I/O and no clock: a `RoundNode` takes messages and the time, and returns messages.
 
 node.py          one member, which joins the parts below
 messages.py      what members send each other; encoding.py turns that into bytes

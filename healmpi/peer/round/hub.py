@@ -6,7 +6,7 @@ avoids forks. Whenever a member turns out to have changes that the hub lacks, it
 If all loops wait, a change that has missed its turn gets a move at once. Otherwise two members could
 wait for each other at two hubs, or take their steps alternately from then on.
 
-Every member has a Hub for each fragment, since a client may learn of a view before its hub does.
+Every member has a FragmentHub for each fragment, since a client may learn of a view before its hub does.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class _Follower:
     confirmed: int
 
 
-class Hub:
+class FragmentHub:
     """Times are ticks. calls: the first change of a round calls the other trainers.
 
     - is_serving, is_settled: the view names this hub; and it has heard the members since

@@ -9,7 +9,7 @@ from healmpi.peer.round import messages
 from healmpi.peer.round.client import Client
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.heads import Entry
-from healmpi.peer.round.hub import Hub
+from healmpi.peer.round.hub import FragmentHub
 from healmpi.peer.round.leadership import Leadership
 from healmpi.peer.round.messages import Message
 from healmpi.peer.round.outbox import Outbox, Steps
@@ -33,7 +33,7 @@ class _Queues:
             self.outgoing.append((receiver, message))
 
 
-class Node:
+class RoundNode:
     """Its owner adds steps to the outboxes, and calls `receive`, `seal` and `run`. Times are ticks.
 
     - profile: a founder's is current from the start
@@ -62,8 +62,10 @@ class Node:
         self.leadership = Leadership(profile, planner, self._send, now)
         self.client = Client(profile, fragments, self.outboxes, self._send)
         calls = planner.is_sparse and not planner.is_fixed
-        self._hubs = [Hub(profile.id, fragment, self._send, calls) for fragment in fragments]
-        self._serving: dict[int, Hub] = {}
+        self._hubs = [
+            FragmentHub(profile.id, fragment, self._send, calls) for fragment in fragments
+        ]
+        self._serving: dict[int, FragmentHub] = {}
         self._follow_turn(max(fragment.head.turn for fragment in fragments))
         self.follow_view(now)
 

@@ -7,6 +7,10 @@ A merge takes the mean of two sides. That is right for steps that had the shares
 the last steps before a cut is noticed have the smaller shares of the whole team, and would shrink
 twice. So a member keeps its recent changes, and sends again what a merge has taken from them.
 If a later merge brings such a change back in full, the member takes that repayment back.
+
+An example with four members: one makes a step of 8 just after a cut into two pairs. It still has the
+share 1/4, so its side's head moves by 2. The merge halves that to 1, and notes this *dilution* in the
+head. The member reads it there, and adds the missing 1 to its next change.
 """
 
 from __future__ import annotations

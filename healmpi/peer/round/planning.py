@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.node import TICKS_IN_S
-from healmpi.peer.round.views import Codec, Limit, Pace, Profile, Speed, View
+from healmpi.peer.round.views import Codec, Limit, Profile, Speed, TeamPace, View
 
 AUTOMATIC_CODECS: tuple[Codec, ...] = ("none", "int8", "int4", "int2")
 
@@ -95,7 +95,7 @@ class Planner:
         ]
         hubs = self._hubs(members, step_time, before.hubs)
         if len(members) == 1:
-            pace = Pace(window=self.most_window("none"))
+            pace = TeamPace(window=self.most_window("none"))
         elif awaited or len(before.members) < 2:
             pace = self._pace(awaited, hubs, all_wait, before.pace)
         else:
@@ -132,8 +132,8 @@ class Planner:
     # The pace.
 
     def _pace(
-        self, awaited: Sequence[Profile], hubs: Sequence[int], all_wait: bool, before: Pace
-    ) -> Pace:
+        self, awaited: Sequence[Profile], hubs: Sequence[int], all_wait: bool, before: TeamPace
+    ) -> TeamPace:
         speeds = [member.speed for member in awaited]
         usual = Speed(*map(_usual, zip(*speeds, strict=True)))
         interval = max(self.steps * usual.step_time, self.period)
@@ -161,7 +161,7 @@ class Planner:
         if all_wait and speeds:
             window = self.most_window(codec)
             gathering += WAITING_TICKS + WAITING_STEPS * usual.step_time
-        pace = Pace(codec, window, pause, gathering, limit)
+        pace = TeamPace(codec, window, pause, gathering, limit)
         return before if self._is_near(pace, before) else pace
 
     def _codec(self, usual: Speed, interval: int, before: Codec) -> Codec:
@@ -198,7 +198,7 @@ class Planner:
         allowed = RETURN_STEPS * max(speed.step_time, speed.round_trip, SHORTEST_STEP_TICKS)
         return max(LEAST_WINDOW_BYTES / self.scale, speed.rate * allowed / TICKS_IN_S)
 
-    def _is_near(self, pace: Pace, before: Pace) -> bool:
+    def _is_near(self, pace: TeamPace, before: TeamPace) -> bool:
         return (
             (pace.codec, pace.limit) == (before.codec, before.limit)
             and _are_near(pace.window, before.window, TOLERANCE)

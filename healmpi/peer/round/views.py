@@ -71,7 +71,7 @@ class Profile(NamedTuple):
         return self[:-1]
 
 
-class Pace(NamedTuple):
+class TeamPace(NamedTuple):
     """How much a team averages.
 
     - window: how many fragments a member may have under way
@@ -99,7 +99,7 @@ class View(NamedTuple):
     members: tuple[Profile, ...] = ()
     hubs: tuple[int, ...] = ()
     awaited: tuple[int, ...] = ()
-    pace: Pace = Pace()
+    pace: TeamPace = TeamPace()
 
     @property
     def leader(self) -> int | None:

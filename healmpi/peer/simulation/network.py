@@ -40,7 +40,7 @@ class SimulatedNetwork:
     def __init__(self, seed: int = 0):
         self.rng = random.Random(seed)
         self.now = 0
-        self.transports: dict[int, SimulatedTransport] = {}
+        self.transports: dict[int, SimulatedLink] = {}
         self.apart: set[int] = set()
         self.frozen: set[int] = set()
         self.loss = 0.0
@@ -78,7 +78,7 @@ class Packet(NamedTuple):
     - resets: of its connection, when it was sent
     """
 
-    receiver: SimulatedTransport
+    receiver: SimulatedLink
     data: bytes
     lane: int
     link_bytes: float
@@ -86,7 +86,7 @@ class Packet(NamedTuple):
     upload_ticks: int = 0
 
 
-class SimulatedTransport:
+class SimulatedLink:
     """One process's transport (protocol/environment.py). Bytes wait until they can be sent.
 
     - wake: is called when bytes arrive

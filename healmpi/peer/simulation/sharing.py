@@ -9,13 +9,13 @@ import collections
 from typing import Any
 
 from healmpi.peer.protocol.environment import LARGE
-from healmpi.peer.simulation.network import Packet, SimulatedTransport
+from healmpi.peer.simulation.network import Packet, SimulatedLink
 
 SLICE_S = 0.01
 """How long a connection has the link before the next one's turn."""
 
 
-class SharingTransport(SimulatedTransport):
+class SharingTransport(SimulatedLink):
     """Sends large messages in slices. The last slice of a message has all its data."""
 
     def __init__(self, *arguments: Any):

@@ -22,7 +22,7 @@ from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.shared_state import SharedState
-from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport, ticks
+from healmpi.peer.simulation.network import SimulatedLink, SimulatedNetwork, ticks
 from healmpi.peer.training.initial_state import model_info_of, state_of
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -51,7 +51,7 @@ class SimulatedTeam(SimulatedNetwork):
     - ended: for each peer that has closed, what its model lacks
     """
 
-    _transport_type: type[SimulatedTransport] = SimulatedTransport
+    _transport_type: type[SimulatedLink] = SimulatedLink
 
     def __init__(
         self,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from healmpi.peer.protocol.environment import Transport
+from healmpi.peer.protocol.environment import MemberTransport
 
 
-class BlockingTransport(Transport, Protocol):
+class BlockingTransport(MemberTransport, Protocol):
     """A transport on which a thread can sleep."""
 
     def limit_queues(self, values: int) -> None:

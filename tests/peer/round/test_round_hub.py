@@ -3,7 +3,7 @@
 from round_parts import GATHERING, Sent, advance, change_of, fragment_of, view_of
 
 from healmpi.peer.round.heads import Head
-from healmpi.peer.round.hub import Hub
+from healmpi.peer.round.hub import FragmentHub
 from healmpi.peer.round.messages import Call, Fetch, Move, Poll, Position, State
 from healmpi.peer.round.views import SUSPICION_TICKS
 
@@ -14,7 +14,7 @@ class Driven:
     def __init__(self, view=VIEW, heard=(1, 2), calls=False):
         self.fragment = fragment_of(0)
         self.sent = Sent()
-        self.hub = Hub(0, self.fragment, self.sent, calls)
+        self.hub = FragmentHub(0, self.fragment, self.sent, calls)
         self.hub.take_view(view, set(), 0)
         for member in heard:
             self.poll(member)

@@ -10,8 +10,8 @@ from round_soak import life
 
 from healmpi.peer.round.client import Client
 from healmpi.peer.round.fragment import Fragment
-from healmpi.peer.round.hub import Hub
-from healmpi.peer.round.node import Node
+from healmpi.peer.round.hub import FragmentHub
+from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Outbox
 
 HARD_SEEDS = {
@@ -37,18 +37,18 @@ HARD_SEEDS = {
 DEFECTS = [
     (1, Fragment.install, "(state.head, values,", "(state.head, self.values,"),
     (2, Fragment.install, "state.head.contains(self.head)", "True"),
-    (3, Hub.next_move, "in ready.values()]", "in ready.values()] * 2"),
+    (3, FragmentHub.next_move, "in ready.values()]", "in ready.values()] * 2"),
     (3, Fragment._payload, "codec == NONE", "True"),
     (3, Outbox.add, "base=base,", ""),
     (3, Outbox._correct, "np.float32(shortfall)", "np.float32(2 * shortfall)"),
     (3, Outbox.seal, "self._correct(mark)", "self._balanced = mark.dilutions"),
     (4, Outbox.follow_head, "mark.serial >= self.sealed.serial", "True"),
-    (4, Node.has_delivered, ">= last.number", ">= 0"),
+    (4, RoundNode.has_delivered, ">= last.number", ">= 0"),
     (5, Fragment.install, "values, part)", "values, part + 1)"),
-    (6, Node.seal, "len(sealed) < room", "True"),
+    (6, RoundNode.seal, "len(sealed) < room", "True"),
     (6, Client.on_reply, "route.sent_after < reply.serial", "True"),
     (7, Client.on_reply, "self._send_change(index)", "pass"),
-    (7, Hub.on_pull, "self._source == sender or not self._is_fetching(now)", "False"),
+    (7, FragmentHub.on_pull, "self._source == sender or not self._is_fetching(now)", "False"),
 ]
 
 

@@ -5,7 +5,7 @@ from round_parts import PLANNER, advance, change_of, fragment_of, trainer
 
 from healmpi.peer.round.heads import Dilution, Entry, Head, Mark
 from healmpi.peer.round.messages import Pull, State
-from healmpi.peer.round.node import Node
+from healmpi.peer.round.node import RoundNode
 
 LARGEST = 2**60 - 1
 
@@ -41,7 +41,7 @@ def test_a_move_with_countless_authors_does_not_inflate_the_head():
 
 
 def test_a_heap_of_pulls_gets_one_state():
-    node = Node(trainer(0), [fragment_of(0, 0)], PLANNER, 0)
+    node = RoundNode(trainer(0), [fragment_of(0, 0)], PLANNER, 0)
     for now in range(2):
         for _ in range(100):
             node.receive(1, Pull(0, Head(77)), now)

@@ -8,7 +8,7 @@ from peer_network import Network
 
 from healmpi.peer.protocol.environment import LARGE, SMALL
 from healmpi.peer.protocol.membership.states import MemberState
-from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport
+from healmpi.peer.simulation.network import SimulatedLink, SimulatedNetwork
 from healmpi.transport.connection_state import State
 
 
@@ -17,7 +17,7 @@ def network():
     """Three processes that listen and one that only dials out, without latency."""
     made = SimulatedNetwork()
     for number in range(4):
-        SimulatedTransport(made, number, listens=number < 3).delay_s = 0
+        SimulatedLink(made, number, listens=number < 3).delay_s = 0
     return made
 
 

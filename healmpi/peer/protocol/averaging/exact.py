@@ -32,7 +32,7 @@ from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
 from healmpi.peer.round.heads import Head
-from healmpi.peer.round.node import Node
+from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import Planner
 from healmpi.peer.round.views import Profile, Speed
@@ -74,7 +74,7 @@ class ExactRunner(Runner):
             is_current=not self._joins,
             waits=around.shared.waits,
         )
-        self.node = Node(
+        self.node = RoundNode(
             profile, self._fragments(standing.heads), _planner(around.plan, around.layout), now
         )
         by_samples = self._exact.settings.weighting == BY_SAMPLES

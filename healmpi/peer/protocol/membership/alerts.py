@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.averaging.runner import Runner
-from healmpi.peer.protocol.environment import Transport
+from healmpi.peer.protocol.environment import MemberTransport
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, AgedRow
 from healmpi.transport.clock import TICKS_IN_S
@@ -28,7 +28,7 @@ class Alerts:
     - has_seen_hub: its team has had a `healmpi hub`, on which the user may rely to keep the model
     """
 
-    def __init__(self, transport: Transport, peer_table: PeerTable):
+    def __init__(self, transport: MemberTransport, peer_table: PeerTable):
         self._transport = transport
         self._peer_table = peer_table
         self.has_seen_hub = False

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 
-from healmpi.peer.protocol.environment import Transport
+from healmpi.peer.protocol.environment import MemberTransport
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
 from healmpi.peer.protocol.membership.proposals import greatest
 from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, HelloReply
@@ -27,7 +27,7 @@ class FailureDetector:
     - lost: address -> when a peer was lost that had not finished
     """
 
-    def __init__(self, transport: Transport, peer_table: PeerTable):
+    def __init__(self, transport: MemberTransport, peer_table: PeerTable):
         self._transport = transport
         self._peer_table = peer_table
         self._announced: set[str] = set()  # the addresses whose arrival is in the log

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from healmpi.peer.protocol.environment import LARGE, SMALL, Transport
+from healmpi.peer.protocol.environment import LARGE, SMALL, MemberTransport
 from healmpi.peer.protocol.membership.download import Upload
 from healmpi.peer.protocol.wire_format import MOST_ADDRESSES
 from healmpi.transport.clock import TICKS_IN_S
@@ -72,7 +72,7 @@ class PeerTable:
     - seeds: the contacts that the user has named in `join`. They are never forgotten
     """
 
-    def __init__(self, transport: Transport):
+    def __init__(self, transport: MemberTransport):
         own = transport.id_of(transport.address)
         assert own is not None
         self._transport = transport

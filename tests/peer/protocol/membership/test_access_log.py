@@ -5,13 +5,13 @@ from scripted_peers import S
 
 from healmpi.peer.member_thread import real_environment
 from healmpi.peer.protocol.membership import access_log
-from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport
+from healmpi.peer.simulation.network import SimulatedLink, SimulatedNetwork
 from healmpi.transport.identity import Access, AccessEvent
 
 
 @pytest.fixture
 def log():
-    return access_log.AccessLog(real_environment(SimulatedTransport(SimulatedNetwork(), 0)))
+    return access_log.AccessLog(real_environment(SimulatedLink(SimulatedNetwork(), 0)))
 
 
 def refusal(who):

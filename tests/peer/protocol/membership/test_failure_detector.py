@@ -19,7 +19,7 @@ from healmpi.peer.protocol.messages import (
     Hello,
     HelloReply,
 )
-from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport
+from healmpi.peer.simulation.network import SimulatedLink, SimulatedNetwork
 from healmpi.transport.connection_state import State
 
 HELLO = Hello(0, [], {"": "digest"})
@@ -30,8 +30,8 @@ class Observer:
 
     def __init__(self):
         self.network = SimulatedNetwork()
-        self.transport = SimulatedTransport(self.network, 0, [9])
-        SimulatedTransport(self.network, 1)
+        self.transport = SimulatedLink(self.network, 0, [9])
+        SimulatedLink(self.network, 1)
         self.table = PeerTable(self.transport)
         self.detector = FailureDetector(self.transport, self.table)
         self.discovery = Discovery(self.table, random.Random(0))

@@ -11,7 +11,7 @@ from healmpi.peer.protocol.membership.flush import Flush
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, AgedRow, Row
 from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions
-from healmpi.peer.simulation.network import SimulatedNetwork, SimulatedTransport
+from healmpi.peer.simulation.network import SimulatedLink, SimulatedNetwork
 from healmpi.transport.connection_state import State
 
 BEGUN = 100 * S
@@ -152,7 +152,7 @@ def test_a_flush_saves_once_and_waits_within_its_deadlines(
 
 
 def alerts_of(seeds, listens=True):
-    transport = SimulatedTransport(SimulatedNetwork(), 0, seeds, listens)
+    transport = SimulatedLink(SimulatedNetwork(), 0, seeds, listens)
     table = PeerTable(transport)
     return Alerts(transport, table), table
 
