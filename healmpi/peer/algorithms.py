@@ -21,8 +21,14 @@ from healmpi.settings import UsageError
 AUTO = "auto"
 """The value of `rule.codec` with which a team chooses its precision."""
 
+STREAMED = "streamed"
+"""The default algorithm, which only a Peer has. It takes the options of `heal-fast`.
+
+`heal-fast` is also its released name, which messages and checkpoints keep.
+"""
+
 ALL_REDUCE = AllReduce.name
-"""The name of all-reduce, which a Peer runs as the exact round with all peers as equal hubs."""
+"""The name of all-reduce, which a Peer runs as the streamed round with all peers as equal hubs."""
 
 PLUGIN_OPTIONS = "name", "factory", "options"
 AVERAGES = "average", "hub_average", "client_average"
@@ -59,9 +65,9 @@ PUBLISHED_ROUND_OPTIONS = (
     "hub_average",
     "client_average",
 )
-"""Options of HEAL's rule that the exact round cannot follow."""
+"""Options of HEAL's rule that the streamed round cannot follow."""
 
-EXACT_ROUND_OPTIONS = (
+STREAMED_ROUND_OPTIONS = (
     "codec",
     "weighting",
     "outer",
@@ -70,23 +76,23 @@ EXACT_ROUND_OPTIONS = (
     "average",
     "average_options",
 )
-"""The options of a rule that the exact round reads. It reads all of its topology."""
+"""The options of a rule that the streamed round reads. It reads all of its topology."""
 
 WAITING_OPTIONS = "rule.longest_wait", "rule.trains_on"
 """Options by which the nodes of a run wait for their averages. A Peer has `wait` for that."""
 
 
-def is_exact(config: ProtocolConfig, table: Mapping[str, Any]) -> bool:
-    """Whether peers run the exact round, in which each step counts once.
+def is_streamed(config: ProtocolConfig, table: Mapping[str, Any]) -> bool:
+    """Whether peers run the streamed round, in which each step counts once.
 
     - table: the options that the user has set
     """
     chosen = config.chosen
     is_heal = chosen.rule is Heal and isinstance(chosen.topology, Elevator)
-    return chosen.rule is HealFast or (is_heal and not inexact_options(config, table))
+    return chosen.rule is HealFast or (is_heal and not published_options(config, table))
 
 
-def inexact_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[str]:
+def published_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[str]:
     """The user's options for which a peer runs HEAL's round as published."""
     if config.chosen.rule is not Heal:
         return []
@@ -97,15 +103,15 @@ def inexact_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[st
 
 
 def unread_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[str]:
-    """The user's options that the rule accepts, but that a peer's exact round does not read."""
-    if not is_exact(config, table):
+    """The user's options that the rule accepts, but that a peer's streamed round does not read."""
+    if not is_streamed(config, table):
         return []
-    followed = {*EXACT_ROUND_OPTIONS, *PLUGIN_OPTIONS, *FIXED_OPTIONS}
+    followed = {*STREAMED_ROUND_OPTIONS, *PLUGIN_OPTIONS, *FIXED_OPTIONS}
     return [f"rule.{name}" for name in table.get("rule", {}) if name not in followed]
 
 
 def note_on_unread(option: str) -> str:
-    note = f"{option} has no effect: the exact round of a Peer does not read it"
+    note = f"{option} has no effect: the streamed round of a Peer does not read it"
     if option in WAITING_OPTIONS:
         return f"{note}. For steps that wait for their average, pass wait=True"
     return note
@@ -115,17 +121,21 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Raise UsageError if a peer cannot follow a configuration. table: what the user has set."""
     chosen = config.chosen
     if not (chosen.topology.open_membership and chosen.rule.open_membership):
-        why = f"expected in a Peer one whose nodes can come and go: {', '.join(_open_algorithms())}"
-        raise config.run.refusal("algorithm", why)
+        raise algorithm_refusal(config.run.algorithm)
     own = _names("rule", chosen.rule_settings) | _names("topology", chosen.topology.settings)
-    averages_exactly = is_exact(config, table)
-    if averages_exactly:
+    is_streamed_round = is_streamed(config, table)
+    if is_streamed_round:
         own.add("rule.codec")
         if table.get("rule", {}).get("codec") == TOPK:
             raise codec_refusal(TOPK)
     for title in table.keys() & {*COMMON_OPTIONS, *TOPOLOGIES}:
         for name, value in table[title].items():
-            _check_option(title, name, value, own, averages_exactly)
+            _check_option(title, name, value, own, is_streamed_round)
+
+
+def algorithm_refusal(algorithm: object) -> UsageError:
+    why = f"expected in a Peer one whose nodes can come and go: {', '.join(_open_algorithms())}"
+    return UsageError("run.algorithm", algorithm, why)
 
 
 def codec_refusal(codec: object) -> UsageError:
@@ -142,10 +152,12 @@ def _open_algorithms() -> list[str]:
         rule = RULES[algorithm.rule]
         if name == ALL_REDUCE or (topology.open_membership and rule.open_membership):
             names.append(name)
-    return names
+    return [*names, STREAMED]
 
 
-def _check_option(title: str, name: str, value: Any, own: set[str], averages_exactly: bool) -> None:
+def _check_option(
+    title: str, name: str, value: Any, own: set[str], is_streamed_round: bool
+) -> None:
     """Raise UsageError if a peer cannot follow an option.
 
     - own: the options of the chosen topology and rule
@@ -155,20 +167,20 @@ def _check_option(title: str, name: str, value: Any, own: set[str], averages_exa
     if fixed is not None and value != fixed.value:
         allowed = str(fixed.value).lower()
         raise UsageError(option, value, f"expected {allowed} in a Peer: {fixed.why}")
-    if name == "weighting" and value == BY_SAMPLES and not averages_exactly:
+    if name == "weighting" and value == BY_SAMPLES and not is_streamed_round:
         why = "expected it in a Peer only with an algorithm that averages exactly, with hubs"
         raise UsageError(option, value, why)
     if option not in own and name not in COMMON_OPTIONS.get(title, ()):
-        free = sorted(taken for taken in own if _is_free(taken, averages_exactly))
+        free = sorted(taken for taken in own if _is_free(taken, is_streamed_round))
         why = f"it has no effect in a Peer with this algorithm, which takes {', '.join(free)}"
         raise UsageError(option, value, f"{why} and rule.average")
 
 
-def _is_free(option: str, averages_exactly: bool) -> bool:
+def _is_free(option: str, is_streamed_round: bool) -> bool:
     """Whether a user can change anything with this option of the chosen topology or rule."""
     title, name = option.split(".")
-    if averages_exactly and title == "rule":
-        return name in EXACT_ROUND_OPTIONS or name in PUBLISHED_ROUND_OPTIONS
+    if is_streamed_round and title == "rule":
+        return name in STREAMED_ROUND_OPTIONS or name in PUBLISHED_ROUND_OPTIONS
     return name not in FIXED_OPTIONS
 
 

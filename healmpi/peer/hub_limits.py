@@ -39,7 +39,7 @@ LOOP_SECTIONS = ("privacy", "model")
 """Sections that do not concern a hub."""
 
 BUILT_IN: dict[str, Any] = {
-    "run.algorithm": ALGORITHMS,
+    "run.algorithm": (*ALGORITHMS, algorithms.STREAMED),
     "rule.name": RULES,
     "rule.factory": (),
     "topology.name": TOPOLOGIES,
@@ -65,7 +65,7 @@ def plan_for(schema: Schema, most_values: int) -> Plan:
         for name, value in section.items():
             _check_option(title, name, value)
     plan = options.plan_of(table, None)
-    options.require_exact(plan, "with `healmpi hub`")
+    options.require_streamed(plan, "with `healmpi hub`")
     return plan
 
 

@@ -17,7 +17,7 @@ from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
 from healmpi.config.effects.table import notes_on_options
-from healmpi.config.protocol.catalogue import TOPOLOGIES
+from healmpi.config.protocol.catalogue import ALGORITHMS, CUSTOM, TOPOLOGIES
 from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.config.protocol.needs import PROTOCOL_NEEDS
 from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, sections_of
@@ -27,7 +27,7 @@ from healmpi.messages import Kind
 from healmpi.overlay.roster.topology import RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
-from healmpi.peer.algorithms import AUTO
+from healmpi.peer.algorithms import ALL_REDUCE, AUTO, STREAMED
 from healmpi.peer.round.views import Codec
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.clock import TICKS_IN_S
@@ -78,8 +78,8 @@ class Cadence(NamedTuple):
     pauses: bool = False
 
 
-class Exact(NamedTuple):
-    """The settings of an exact round: one in which each step of each peer counts once.
+class Streamed(NamedTuple):
+    """The settings of a streamed round: one in which each step of each peer counts once.
 
     - codec: None if the team chooses it
     - hubs: how the leader chooses them
@@ -96,14 +96,14 @@ class Exact(NamedTuple):
 class Plan(NamedTuple):
     """A peer's options, checked and resolved.
 
-    - exact: None if the peer runs its rule's own round instead of the exact one
-    - kinds: the messages of its overlay and its rule, apart from the exact round
+    - streamed: None if the peer runs its rule's own round instead of the streamed one
+    - kinds: the messages of its overlay and its rule, apart from the streamed round
     - table: the options as the user has given them
     """
 
     config: ProtocolConfig
     cadence: Cadence
-    exact: Exact | None
+    streamed: Streamed | None
     kinds: tuple[Kind, ...]
     table: Mapping[str, Any]
 
@@ -111,51 +111,48 @@ class Plan(NamedTuple):
     def has_fragments(self) -> bool:
         """Whether the model may be averaged in fragments.
 
-        Rounds other than the exact one need the whole model at once, and so does privacy's noise.
+        Rounds other than the streamed one need the whole model at once, and so does privacy's noise.
         """
-        return self.exact is not None and self.config.privacy.unit == NONE
+        return self.streamed is not None and self.config.privacy.unit == NONE
 
     @property
     def has_momentum(self) -> bool:
         """Whether all members keep an outer momentum."""
-        return self.exact is not None and self.exact.settings.outer != outer_optimizers.NONE
+        return self.streamed is not None and self.streamed.settings.outer != outer_optimizers.NONE
 
 
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     """The plan for the user's options. Raises UsageError."""
     given = table
-    run = table.get("run")
-    is_all_reduce = isinstance(run, Mapping) and run.get("algorithm") == algorithms.ALL_REDUCE
-    if is_all_reduce:
-        table = {**table, "run": {**table["run"], "algorithm": HealFast.name}}
+    table, algorithm = _split_algorithm(table)
     table, codec = _split_codec(table)
     config = _config_of(table, folder)
     _warn_of_unused(config, table)
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
     fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
-    if not algorithms.is_exact(config, table):
+    if not algorithms.is_streamed(config, table):
         if codec in (INT4, INT2):
-            raise UsageError("rule.codec", codec, "it needs an exact round, such as the default")
-        if inexact := algorithms.inexact_options(config, table):
+            raise UsageError("rule.codec", codec, "it needs a streamed round, such as the default")
+        if published := algorithms.published_options(config, table):
             LOG.warning(
                 "with %s, peers run HEAL's round as published, in which the weight of a step "
                 "depends on the timing",
-                ", ".join(inexact),
+                ", ".join(published),
             )
         return Plan(config, fixed, None, config.chosen.kinds, given)
     is_private = config.privacy.unit != NONE
-    exact = _exact_of(config, table, None if codec == AUTO else codec)._replace(
-        all_are_hubs=is_all_reduce
+    streamed = _streamed_of(config, table, None if codec == AUTO else codec)._replace(
+        all_are_hubs=algorithm == ALL_REDUCE
     )
-    kinds = exact.elevator.kinds if exact.elevator else ()
+    kinds = streamed.elevator.kinds if streamed.elevator else ()
     cadence = fixed if is_private else _free(fixed, config, table)
-    return Plan(config, cadence, exact, kinds, given)
+    return Plan(config, cadence, streamed, kinds, given)
 
 
-def require_exact(plan: Plan, when: str) -> None:
+def require_streamed(plan: Plan, when: str) -> None:
     """Raise UsageError unless a leader names the hubs. In other rounds any two peers may talk."""
-    if plan.exact is None:
-        why = "one with an exact round, such as the default, and no option of the published round"
+    if plan.streamed is None:
+        why = "one with a streamed round, such as the default, and no option of the published round"
         raise plan.config.run.refusal("algorithm", f"expected {when} {why}")
 
 
@@ -173,6 +170,23 @@ def _free(usual: Cadence, config: ProtocolConfig, table: Mapping[str, Any]) -> C
     )
 
 
+def _split_algorithm(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
+    """The options with the algorithm of a run whose settings apply, and the Peer's own algorithm."""
+    run = table.get("run", {})
+    if not isinstance(run, Mapping):
+        return table, None
+    algorithm = run.get("algorithm", _defaults()["run"]["algorithm"])
+    if algorithm in (STREAMED, ALL_REDUCE):
+        return {**table, "run": {**run, "algorithm": HealFast.name}}, algorithm
+    if algorithm not in (*ALGORITHMS, CUSTOM):
+        raise algorithms.algorithm_refusal(algorithm)
+    return table, algorithm
+
+
+def _defaults() -> dict[str, Any]:
+    return tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
+
+
 def _split_codec(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
     """The options without a codec that only peers have, and the value of `rule.codec`."""
     rule = table.get("rule")
@@ -186,26 +200,26 @@ def _split_codec(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
     return table, codec
 
 
-def _exact_of(config: ProtocolConfig, table: Mapping[str, Any], codec: Codec | None) -> Exact:
+def _streamed_of(config: ProtocolConfig, table: Mapping[str, Any], codec: Codec | None) -> Streamed:
     chosen = config.chosen
     if chosen.rule is HealFast:
         hubs = chosen.topology.settings
         if "hub_share" not in table.get("topology", {}):  # no peer need be kept in reserve
             hubs = replace(hubs, hub_share=1.0)
-        return Exact(chosen.rule_settings, codec, hubs, None)
+        return Streamed(chosen.rule_settings, codec, hubs, None)
     settings = FastSettings(
         weighting=config.rule.weighting,
         outer=config.rule.outer,
         outer_rate=config.rule.outer_rate,
         outer_momentum=config.rule.outer_momentum,
     )
-    return Exact(settings, codec, RosterSettings(), chosen.topology)
+    return Streamed(settings, codec, RosterSettings(), chosen.topology)
 
 
 def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     """The resolved configuration for the user's options. Raises UsageError."""
     _check_given(table)
-    completed = tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
+    completed = _defaults()
     for title, section in table.items():
         for name, value in section.items():
             completed.setdefault(title, {})[name] = value
@@ -275,12 +289,12 @@ def described(plan: Plan) -> Description:
         for name, value in table_of(section).items():
             if has_effect(title, name):
                 description[f"{title}.{name}"] = json.dumps(value, sort_keys=True)
-    if plan.exact and plan.exact.all_are_hubs:
-        description["run.algorithm"] = json.dumps(algorithms.ALL_REDUCE)
+    if plan.streamed and plan.streamed.all_are_hubs:
+        description["run.algorithm"] = json.dumps(ALL_REDUCE)
     description["learner.local_steps"] = str(plan.cadence.steps)
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
-    if plan.exact:
-        description[PRECISION_NAME] = plan.exact.codec or AUTO
+    if plan.streamed:
+        description[PRECISION_NAME] = plan.streamed.codec or AUTO
     description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
     return description
 
@@ -310,7 +324,7 @@ def differences(ours: Description, theirs: Description) -> str:
     if ours.get(PROTOCOL_NAME) != theirs.get(PROTOCOL_NAME):
         return OTHER_PROTOCOL
     clauses = [
-        f"{name} is {ours.get(name, 'missing')} here and {theirs.get(name, 'missing')} there"
+        f"{name} is {_shown(ours, name)} here and {_shown(theirs, name)} there"
         for name in ours | theirs
         if ours.get(name) != theirs.get(name)
     ]
@@ -318,6 +332,13 @@ def differences(ours: Description, theirs: Description) -> str:
     if len(clauses) > MOST_NAMED:
         named.append(f"and {len(clauses) - MOST_NAMED} more")
     return printable("; ".join(named) or "the order of the parameters differs")
+
+
+def _shown(description: Description, name: str) -> str:
+    text = description.get(name, "missing")
+    if name == "run.algorithm" and text == json.dumps(HealFast.name):
+        return json.dumps(STREAMED)
+    return text
 
 
 def printable(text: str) -> str:

@@ -62,7 +62,7 @@ class Peer:
       furthest model of all peers wins
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count
-    - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with an exact
+    - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with a streamed
       round, such as the default
 
     After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.

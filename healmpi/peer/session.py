@@ -25,7 +25,7 @@ from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.member_thread import MemberThread, real_environment
-from healmpi.peer.options import Plan, require_exact
+from healmpi.peer.options import Plan, require_streamed
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.layout import Layout
@@ -356,7 +356,7 @@ def _check_wait(wait: Any, plan: Plan) -> None:
     if not isinstance(wait, bool):
         raise UsageError("wait", wait, "expected True or False")
     if wait:
-        require_exact(plan, "in a Peer with `wait=True`")
+        require_streamed(plan, "in a Peer with `wait=True`")
 
 
 def _check_watcher(given: Arguments) -> None:
@@ -409,5 +409,5 @@ def _tcp_transport(
     given: Arguments, plan: Plan, key: Key | None, largest: int
 ) -> BlockingTransport:
     if given.listen is None and role_of(key) is Role.TRAIN:
-        require_exact(plan, "in a Peer without `listen`")
+        require_streamed(plan, "in a Peer without `listen`")
     return TcpTransport(given.listen, given.join, key, largest, given.advertise)

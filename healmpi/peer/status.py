@@ -58,7 +58,7 @@ class TeamStatus(dict[str, Any]):
     - progress: the team's steps as it knows them
     - since_average_s: the time since its last average; None before the first
     - interval_steps, age_steps: its steps between two averages of a value, and from sending a
-      change until it has the average; None until an exact round has measured them
+      change until it has the average; None until a streamed round has measured them
     - precision: in which its changes travel, as in `rule.codec`; None if unknown
     - limit: what keeps averages from being more frequent: "link", "processor", "options" or None
     - has_checkpoint: whether it keeps a folder

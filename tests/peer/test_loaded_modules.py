@@ -63,7 +63,7 @@ def test_working_peers_and_their_hub_load_no_data_set(tmp_path):
             hub.kill()
 
     for loaded in (of_peers, json.loads(output)):
-        assert "healmpi.peer.protocol.averaging.exact" in loaded
+        assert "healmpi.peer.protocol.averaging.streamed" in loaded
         assert [name for name in loaded if name.startswith(OF_THE_BENCHMARK)] == []
 
 

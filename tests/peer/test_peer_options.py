@@ -29,22 +29,33 @@ def test_rounds_come_as_often_as_affordable_unless_options_say_otherwise(table, 
 
 
 @pytest.mark.parametrize("name", ["heal-fast", "allreduce", "heal", "heal-diloco"])
-def test_exact_algorithms_differ_in_their_hubs_and_their_momentum(name, caplog):
-    exact = plan(run={"algorithm": name})
-    options.require_exact(exact, "here")
-    assert exact.has_fragments
-    assert exact.has_momentum == (name == "heal-diloco")
-    assert exact.exact.all_are_hubs == (name == "allreduce")
-    assert (exact.exact.elevator is not None) == (name in ("heal", "heal-diloco"))
-    assert exact.table == {"run": {"algorithm": name}}
-    assert described(exact)["run.algorithm"] == f'"{name}"'
+def test_streamed_algorithms_differ_in_their_hubs_and_their_momentum(name, caplog):
+    streamed = plan(run={"algorithm": name})
+    options.require_streamed(streamed, "here")
+    assert streamed.has_fragments
+    assert streamed.has_momentum == (name == "heal-diloco")
+    assert streamed.streamed.all_are_hubs == (name == "allreduce")
+    assert (streamed.streamed.elevator is not None) == (name in ("heal", "heal-diloco"))
+    assert streamed.table == {"run": {"algorithm": name}}
+    assert described(streamed)["run.algorithm"] == f'"{name}"'
     assert caplog.text == ""
 
 
-def test_the_exact_round_takes_the_options_of_heal():
+def test_the_default_has_its_released_name_on_the_wire_and_its_own_in_messages():
+    default = described(plan())
+    assert default["run.algorithm"] == '"heal-fast"'
+    for name in ("streamed", "heal-fast"):
+        assert [*described(plan(run={"algorithm": name})).items()] == [*default.items()]
+    other = described(plan(run={"algorithm": "allreduce"}))
+    assert differences(default, other) == 'run.algorithm is "streamed" here and "allreduce" there'
+    with pytest.raises(UsageError, match=r"run.algorithm = 'streemed'.*, streamed"):
+        plan(run={"algorithm": "streemed"})
+
+
+def test_the_streamed_round_takes_the_options_of_heal():
     rule = {"weighting": "samples", "outer": "nesterov"}
     rule |= {"outer_rate": 0.3, "outer_momentum": 0.6}
-    settings = plan(**HEAL, rule=rule).exact.settings
+    settings = plan(**HEAL, rule=rule).streamed.settings
     assert {name: getattr(settings, name) for name in rule} == rule
 
 
@@ -53,8 +64,8 @@ def test_an_option_of_the_published_round_selects_it_with_a_warning(name, value,
     published = plan(**HEAL, rule={name: value})
     assert not (published.has_fragments or published.has_momentum)
     assert f"with rule.{name}, peers run HEAL's round as published" in caplog.text
-    with pytest.raises(UsageError, match="expected here one with an exact round"):
-        options.require_exact(published, "here")
+    with pytest.raises(UsageError, match="expected here one with a streamed round"):
+        options.require_streamed(published, "here")
 
 
 @pytest.mark.parametrize(
@@ -70,12 +81,12 @@ def test_an_option_of_the_published_round_selects_it_with_a_warning(name, value,
         ("heal+", "newcomers_ask", False),
     ],
 )
-def test_an_option_that_the_exact_round_does_not_read_gets_one_warning(
+def test_an_option_that_the_streamed_round_does_not_read_gets_one_warning(
     algorithm, name, value, caplog
 ):
     plan(run={"algorithm": algorithm}, rule={name: value})
     (warning,) = caplog.messages
-    assert warning.startswith(f"rule.{name} has no effect: the exact round")
+    assert warning.startswith(f"rule.{name} has no effect: the streamed round")
     assert ("wait=True" in warning) == (name in ("longest_wait", "trains_on"))
 
 
@@ -137,11 +148,11 @@ def test_an_earlier_description_keeps_its_options_and_gets_the_present_protocol(
 
 
 @pytest.mark.parametrize("algorithm", ["heal-fast", "allreduce", "heal"])
-def test_an_exact_round_takes_each_codec_and_peers_must_agree_on_it(algorithm, caplog):
+def test_a_streamed_round_takes_each_codec_and_peers_must_agree_on_it(algorithm, caplog):
     names = ["none", "bf16", "int8", "int4", "int2"]
     run = {"algorithm": algorithm}
     plans = [plan(run=run, rule={"codec": name}) for name in ("auto", *names)]
-    assert [one.exact.codec for one in plans] == [None, *names]
+    assert [one.streamed.codec for one in plans] == [None, *names]
     assert len({options.schema_hash_of(described(one)) for one in plans}) == len(plans)
     assert described(plan(run=run)) == described(plans[0])
     assert caplog.text == ""
@@ -149,12 +160,12 @@ def test_an_exact_round_takes_each_codec_and_peers_must_agree_on_it(algorithm, c
 
 @pytest.mark.parametrize("codec", ["int4", "int2"])
 @pytest.mark.parametrize(("table", "rule"), [(GOSSIP, {}), (HEAL, {"hub_exchange": "group"})])
-def test_fewer_than_8_bits_need_an_exact_round(table, rule, codec):
-    with pytest.raises(UsageError, match=rf"rule.codec = .*{codec}.* needs an exact round"):
+def test_fewer_than_8_bits_need_a_streamed_round(table, rule, codec):
+    with pytest.raises(UsageError, match=rf"rule.codec = .*{codec}.* needs a streamed round"):
         plan(**table, rule=rule | {"codec": codec})
 
 
-def test_without_an_exact_round_the_automatic_codec_is_the_default_too():
+def test_without_a_streamed_round_the_automatic_codec_is_the_default_too():
     assert described(plan(**GOSSIP, rule={"codec": "auto"})) == described(plan(**GOSSIP))
 
 

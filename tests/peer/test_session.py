@@ -24,11 +24,14 @@ def team(tmp_path, monkeypatch):
         ({"linger": 10**6 + 1}, "linger.*from 0 to 1000000$"),
         ({"linger": True}, "linger.*expected seconds"),
         ({"wait": 1}, "wait.*expected True or False"),
-        ({"wait": True, "options": {"run.algorithm": "gossip"}}, "wait=True` one with an exact"),
+        ({"wait": True, "options": {"run.algorithm": "gossip"}}, "wait=True` one with a streamed"),
         ({"spent": "file"}, "it needs privacy.unit"),
         ({"log": "same", "checkpoint": "same"}, "another file than `log`"),
         ({"listen": None}, "unless mpirun or srun"),
-        ({"listen": None, "through": [1], "options": {"run.algorithm": "gossip"}}, "exact round"),
+        (
+            {"listen": None, "through": [1], "options": {"run.algorithm": "gossip"}},
+            "streamed round",
+        ),
         ({"through": [1], "timeout": 0}, "none has sent its model within 0 s"),
     ],
 )

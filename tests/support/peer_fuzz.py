@@ -29,7 +29,7 @@ from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.serializer import HISTORY, TEXT, VERSIONS, deserialize, serialize
 from healmpi.peer.protocol.wire_format import Code, Frame
-from healmpi.peer.round import messages as numbered
+from healmpi.peer.round import messages as streamed
 from healmpi.peer.status import status_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address
@@ -60,7 +60,7 @@ def _payload(rng: random.Random) -> object:
 
 
 def any_of(annotation: Any, rng: random.Random) -> Any:
-    """A random value of a type that occurs in the messages of the numbered round."""
+    """A random value of a type that occurs in the messages of the streamed round."""
     origin = get_origin(annotation)
     arguments = get_args(annotation)
     if annotation is int:
@@ -82,8 +82,8 @@ def any_of(annotation: Any, rng: random.Random) -> Any:
 _fields_of = functools.cache(get_type_hints)
 
 
-def _batch(rng: random.Random) -> list[numbered.Message]:
-    classes = rng.choices(get_args(numbered.Message), k=rng.randint(1, 3))
+def _batch(rng: random.Random) -> list[streamed.Message]:
+    classes = rng.choices(get_args(streamed.Message), k=rng.randint(1, 3))
     return [any_of(chosen, rng) for chosen in classes]
 
 
@@ -249,7 +249,7 @@ def _altered(tree: object, rng: random.Random) -> object:
 
 
 def _with_odd_field(value: Any, annotation: Any, rng: random.Random) -> Any:
-    """A copy of a message of the numbered round, with a random value at any depth."""
+    """A copy of a message of the streamed round, with a random value at any depth."""
     if not (isinstance(value, tuple | dict) and value) or rng.random() < 0.1:
         return any_of(annotation, rng)
     if isinstance(value, dict):
@@ -263,7 +263,7 @@ def _with_odd_field(value: Any, annotation: Any, rng: random.Random) -> Any:
     return value._replace(**{name: _with_odd_field(getattr(value, name), field, rng)})
 
 
-def _odd_batch(batch: list[numbered.Message], rng: random.Random) -> list[numbered.Message]:
+def _odd_batch(batch: list[streamed.Message], rng: random.Random) -> list[streamed.Message]:
     if rng.random() < 0.2:
         return batch + _batch(rng)
     place = rng.randrange(len(batch))

@@ -1,4 +1,4 @@
-"""Random input for the numbered round. Each function raises if it is handled wrongly."""
+"""Random input for the streamed round. Each function raises if it is handled wrongly."""
 
 from __future__ import annotations
 

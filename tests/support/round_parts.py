@@ -1,4 +1,4 @@
-"""Small parts of the numbered round, for tests that drive them by hand. Authors equal ids."""
+"""Small parts of the streamed round, for tests that drive them by hand. Authors equal ids."""
 
 from __future__ import annotations
 

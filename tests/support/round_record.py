@@ -1,4 +1,4 @@
-"""Records what each head of the numbered round contains, and asserts invariants 1 to 5.
+"""Records what each head of the streamed round contains, and asserts invariants 1 to 5.
 
 It never reads marks or serials. A change is known by its payload, and each step adds 1 to a value of
 its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.

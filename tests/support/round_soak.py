@@ -1,4 +1,4 @@
-"""Runs simulated teams of the numbered round under random faults, and asserts its invariants.
+"""Runs simulated teams of the streamed round under random faults, and asserts its invariants.
 
     bash jobs/test.sh soak rounds 10000              so many new seeds
     bash jobs/test.sh soak rounds 1 --seed 123456    repeat this one

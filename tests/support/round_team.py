@@ -1,4 +1,4 @@
-"""A seeded team of the numbered round's nodes, on simulated links. Times are ticks.
+"""A seeded team of the streamed round's nodes, on simulated links. Times are ticks.
 
 round_record.py asserts invariants 1 to 5, and this file the others:
 
@@ -155,7 +155,7 @@ class Member:
             self.node.leadership.give_up_on_others(team.now)
 
     def run(self):
-        """What follows each event, in the order of ExactRunner."""
+        """What follows each event, in the order of StreamedRunner."""
         team = self.team
         node = self.node
         self._review_profile()

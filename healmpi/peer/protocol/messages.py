@@ -113,7 +113,7 @@ class Piece:
     - addresses: of other members
     - frozen_digests: of the frozen parameters, by name; only the first piece has them
     - progress_table, history: as JSON
-    - head: that of its fragment in the numbered round; only the fragment's first piece has marks
+    - head: that of its fragment in the streamed round; only the fragment's first piece has marks
     """
 
     index: int
@@ -221,7 +221,7 @@ class StatusReply:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Carries messages of the numbered round. addresses: of the members that they name."""
+    """Carries messages of the streamed round. addresses: of the members that they name."""
 
     messages: Sequence[numbered.Message]
     addresses: Sequence[str]

@@ -1,4 +1,4 @@
-"""The numbered round, in which a team averages a model fragment by fragment (docs/teams.md).
+"""The streamed round, in which a team averages a model fragment by fragment (docs/teams.md).
 
 It has no I/O and no clock: a `RoundNode` takes messages and the time, and returns messages.
 

@@ -1,4 +1,4 @@
-"""One member in the numbered round: client of all fragments, hub of some, and maybe the leader."""
+"""One member in the streamed round: client of all fragments, hub of some, and maybe the leader."""
 
 from __future__ import annotations
 

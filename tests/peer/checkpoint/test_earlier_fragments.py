@@ -45,7 +45,11 @@ def resumed_team(options, fragments, path):
     return team
 
 
-@pytest.mark.parametrize("options", [{}, {"rule": {"codec": "none"}}], ids=["default", "codec"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"rule": {"codec": "none"}}, {"run": {"algorithm": "streamed"}}],
+    ids=["default", "codec", "streamed"],
+)
 def test_new_peers_get_its_model_and_average_through_it(options, tmp_path):
     team = resumed_team(options, 3, tmp_path)
     assert team.loops[0].progress == 1000

@@ -57,7 +57,7 @@ def test_an_exception_saves_each_step(team, tmp_path, caplog, size):
         {"run.algorithm": "heal", "rule.fanout": 1},
     ],
 )
-def test_without_an_exact_round_a_checkpoint_has_the_steps_that_wait(team, tmp_path, options):
+def test_without_a_streamed_round_a_checkpoint_has_the_steps_that_wait(team, tmp_path, options):
     team.options = NO_ROUNDS | options
     peer = team.add(0, checkpoint=tmp_path / "state")
     team.add(1, [0])

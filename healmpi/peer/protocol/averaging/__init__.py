@@ -1,6 +1,6 @@
 """The rounds in which a team averages its models. A member drives one runner (runner.py).
 
-exact.py            the default runner, for peer/round: each step counts once
+streamed.py         the default runner, for peer/round: each step counts once
   sync_schedule.py  which fragments the loop submits next
   share.py          the weight of a peer's steps
   batches.py        which messages share an envelope

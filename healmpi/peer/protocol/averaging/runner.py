@@ -52,7 +52,7 @@ class RunnerContext(NamedTuple):
 
     - node: its id
     - send: takes the message of a rule or an overlay for another peer
-    - send_batch: takes the id of another peer, and messages of the numbered round
+    - send_batch: takes the id of another peer, and messages of the streamed round
     - effort: returns the ticks of processor time that the thread and the transport have used so far
     - dials_out, is_dedicated: it accepts no connections; it is a `healmpi hub`
     - name_of: returns what users call the member with an id
@@ -88,7 +88,7 @@ class TeamPosition(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """Messages of the numbered round, with the id of their sender."""
+    """Messages of the streamed round, with the id of their sender."""
 
     sender: int
     messages: Sequence[numbered.Message]
@@ -101,7 +101,7 @@ class Runner:
     """One peer's averaging in one team. Times are ticks.
 
     - common: the fragments of the last common model
-    - momentum: those of the outer momentum of an exact round, if any
+    - momentum: those of the outer momentum of a streamed round, if any
     - round: the number of averages that the team has made
     - averaged_at: when it has last had one
     - callers: the ids of the live peers that only dial out

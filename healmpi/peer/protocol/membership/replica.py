@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from healmpi.peer import options
-from healmpi.peer.protocol.averaging.exact import ExactRunner
 from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
+from healmpi.peer.protocol.averaging.streamed import StreamedRunner
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.progress_table import AgedRow
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
@@ -193,8 +193,8 @@ class Replica:
 
 
 def _runner_class(plan: options.Plan) -> Callable[[RunnerContext, TeamPosition, int], Runner]:
-    if plan.exact:
-        return ExactRunner
+    if plan.streamed:
+        return StreamedRunner
     # Only this runner needs the hub groups of healmpi/transport.
     from healmpi.peer.protocol.averaging.by_rule import RuleRunner
 

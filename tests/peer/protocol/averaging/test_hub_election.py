@@ -12,7 +12,7 @@ CYCLE_TICKS = 30
 
 def test_the_hub_is_elected_four_cycles_after_elevator_has_settled_on_it():
     options = {"run": {"algorithm": "heal"}, "elevator": {"hub_count": 1}}
-    elevator = plan_of(options, None).exact.elevator
+    elevator = plan_of(options, None).streamed.elevator
     sent = []
     elections = []
     for peer in PEERS:

@@ -14,7 +14,7 @@ ELECTED = {"run": {"algorithm": "heal"}, "elevator": {"hub_count": 2}}
 PUBLISHED = TWO_STEPS | {"run": {"algorithm": "heal"}, "rule": {"hub_exchange": "group"}}
 ALL_HUBS = {"run": {"algorithm": "allreduce"}}
 
-both_ways = pytest.mark.parametrize("options", [{}, GOSSIP], ids=["exact", "by rule"])
+both_ways = pytest.mark.parametrize("options", [{}, GOSSIP], ids=["streamed", "by rule"])
 
 
 def team_of(count, options=None, seconds=3, step_s=STEP_S, fragments=1):
@@ -105,7 +105,7 @@ def test_a_team_that_does_nothing_sleeps_and_counts_no_rounds(options):
     assert all(0 < runner.wake - team.now <= ticks(0.25) for runner in runners(team))
 
 
-# Exact rounds.
+# Streamed rounds.
 
 
 def test_peers_agree_on_their_leader_hubs_and_versions():

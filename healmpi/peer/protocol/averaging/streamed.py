@@ -1,4 +1,4 @@
-"""Connects a peer's loop to the numbered round, in which each step counts once, with its share.
+"""Connects a peer's loop to the streamed round, in which each step counts once, with its share.
 
 peer/round has the round. sync_schedule.py says when the loop submits a fragment, and
 share.py with which share.
@@ -56,13 +56,13 @@ SAMPLE_STRIDE = 1024
 """Every so many values show at a glance that a change is not empty."""
 
 
-class ExactRunner(Runner):
+class StreamedRunner(Runner):
     """See Runner. node: the peer in the round; while it is alone, it is its own hub."""
 
     def __init__(self, around: RunnerContext, standing: TeamPosition, now: int):
-        assert around.plan.exact is not None
+        assert around.plan.streamed is not None
         super().__init__(around, standing, CYCLE_TICKS, now)
-        self._exact = around.plan.exact
+        self._streamed = around.plan.streamed
         self._shared = around.shared
         self._indices = range(len(self.common))
         profile = Profile(
@@ -77,7 +77,7 @@ class ExactRunner(Runner):
         self.node = RoundNode(
             profile, self._fragments(standing.heads), _planner(around.plan, around.layout), now
         )
-        by_samples = self._exact.settings.weighting == BY_SAMPLES
+        by_samples = self._streamed.settings.weighting == BY_SAMPLES
         self._share = Share(
             around.shared, by_samples, len(self.common), now, is_late=self.round > 0
         )
@@ -101,7 +101,7 @@ class ExactRunner(Runner):
         around = self._around
         rules = Rules(
             average=around.plan.config.chosen.average.at(around.node, Counts()),
-            outer=self._exact.settings,
+            outer=self._streamed.settings,
             random_bits=around.random_bits,
             spare_bytes=HISTORY_BYTES // len(self.common),
         )
@@ -178,8 +178,8 @@ class ExactRunner(Runner):
 
     def meet(self, known: Sequence[int], now: int) -> None:
         self._neighbours = known[: self._around.plan.config.chosen.topology.view_size]
-        if self._exact.elevator is not None and not self._around.dials_out:
-            overlay = self._exact.elevator.open_overlay(self._start(known))
+        if self._streamed.elevator is not None and not self._around.dials_out:
+            overlay = self._streamed.elevator.open_overlay(self._start(known))
             pace = pace_for(self._hop_ticks)
             self._election = HubElection(self._around.node, overlay, pace, self._around.send)
 
@@ -300,7 +300,7 @@ class ExactRunner(Runner):
             share.step_time, meter.round_trip, meter.lag, meter.rate, self._schedule.period
         )
         profile = node.leadership.profile._replace(
-            is_elected=self._election.is_elected if self._election else self._exact.all_are_hubs,
+            is_elected=self._election.is_elected if self._election else self._streamed.all_are_hubs,
             is_current=node.is_current,
             weight=share.weight,
             is_stepping=share.is_stepping(now) or (self._shared.waits and owes),
@@ -437,13 +437,13 @@ class ExactRunner(Runner):
 
 
 def _planner(plan: Plan, layout: Layout) -> Planner:
-    assert plan.exact is not None
-    hubs = plan.exact.hubs
+    assert plan.streamed is not None
+    hubs = plan.streamed.hubs
     return Planner(
         fragments=len(layout.fragments),
         fragment_values=layout.longest,
         most_bytes=layout.window_bytes,
-        codec=plan.exact.codec,
+        codec=plan.streamed.codec,
         steps=plan.cadence.steps,
         period=plan.cadence.period,
         is_fixed=plan.cadence.is_fixed,
