@@ -274,6 +274,7 @@ MODULES = {
     "peer.transformers": "peer.integrations.transformers",
     "peer.turns": "peer.protocol.averaging.sync_schedule",
     "peer.protocol.averaging.exact": "peer.protocol.averaging.streamed",
+    "peer.round.views": "peer.round.views peer.failure_times",
     "peer.model": "",
     "peer.model.ramp": "peer.training.model.warmup",
     "peer.model.own_weights": "peer.training.model.weight_copies",

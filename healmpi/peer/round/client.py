@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.link_meter import LinkMeter
 from healmpi.peer.round.messages import Move, Poll, PollReply, Pull, Send
 from healmpi.peer.round.outbox import Outbox
-from healmpi.peer.round.views import HEARTBEAT_TICKS, SUSPICION_TICKS, Profile, View
+from healmpi.peer.round.views import Profile, View
 
 PULLED_BYTES = 2**21
 """The states of so many bytes may be on their way to a member, and at least one."""

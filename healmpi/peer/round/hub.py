@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from healmpi.node import NEVER
+from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.heads import Head
 from healmpi.peer.round.messages import (
@@ -28,7 +29,7 @@ from healmpi.peer.round.messages import (
     Receipt,
     Send,
 )
-from healmpi.peer.round.views import HEARTBEAT_TICKS, SUSPICION_TICKS, View
+from healmpi.peer.round.views import View
 
 UNCONFIRMED_MOVES = 3
 """At most so many moves are under way to a member, so no queue grows before a slow link."""

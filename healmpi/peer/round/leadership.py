@@ -10,14 +10,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from healmpi.node import NEVER
+from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.messages import Handover, Heartbeat, Send
 from healmpi.peer.round.planning import Planner
-from healmpi.peer.round.views import (
-    HEARTBEAT_TICKS,
-    SUSPICION_TICKS,
-    Profile,
-    View,
-)
+from healmpi.peer.round.views import Profile, View
 
 LARGEST_LEAP = 2**32
 LAST_VIEW = 2**59

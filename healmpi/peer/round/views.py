@@ -4,14 +4,6 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from healmpi.node import TICKS_IN_S
-
-HEARTBEAT_TICKS = TICKS_IN_S // 2
-"""Time between a member's heartbeats to its leader, and between its polls of a hub."""
-
-SUSPICION_TICKS = 3 * TICKS_IN_S
-"""How long a member is waited for without a sign that it takes part."""
-
 Codec = Literal["none", "bf16", "int8", "int4", "int2"]
 Limit = Literal["", "link", "processor", "options"]
 

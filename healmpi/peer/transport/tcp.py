@@ -17,11 +17,13 @@ import zlib
 from collections.abc import Iterator
 from typing import Any
 
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.keys.links import MemberLinks
 from healmpi.peer.transport.authentication import Key, open_key
 from healmpi.peer.transport.names import Names
 from healmpi.settings import UsageError
+from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import (
     MEMBER_NAME,
@@ -38,7 +40,7 @@ from healmpi.transport.tcp.sockets import Sockets
 
 LOG = logging.getLogger("healmpi.peer")
 
-HEARTBEAT_TIMEOUT_S = 3.0
+HEARTBEAT_TIMEOUT_S = SUSPICION_TICKS / TICKS_IN_S
 """A connection without heartbeats ends after this time."""
 
 PORT_TIMEOUT_S = 8.0

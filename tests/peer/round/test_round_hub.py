@@ -2,10 +2,10 @@
 
 from round_parts import GATHERING, Sent, advance, change_of, fragment_of, view_of
 
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.round.heads import Head
 from healmpi.peer.round.hub import FragmentHub
 from healmpi.peer.round.messages import Call, Fetch, Move, Poll, Position, State
-from healmpi.peer.round.views import SUSPICION_TICKS
 
 VIEW = view_of(0, 1, 2)._replace(awaited=(1, 2))
 

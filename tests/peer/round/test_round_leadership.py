@@ -3,9 +3,10 @@
 import pytest
 from round_parts import PLANNER, Sent, trainer, view_of
 
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.round.leadership import Leadership
 from healmpi.peer.round.messages import Heartbeat
-from healmpi.peer.round.views import SUSPICION_TICKS, View
+from healmpi.peer.round.views import View
 
 
 def connected_to(*live, **fields):

@@ -16,6 +16,7 @@ from healmpi import streams
 from healmpi.config import waits
 from healmpi.messages import Message
 from healmpi.overlay.topology import Start
+from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("healmpi.peer")
 
-FROZEN_AFTER_TICKS = 2 * TICKS_IN_S
+FROZEN_AFTER_TICKS = 4 * HEARTBEAT_TICKS
 """A peer that is this late for a cycle was frozen. Its node is told of the cycles that it missed."""
 
 WARN_AFTER_TICKS = 60 * TICKS_IN_S

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Mapping
 from typing import ClassVar
 
+from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.runner import Arrival, Runner
 from healmpi.peer.protocol.environment import Environment
@@ -31,10 +32,10 @@ LOG = logging.getLogger("healmpi.peer")
 
 INVITE_INTERVAL_TICKS = 3 * TICKS_IN_S
 
-TEAM_TIMEOUT_TICKS = 5 * TICKS_IN_S
+TEAM_TIMEOUT_TICKS = 10 * HEARTBEAT_TICKS
 """After this time without a peer, the team is over."""
 
-MODEL_TIMEOUT_TICKS = 10 * TICKS_IN_S
+MODEL_TIMEOUT_TICKS = 2 * TEAM_TIMEOUT_TICKS
 """A hub that has a schema but no model forgets the schema after this time without a peer."""
 
 CATCH_UP_TIMEOUT_TICKS = 3 * TICKS_IN_S

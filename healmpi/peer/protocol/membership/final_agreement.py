@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.membership.proposals import VALUE_OF, greatest
@@ -26,10 +27,10 @@ AVERAGE_TIMEOUT_TICKS = 30 * TICKS_IN_S
 MOST_EXTENSIONS = 10
 """A peer leaves after so many of these waits, even if averages still arrive."""
 
-RECONNECT_TIMEOUT_TICKS = 5 * TICKS_IN_S
+RECONNECT_TIMEOUT_TICKS = 10 * HEARTBEAT_TICKS
 """How long a peer that is alone waits for a lost one."""
 
-RECENT_LOSS_TICKS = 30 * TICKS_IN_S
+RECENT_LOSS_TICKS = 10 * SUSPICION_TICKS
 """How old a loss may be that it reports."""
 
 MOST_NAMED = 5

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.membership.checkpoint_schedule import CheckpointSchedule
 from healmpi.peer.protocol.membership.peer_table import Contact
@@ -17,7 +18,7 @@ from healmpi.transport.clock import TICKS_IN_S
 SAVE_AFTER_TICKS = TICKS_IN_S
 """How long a flush waits for the last average before it saves without it."""
 
-ANSWER_TIMEOUT_TICKS = 3 * TICKS_IN_S
+ANSWER_TIMEOUT_TICKS = SUSPICION_TICKS
 DELIVERY_TIMEOUT_TICKS = 10 * TICKS_IN_S
 """How long it waits for each next answer of the hubs, and for all of them."""
 

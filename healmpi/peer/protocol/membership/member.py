@@ -13,6 +13,7 @@ import numpy as np
 
 from healmpi.learning.privacy.options import NONE
 from healmpi.messages import LOST, Message
+from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.averaging.batches import members_in
@@ -41,7 +42,7 @@ from healmpi.peer.round import messages as numbered
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Access, is_reachable
 
-REVIEW_INTERVAL_TICKS = TICKS_IN_S // 2
+REVIEW_INTERVAL_TICKS = HEARTBEAT_TICKS
 """Time between two *reviews*, in which a member checks its timeouts. Every second one greets."""
 
 ALONE_AFTER_REVIEWS = 10

@@ -9,14 +9,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.protocol.environment import LARGE, SMALL, MemberTransport
 from healmpi.peer.protocol.membership.download import Upload
 from healmpi.peer.protocol.wire_format import MOST_ADDRESSES
-from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import is_reachable
 
-CONNECT_TIMEOUT_TICKS = 5 * TICKS_IN_S
+CONNECT_TIMEOUT_TICKS = 10 * HEARTBEAT_TICKS
 """After this time a connection that has not come up is closed, with what waits for it."""
 
 MOST_CONTACTS = 4096

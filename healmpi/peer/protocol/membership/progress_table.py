@@ -13,15 +13,17 @@ import re
 import zlib
 from typing import Any, NamedTuple
 
+from healmpi.config.waits import TICKS_IN_MS
 from healmpi.files.nesting import parse_json
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.peer.shared_state import FINGERPRINT_STEPS
 from healmpi.transport.identity import name_in
 
-ROW_LIFETIME_MS = 30_000
+ROW_LIFETIME_MS = 10 * SUSPICION_TICKS // TICKS_IN_MS
 """Older rows are only remembered, in case their members return."""
 
-PRESENT_MS = 3_000
+PRESENT_MS = SUSPICION_TICKS // TICKS_IN_MS
 PRESENT_ROUNDS = 6
 """A member counts as present for this time after its row was written, and so many rounds of gossip."""
 

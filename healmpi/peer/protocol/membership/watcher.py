@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 
+from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.environment import Environment
@@ -29,7 +30,7 @@ PAUSE_FACTOR = 9
 """A pause is so many times as long as the download before it, which leaves the link to the team."""
 
 DOUBT_TICKS = 3 * REVIEW_INTERVAL_TICKS
-SILENCE_TICKS = 10 * TICKS_IN_S
+SILENCE_TICKS = 20 * HEARTBEAT_TICKS
 """After these times without an answer it calls other members, and counts the team as gone."""
 
 LAST_PIECE_TIMEOUT_TICKS = 60 * TICKS_IN_S
