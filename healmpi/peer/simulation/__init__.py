@@ -3,7 +3,6 @@
 The members and loops are the real ones. The same seed gives the same events and the same bits.
 
 network.py      the clock, the links and their faults
-sharing.py      an uplink that its connections share
 team.py         peers and hubs on that network
 machines.py     such a team on equal machines, with the layout of a real peer
 miniature.py    a small case that stands for a large one

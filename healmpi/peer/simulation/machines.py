@@ -8,7 +8,6 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.simulation.sharing import SharingTransport
 from healmpi.peer.simulation.team import SimulatedTeam
 
 TCP_PAYLOAD_PART = 1448 / 1514
@@ -36,8 +35,6 @@ class Machines(NamedTuple):
 
 class TeamOnMachines(SimulatedTeam):
     """See SimulatedTeam. Its peers are started with `start_peer`."""
-
-    _transport_type = SharingTransport
 
     def __init__(
         self, machines: Machines, layout: Layout, seed: int, learn: Callable[[int], int | None]

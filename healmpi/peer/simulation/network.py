@@ -1,7 +1,8 @@
 """A simulated clock and network, with limited links, broken connections, freezes and partitions.
 
 Addresses are numbers, so nothing reaches a real network. "~" follows those of members that only dial
-out. Messages on the lane for small ones take no bandwidth.
+out. Messages on the lane for small ones take no bandwidth. The connections of a process share its
+uplink, as with TCP: they take turns, and send large messages in slices.
 """
 
 from __future__ import annotations
@@ -19,6 +20,9 @@ from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import AccessEvent, Identity
+
+SLICE_S = 0.01
+"""How long a connection has the uplink before the next one's turn."""
 
 
 def ticks(seconds: float) -> int:
@@ -71,7 +75,7 @@ class SimulatedNetwork:
 
 
 class Packet(NamedTuple):
-    """A message under way.
+    """A message under way, or a slice of it. Only the last slice has data, and then all of it.
 
     - link_bytes: what it counts on a link
     - upload_ticks: how long the sender's link has needed for it
@@ -129,7 +133,9 @@ class SimulatedLink:
         self._last_arrivals: dict[tuple[int, int], int] = {}  # by target and lane
         self._resets = collections.Counter[int]()
         self._unreported_resets: set[int] = set()
-        self._free_at = 0  # when the uplink has sent its queue
+        self._queues: dict[int, collections.deque[Packet]] = {}  # by target, in the order of turns
+        self._is_sending = False
+        self._free_at = 0  # when the uplink has sent its present slice
         self._downlink_free_at = 0
 
     # The interface of a transport.
@@ -190,6 +196,12 @@ class SimulatedLink:
 
     # The links.
 
+    @property
+    def backlog_s(self) -> float:
+        """The time that the uplink needs for the slices that wait."""
+        waiting = itertools.chain(*self._queues.values())
+        return sum(packet.link_bytes for packet in waiting) / self.bytes_in_s
+
     def reset(self, target: int) -> None:
         """Lose all that is under way to another process, and the connection to it."""
         self._resets[target] += 1
@@ -208,8 +220,34 @@ class SimulatedLink:
     def _upload(self, target: int) -> None:
         receiver = self._network.transports[target]
         for data, lane, link_bytes in self.connections[target]:
-            self._transmit(target, Packet(receiver, data, lane, link_bytes, self._resets[target]))
+            packet = Packet(receiver, data, lane, link_bytes, self._resets[target])
+            if lane == LARGE:
+                self._enqueue(target, packet)
+            else:
+                self._transmit(target, packet)
         self.connections[target].clear()
+
+    def _enqueue(self, target: int, packet: Packet) -> None:
+        self._queues.setdefault(target, collections.deque()).append(packet)
+        if not self._is_sending:
+            self._send_slice()
+
+    def _send_slice(self) -> None:
+        self._is_sending = bool(self._queues)
+        if not self._is_sending:
+            return
+        target = next(iter(self._queues))
+        queue = self._queues.pop(target)
+        packet = queue.popleft()
+        slice_bytes = SLICE_S * self.bytes_in_s
+        if not self._is_lost(packet):
+            if packet.link_bytes > slice_bytes:
+                queue.appendleft(packet._replace(link_bytes=packet.link_bytes - slice_bytes))
+                packet = packet._replace(data=b"", link_bytes=slice_bytes)
+            self._transmit(target, packet)
+        if queue:
+            self._queues[target] = queue
+        self._network.at(max(self._network.now, self._free_at), self._send_slice)
 
     def _transmit(self, target: int, packet: Packet) -> None:
         network = self._network
@@ -239,7 +277,7 @@ class SimulatedLink:
             self._deliver(packet)
 
     def _deliver(self, packet: Packet) -> None:
-        if not self._is_lost(packet):
+        if packet.data and not self._is_lost(packet):
             packet.receiver._arrived.append(packet.data)
             packet.receiver.wake()
 

@@ -5,13 +5,10 @@ from statistics import fmean
 import pytest
 
 from healmpi.cli.dispatch import main
-from healmpi.peer.protocol.environment import LARGE
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.simulation.machines import Machines
 from healmpi.peer.simulation.miniature import Miniature, miniature_of
-from healmpi.peer.simulation.network import SimulatedNetwork
 from healmpi.peer.simulation.prediction import ddp_step_s, predict, simulate
-from healmpi.peer.simulation.sharing import SharingTransport
 
 USUAL = {"--parameters": "1e9", "--step-s": "1", "--mbit": "100", "--peers": "2"}
 FAST = Machines(peers=2, step_s=10, mbit=10_000, round_trip_ms=1)
@@ -81,19 +78,3 @@ def test_bad_input_is_refused_with_its_field_and_what_is_allowed(flag, value, ca
     assert main(command({flag: value})) == 2
     error = capsys.readouterr().err
     assert f"{flag} = {value}" in error and "is not allowed: expected" in error
-
-
-def test_a_download_leaves_another_connection_half_of_the_uplink():
-    network = SimulatedNetwork()
-    sender, newcomer, member = (SharingTransport(network, number) for number in range(3))
-    sender.bytes_in_s = 1000
-    sender.send(newcomer.address, bytes(5000), LARGE)
-    sender.send(member.address, bytes(500), LARGE)
-    network.run(0.95)
-    assert member.receive() is None
-    network.run(0.1)
-    assert member.receive() == bytes(500)
-    network.run(4.4)
-    assert newcomer.receive() is None
-    network.run(0.1)
-    assert newcomer.receive() == bytes(5000)

@@ -36,7 +36,24 @@ def test_receivers_share_the_uplink_and_small_messages_overtake(network):
     for address, lane in (("1", LARGE), ("2", LARGE), ("1", SMALL)):
         sender.send(address, bytes(1000), lane)
     network.run(10)
-    assert seconds == [0, 2, 4]
+    assert seconds == [0, 3.99, 4]
+
+
+def test_a_download_leaves_another_connection_half_of_the_uplink():
+    network = SimulatedNetwork()
+    sender, newcomer, member = (SimulatedLink(network, number) for number in range(3))
+    sender.bytes_in_s = 1000
+    sender.send(newcomer.address, bytes(5000), LARGE)
+    sender.send(member.address, bytes(500), LARGE)
+    network.run(0.95)
+    assert sender.backlog_s == pytest.approx(5.5 - 0.95, abs=0.02)
+    assert member.receive() is None
+    network.run(0.1)
+    assert member.receive() == bytes(500)
+    network.run(4.4)
+    assert newcomer.receive() is None
+    network.run(0.1)
+    assert newcomer.receive() == bytes(5000)
 
 
 @pytest.mark.parametrize(

@@ -93,9 +93,7 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
     waiting = []
     for _ in range(400):
         team.run(0.3)
-        waiting += [
-            (transport._free_at - team.now) / ticks(20) for transport in team.transports.values()
-        ]
+        waiting += [transport.backlog_s / 20 for transport in team.transports.values()]
     assert 0.1 < max(waiting) < 0.75  # in models
 
 
@@ -128,7 +126,7 @@ def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
     waiting = []
     for _ in range(60):
         team.run(1)
-        waiting.append((team.transports[0]._free_at - team.now) / ticks(16))
+        waiting.append(team.transports[0].backlog_s / 16)
     assert 0.5 < max(waiting) < 7  # in models; a request in each cycle would make it 17
 
 

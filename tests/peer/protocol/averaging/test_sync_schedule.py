@@ -47,7 +47,7 @@ def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
         transport.bytes_in_s = 2000  # a model takes 0.6 s, and a round at least 0.8 s
     team.run(5)
     assert 6 < steps_in_round(team) < 30
-    assert all(transport._free_at < team.now + ticks(3) for transport in team.transports.values())
+    assert all(transport.backlog_s < 3 for transport in team.transports.values())
 
 
 @pytest.mark.parametrize("options", [{"learner": {"local_steps": 5}}, {"clock": {"period_s": 0.5}}])
