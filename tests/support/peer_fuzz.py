@@ -29,7 +29,7 @@ from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.serializer import HISTORY, TEXT, VERSIONS, deserialize, serialize
 from healmpi.peer.protocol.wire_format import Code, Frame
-from healmpi.peer.round import messages as streamed
+from healmpi.peer.round import messages as round_messages
 from healmpi.peer.status import status_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.transport.tcp.address import Address
@@ -82,8 +82,8 @@ def any_of(annotation: Any, rng: random.Random) -> Any:
 _fields_of = functools.cache(get_type_hints)
 
 
-def _batch(rng: random.Random) -> list[streamed.Message]:
-    classes = rng.choices(get_args(streamed.Message), k=rng.randint(1, 3))
+def _batch(rng: random.Random) -> list[round_messages.Message]:
+    classes = rng.choices(get_args(round_messages.Message), k=rng.randint(1, 3))
     return [any_of(chosen, rng) for chosen in classes]
 
 
@@ -263,7 +263,9 @@ def _with_odd_field(value: Any, annotation: Any, rng: random.Random) -> Any:
     return value._replace(**{name: _with_odd_field(getattr(value, name), field, rng)})
 
 
-def _odd_batch(batch: list[streamed.Message], rng: random.Random) -> list[streamed.Message]:
+def _odd_batch(
+    batch: list[round_messages.Message], rng: random.Random
+) -> list[round_messages.Message]:
     if rng.random() < 0.2:
         return batch + _batch(rng)
     place = rng.randrange(len(batch))

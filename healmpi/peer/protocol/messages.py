@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.messages import Message
-from healmpi.peer.round import messages as numbered
+from healmpi.peer.round import messages as round_messages
 from healmpi.peer.round.heads import Head
 
 NO_SCHEMA = ""
@@ -223,7 +223,7 @@ class StatusReply:
 class Batch:
     """Carries messages of the streamed round. addresses: of the members that they name."""
 
-    messages: Sequence[numbered.Message]
+    messages: Sequence[round_messages.Message]
     addresses: Sequence[str]
 
 

@@ -16,7 +16,7 @@ from healmpi.files.nesting import parse_json
 from healmpi.messages import Message
 from healmpi.peer.protocol.messages import LARGEST, Header
 from healmpi.peer.round import encoding
-from healmpi.peer.round import messages as numbered
+from healmpi.peer.round import messages as round_messages
 from healmpi.transport import wire
 from healmpi.transport.wire import WireError
 
@@ -78,7 +78,7 @@ class Frame(NamedTuple):
     texts: Mapping[str, str] = {}
     part: int = 0
     message: Message | None = None
-    batch: Sequence[numbered.Message] = ()
+    batch: Sequence[round_messages.Message] = ()
 
 
 def buffers_of(frame: Frame) -> tuple[Any, ...]:
@@ -144,7 +144,7 @@ def decode(buffer: Any) -> Frame:
     return Frame(code, header, stamp, addresses, texts, part, message)
 
 
-def _batch_in(data: memoryview) -> list[numbered.Message]:
+def _batch_in(data: memoryview) -> list[round_messages.Message]:
     try:
         return encoding.decode(data)
     except ValueError:

@@ -10,7 +10,7 @@ from healmpi.messages import Message
 from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.messages import Envelope, Header
 from healmpi.peer.protocol.serializer import deserialize, serialize
-from healmpi.peer.round import messages as streamed
+from healmpi.peer.round import messages as round_messages
 from healmpi.peer.round.heads import Entry
 from healmpi.transport import wire
 from healmpi.transport.wire import WireError
@@ -99,8 +99,8 @@ def test_a_piece_has_the_head_of_its_fragment_or_is_rejected():
 
 def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
     payload = np.frombuffer(b"abcd", np.uint8)
-    move = streamed.Move(1, 2, 3, 5, (Entry(6, 7, 8, 13, 14, True),), 9, "none", payload, 10)
-    batch = messages.Batch([move, streamed.Call(11, 12)], ["b"])
+    move = round_messages.Move(1, 2, 3, 5, (Entry(6, 7, 8, 13, 14, True),), 9, "none", payload, 10)
+    batch = messages.Batch([move, round_messages.Call(11, 12)], ["b"])
     rows = [[6, [1, 2, 3, 5, [[6, 7, 8, 13, 14, True]], 9, "none", 4, 10]], [3, [11, 12]]]
     data = framed(short_head(13, [0, ["b"], {}])) + framed(rows) + b"abcd"
     assert bytes_of(Envelope(Header("a", "hash"), batch)) == data
@@ -109,7 +109,7 @@ def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
 
 def test_the_messages_of_a_batch_have_their_documented_numbers():
     names = "Heartbeat Handover View Call Position Change Move Poll PollReply Pull Fetch State"
-    assert [kind.__name__ for kind in typing.get_args(streamed.Message)] == names.split()
+    assert [kind.__name__ for kind in typing.get_args(round_messages.Message)] == names.split()
 
 
 @pytest.mark.parametrize(

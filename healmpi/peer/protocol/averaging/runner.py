@@ -20,7 +20,7 @@ from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
-from healmpi.peer.round import messages as numbered
+from healmpi.peer.round import messages as round_messages
 from healmpi.peer.round.heads import Head
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
@@ -64,7 +64,7 @@ class RunnerContext(NamedTuple):
     node: int
     shared: SharedState
     send: Callable[[Message], None]
-    send_batch: Callable[[int, Sequence[numbered.Message]], None]
+    send_batch: Callable[[int, Sequence[round_messages.Message]], None]
     effort: Callable[[], int]
     random_bits: Callable[[int], int]
     event_log: EventLog | None
@@ -92,7 +92,7 @@ class Delivery(NamedTuple):
     """Messages of the streamed round, with the id of their sender."""
 
     sender: int
-    messages: Sequence[numbered.Message]
+    messages: Sequence[round_messages.Message]
 
 
 Arrival = Message | Delivery

@@ -38,7 +38,7 @@ from healmpi.peer.protocol.membership.states import Event, MemberState, next_sta
 from healmpi.peer.protocol.messages import Body, Envelope, Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
-from healmpi.peer.round import messages as numbered
+from healmpi.peer.round import messages as round_messages
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Access, is_reachable
 
@@ -520,7 +520,7 @@ class Member:
     def _cpu_ticks(self) -> int:
         return self.environment.cpu_ticks(self._endpoint.bytes_sent + self._endpoint.bytes_received)
 
-    def _send_batch(self, receiver: int, batch: Sequence[numbered.Message]) -> None:
+    def _send_batch(self, receiver: int, batch: Sequence[round_messages.Message]) -> None:
         if (contact := self.peer_table.get(receiver)) is not None:
             addresses = self.peer_table.addresses(members_in(batch))
             self._send(contact, messages.Batch(batch, addresses))

@@ -19,7 +19,7 @@ from healmpi.peer.protocol.membership.endpoint import Endpoint
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.messages import Envelope, Header
 from healmpi.peer.protocol.serializer import deserialize, serialize
-from healmpi.peer.round import messages as streamed
+from healmpi.peer.round import messages as round_messages
 from healmpi.peer.round.heads import WHOLE, Entry
 from healmpi.peer.transport.tcp import TcpTransport
 
@@ -47,7 +47,7 @@ BODIES = [
     messages.RoundMessage(Message(1, 2, 3, 4, 5, VALUES, 6), []),
     *(
         messages.Batch([any_of(kind, random.Random(0))], [])
-        for kind in typing.get_args(streamed.Message)
+        for kind in typing.get_args(round_messages.Message)
     ),
 ]
 KINDS = [type(body).__name__ for body in BODIES]
@@ -148,7 +148,9 @@ def test_only_a_trainer_changes_a_running_team_and_a_status_key_gets_no_model(
     replica = peer._part._member.replica
     header = Header(caller.address, replica.schema_hash, replica.team)
     head = replica.runner.head_of(0)
-    move = streamed.Move(0, head.id, 77, 1, (Entry(5, 1, 1),), WHOLE, "none", VALUES.view(np.uint8))
+    move = round_messages.Move(
+        0, head.id, 77, 1, (Entry(5, 1, 1),), WHOLE, "none", VALUES.view(np.uint8)
+    )
     caller.send(messages.PieceRequest(0), header)
     caller.send(messages.ProgressReport("[1000]"), header)
     caller.send(messages.Batch([move], []), header)
