@@ -36,7 +36,6 @@ def test_on_a_fast_link_a_small_model_is_averaged_at_each_step_as_float32():
     assert 1 <= round(freshness.interval, 1) < 1.5
 
 
-@pytest.mark.slow
 def test_on_a_fast_link_a_large_model_travels_in_as_many_bits_as_are_cheap():
     freshness = predict(50_000_000, FAST)
     # At 10 MB/s a step has room for 100 MB. 3/16 of the model as float32 are 3/4 of it in 8 bits.
@@ -44,7 +43,6 @@ def test_on_a_fast_link_a_large_model_travels_in_as_many_bits_as_are_cheap():
     assert 4 / 3 <= freshness.interval < 2
 
 
-@pytest.mark.slow
 def test_a_miniature_has_the_pace_of_a_team_of_full_size():
     machines = Machines(peers=2, step_s=0.8, mbit=1, round_trip_ms=20)
     # At either size, chance decides between two windows, so single seeds cannot be compared.

@@ -36,7 +36,7 @@ def test_receivers_share_the_uplink_and_small_messages_overtake(network):
     for address, lane in (("1", LARGE), ("2", LARGE), ("1", SMALL)):
         sender.send(address, bytes(1000), lane)
     network.run(10)
-    assert seconds == [0, 3.99, 4]
+    assert seconds == [0, 3.98, 4]  # the first has begun two slices ahead
 
 
 def test_a_download_leaves_another_connection_half_of_the_uplink():
@@ -57,9 +57,11 @@ def test_a_download_leaves_another_connection_half_of_the_uplink():
 
 
 @pytest.mark.parametrize(
-    ("downlink", "expected"), [(250, [4, 8, 12]), (1000, [1, 2, 3]), (3000, [1, 1, 1])]
+    ("downlink", "expected"),
+    [(250, [11.92, 11.96, 12]), (1000, [2.98, 2.99, 3]), (3000, [1, 1, 1])],
 )
 def test_senders_share_the_downlink(network, downlink, expected):
+    """Their slices of 10 bytes alternate, so all end within two slices of the last."""
     seconds = arrivals_at(network, 0)
     network.transports[0].download_bytes_in_s = downlink
     for number in (1, 2, 3):
@@ -142,7 +144,6 @@ def test_members_average_less_often_if_bytes_cost_processor_time():
     assert 0 < dear.members[0].runner.round < cheap.members[0].runner.round / 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_after_random_faults_all_are_one_team_that_ends_with_the_same_bits(seed):
     rng = random.Random(seed)
