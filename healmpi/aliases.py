@@ -394,6 +394,7 @@ RENAMED = {
     "peer.protocol.averaging.streamed.ExactRunner": "StreamedRunner",
     "peer.options.Exact": "Streamed",
     "peer.options.require_exact": "require_streamed",
+    "peer.algorithms.EXACT_ROUND_OPTIONS": "STREAMED_ROUND_OPTIONS",
     "peer.algorithms.is_exact": "is_streamed",
     "peer.algorithms.inexact_options": "published_options",
     "peer.simulation.network.SimulatedTransport": "SimulatedLink",

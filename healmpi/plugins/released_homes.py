@@ -68,11 +68,20 @@ _MOVED = {
     "healmpi.peer.demo": "healmpi.demo",
     "healmpi.peer.keys": "healmpi.transport.tcp.members",
     "healmpi.peer.peer": "healmpi.api.peer",
+    "healmpi.peer.protocol.averaging.streamed": "healmpi.peer.protocol.averaging.exact",
     "healmpi.peer.round": "healmpi.algorithms.numbered_round",
     "healmpi.peer.transport.mailbox": "healmpi.transport.mpi.mailbox",
     "healmpi.peer.transport.names": "healmpi.transport.tcp.names",
 }
 """Today's modules and packages, and their released names."""
+
+_CLASS_NAMES = {
+    "healmpi.datasets.formats.options.ArraySettings": "Npz.Settings",
+    "healmpi.peer.round.hub.FragmentHub": "Hub",
+    "healmpi.peer.round.node.RoundNode": "Node",
+    "healmpi.peer.round.views.TeamPace": "Pace",
+}
+"""Classes that the custom code of a run can use, and their released names."""
 
 _AT_THE_TOP = {"census", "data", "gaps", "lazy_rows", "padding", "partition", "splits", "targets"}
 """These lay in healmpi.learning itself, and the others in healmpi.learning.datasets."""
@@ -97,9 +106,7 @@ def home_of(module: str, qualified_name: str) -> str:
 
 def of_class(kind: type) -> tuple[str, str]:
     """The released module and qualified name of a class."""
-    name = kind.__qualname__
-    if (kind.__module__, name) == ("healmpi.datasets.formats.options", "ArraySettings"):
-        name = "Npz.Settings"
+    name = _CLASS_NAMES.get(f"{kind.__module__}.{kind.__qualname__}", kind.__qualname__)
     return home_of(kind.__module__, name), name
 
 
