@@ -2,6 +2,7 @@
 
 import contextlib
 import resource
+import select
 import signal
 import socket
 import subprocess
@@ -21,6 +22,7 @@ from healmpi.transport.tcp.framing import PIECE_BYTES
 from healmpi.transport.tcp.links import Links
 
 MBIT_PER_S = 0.5
+EXCHANGE_DEADLINE_S = 280
 HARD_LIMIT = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 
 
@@ -57,7 +59,6 @@ def pass_on(source, target, bytes_per_s):
             time.sleep(len(data) / bytes_per_s)
 
 
-@pytest.mark.slow
 def test_a_piece_may_take_longer_than_the_timeout_and_wait_in_large_buffers(stack):
     sender, _ = opened(stack)
     receiver, address = opened(stack)
@@ -76,7 +77,6 @@ def test_a_piece_may_take_longer_than_the_timeout_and_wait_in_large_buffers(stac
     assert wait_until(arrived, DEADLINE_S, "the message has arrived") == message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("queue", ["32kb", "100mb"])
 def test_both_lanes_of_several_processes_share_a_slow_link_both_ways(stack, queue):
     """A short queue loses packets. A long one delays heartbeats by more than their timeout."""
@@ -93,11 +93,14 @@ def test_both_lanes_of_several_processes_share_a_slow_link_both_ways(stack, queu
         assert process.stdout.readline() == "ready\n"
     for process in processes:
         print(file=process.stdin, flush=True)
-    reports = [process.stdout.readline().strip() for process in processes]
-    assert reports == [str(senders * (size + 50)) for senders in (3, 1, 1, 1)]
+    senders = {process.stdout: 1 for process in processes} | {processes[0].stdout: len(clients)}
+    # Only its sender reports a lost connection. The receiver would wait for ever.
+    while senders:
+        ready, _, _ = select.select([*senders], [], [], EXCHANGE_DEADLINE_S)
+        assert ready, f"{len(senders)} processes still wait for their messages"
+        assert ready[0].readline().strip() == str(senders.pop(ready[0]) * (size + 50))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("waiting_bytes", [0, 2**26])
 def test_a_frozen_process_is_lost_and_a_busy_one_is_not(stack, waiting_bytes):
     """No heartbeat of the sender could pass the bytes that wait."""
@@ -116,7 +119,6 @@ def test_a_frozen_process_is_lost_and_a_busy_one_is_not(stack, waiting_bytes):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(HARD_LIMIT < 16_000, reason="one process plays all clients")
 def test_a_hub_answers_500_clients_under_the_usual_limit_of_open_files(stack):
     address = free_address()
@@ -127,7 +129,6 @@ def test_a_hub_answers_500_clients_under_the_usual_limit_of_open_files(stack):
     assert clients.communicate(timeout=DEADLINE_S) == ("500\n", "")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(HARD_LIMIT < 4096, reason="one process plays all clients")
 @pytest.mark.parametrize("own_files", [0, 600])
 def test_a_hub_says_that_the_hard_limit_is_too_low(stack, own_files):
