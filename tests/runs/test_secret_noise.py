@@ -40,8 +40,6 @@ def first_update(learner):
     return learner.train([job])[0].model - job.model
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.parametrize(("unit", "deviation"), [("node", 1.0), ("sample", 1 / 9)])
 def test_another_rank_can_compute_seeded_noise_but_not_that_of_the_system(unit, deviation):
     """A node has 45 samples, so 9 are expected in a batch."""
@@ -58,6 +56,8 @@ def test_the_system_chooses_the_batches_too():
         [len(y) for _, y in learner._batches_of(first_job(learner), None)] for _ in range(2)
     )
     assert first != second
+    # Each of 45 samples is drawn with probability 1/5. The limit is six standard errors.
+    assert np.mean(first + second) == pytest.approx(9, abs=1.6)
 
 
 def test_seeded_noise_does_not_cancel_between_runs_on_other_samples():
@@ -67,7 +67,6 @@ def test_seeded_noise_does_not_cancel_between_runs_on_other_samples():
     assert abs(np.corrcoef(first_update(usual), first_update(other))[0, 1]) < 0.1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("unit", ["sample", "node"])
 @pytest.mark.parametrize("randomness", ["auto", "seed"])
 def test_local_data_get_secret_noise_unless_the_seed_is_asked_for(
@@ -93,7 +92,6 @@ def test_local_data_get_secret_noise_unless_the_seed_is_asked_for(
     assert reasons == []
 
 
-@pytest.mark.slow
 def test_a_resumed_run_says_that_repeated_cycles_are_not_covered(tmp_path):
     options = *SMALL, "privacy.unit=node", SYSTEM
     text, (reasons, _) = info.ending(in_pieces(options, tmp_path, [1]))
@@ -101,7 +99,6 @@ def test_a_resumed_run_says_that_repeated_cycles_are_not_covered(tmp_path):
     assert "epsilon does not cover the first attempt" in text
 
 
-@pytest.mark.slow
 def test_a_run_with_secret_noise_cannot_be_replayed(tmp_path):
     options = *SMALL, "privacy.unit=node", SYSTEM, "clock.kind=realtime"
     with pytest.raises(UsageError, match="noise came from the operating system"):

@@ -55,7 +55,6 @@ def large_and_tiny(size: int) -> np.ndarray:
     return np.float32(np.where(np.arange(size) % 2, 1e-4, 1.003))
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("clock", [(), TIMED], ids=["lockstep", "timed"])
 @pytest.mark.parametrize("codec", CODECS)
 def test_changes_far_below_a_step_of_the_rounding_arrive_in_the_sum(codec, clock, monkeypatch):
@@ -77,7 +76,6 @@ def test_with_nesterov_rounded_changes_make_the_whole_outer_step(codec, monkeypa
     np.testing.assert_allclose(move, large_and_tiny(len(move)) * 2 * 0.7 / (1 - 0.5), atol=0.02)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(("codec", "share"), [("bf16", 1 / 2), ("int8", 1 / 4), ("int4", 1 / 8)])
 def test_a_steady_team_sends_the_codecs_share_of_the_bytes(codec, share):
     plain, packed = (
@@ -100,7 +98,6 @@ def test_with_4_bits_the_model_moves_by_the_sum_of_the_changes(exact_copies, err
     np.testing.assert_allclose(move, 10 * large_and_tiny(len(move)), atol=error)
 
 
-@pytest.mark.slow
 def test_on_slow_links_8_bits_give_several_times_as_many_global_models(monkeypatch):
     slow = *TIMED, "compute.profile=uniform", "network.model_mb=4", "run.cycles=100"
     versions = {}
@@ -119,7 +116,6 @@ FAULTS = {
 }
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("faults", FAULTS)
 @pytest.mark.parametrize("codec", CODECS)
 def test_after_faults_all_nodes_have_the_same_bits_and_send_few_bytes_again(codec, faults):
@@ -132,7 +128,6 @@ def test_after_faults_all_nodes_have_the_same_bits_and_send_few_bytes_again(code
     assert run.column("bytes_out")[-1].sum() < (0.6 if codec == "bf16" else 0.35) * as_float32
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("codec", CODECS)
 def test_with_losses_each_change_counts_once_up_to_a_few_roundings(codec, monkeypatch):
     """A change that counts twice, or not at all, would be off by 1/6."""
@@ -174,11 +169,11 @@ def test_attacks_on_the_values_are_refused(behaviour):
         Config.load(None, [*FAST, "rule.codec=int8", attack(behaviour)]).resolve(1)
 
 
-@pytest.mark.parametrize("behaviour", ["label_flip", "withhold"])
-def test_other_attacks_have_their_effect(behaviour):
+@pytest.mark.parametrize(("behaviour", "factor"), [("label_flip", 2), ("withhold", 1.01)])
+def test_other_attacks_raise_the_loss_of_an_honest_node(behaviour, factor):
     options = *FAST, "rule.codec=int8", "run.cycles=4"
     honest, attacked = simulate(*options), simulate(*options, attack(behaviour))
-    assert honest.column("model_crc32")[-1, 3] != attacked.column("model_crc32")[-1, 3]
+    assert factor * honest.column("loss")[-1, 3] < attacked.column("loss")[-1, 3] < 0.1
 
 
 # The same bits.
@@ -200,7 +195,6 @@ def expected() -> list[dict]:
     return [bits(run) for run in RUNS]
 
 
-@pytest.mark.slow
 def test_a_run_resumes_with_the_same_bits(expected):
     for run, whole in zip(RUNS, expected, strict=True):
         assert_same(whole, bits(run, stops=(2, 4, 6)), str(run))

@@ -34,7 +34,6 @@ def plan(*events: dict) -> str:
     return f"faults.plan={drawn.toml_list(list(events))}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("network", "point"), [("lan", "start"), ("aws", "after_send")])
 def test_after_the_death_of_all_hubs_a_global_model_takes_one_timeout_and_one_round(
     network, point, monkeypatch
@@ -72,8 +71,9 @@ def test_learning_goes_on_after_all_nodes_have_restarted(source):
     assert run.column("trained")[-1].all() and len({*crc[-1]}) == 1 and crc[-1, 0] != crc[-2, 0]
 
 
-@pytest.mark.parametrize("behaviour", ["poison", "equivocate"])
-def test_a_byzantine_hub_goes_on_attacking_when_its_slice_changes(behaviour):
+@pytest.mark.parametrize(("behaviour", "sign"), [("poison", 1), ("equivocate", -1)])
+def test_a_byzantine_hub_goes_on_attacking_when_its_slice_changes(behaviour, sign):
+    """Poison pushes a model back. Equivocation pushes that of an odd node ahead."""
     crash = {"kind": "crash", "cycle": 4, "nodes": [1, 2, *range(4, 12)]}
     attack = {
         "kind": "byzantine",
@@ -83,10 +83,13 @@ def test_a_byzantine_hub_goes_on_attacking_when_its_slice_changes(behaviour):
         "behaviour": behaviour,
     }
     few = "topology.most_hubs=3", "run.cycles=9"
-    honest, run = simulate(*FAST, *few, plan(crash)), simulate(*FAST, *few, plan(crash, attack))
+    brief = simulate(*FAST, *few, plan(crash, attack | {"last_cycle": 3}))
+    run = simulate(*FAST, *few, plan(crash, attack))
     hubs = (run.column("is_hub") & run.column("alive")).sum(axis=1)
     assert hubs[2] > hubs[-1] and run.nodes[0].rule._exchange._hub.span
-    assert run.column("model_crc32")[-1, 3] != honest.column("model_crc32")[-1, 3]
+    added_loss = run.column("loss")[:, 3] - brief.column("loss")[:, 3]
+    assert not added_loss[:3].any()
+    assert 0.05 < sign * added_loss[-1] < 0.2
 
 
 def attack(behaviour: str) -> str:
@@ -135,7 +138,6 @@ def expected() -> list[dict]:
     return [bits(run) for run in RUNS]
 
 
-@pytest.mark.slow
 def test_a_run_that_is_stopped_in_mid_round_resumes_with_the_same_bits(expected):
     stopped = simulate_config(Config.load(None, RUNS[1]).resolve(1), saver=Interruption(4))
     assert any(node.rule._exchange.awaited for node in stopped.nodes.values()), (
@@ -170,7 +172,6 @@ UNQUIET = (
 )
 
 
-@pytest.mark.slow
 def test_rounded_copies_keep_the_gain_of_a_codec_under_frequent_faults(monkeypatch):
     lengths = {}
     send = Links.send
@@ -214,7 +215,6 @@ def test_the_rounding_of_copies_does_not_add_up_in_the_hubs():
     assert 0 < error < 1.2 * np.abs(exact).max() / 127
 
 
-@pytest.mark.slow
 def test_a_new_hub_takes_each_copy_that_it_has_asked_for_and_that_arrives(monkeypatch):
     ignored = []
     use_slice = Exchange._use_slice
@@ -257,7 +257,6 @@ def test_no_restarting_or_near_peer_makes_a_link_seem_fast(delays, model_ticks):
     assert sender.up == model_ticks
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("away_s", "is_at_work"), [(4, True), (16, False)])
 def test_hubs_that_return_soon_train_at_once_and_others_fetch_the_model(away_s, is_at_work):
     crash = plan({"hubs": "all", "at_s": 6.0, "restart_after_s": float(away_s)})
@@ -270,7 +269,6 @@ def test_hubs_that_return_soon_train_at_once_and_others_fetch_the_model(away_s, 
     assert has_trained.all() == is_at_work
 
 
-@pytest.mark.slow
 def test_newcomers_do_not_fill_the_queues_of_overrated_hubs(monkeypatch):
     """Each of two hubs needs a second for one slice, and all take it for a hundredth of that."""
     monkeypatch.setattr(Probes, "cost", 80_000)

@@ -48,7 +48,7 @@ def test_cifar_100_has_fine_and_coarse_classes(tmp_path):
 def test_files_of_tokens_with_the_same_names_are_not_cifar(tmp_path):
     for name in ("train.bin", "test.bin"):
         (tmp_path / name).write_bytes(bytes(6000))
-    assert configured(f"data.folder={tmp_path}").data.dataset != "cifar"
+    assert configured(f"data.folder={tmp_path}").data.dataset == "tokens"
 
 
 @pytest.mark.parametrize(

@@ -22,12 +22,10 @@ def steps_in_round(team, seconds=20):
     return (member.shared.steps - steps) / (member.runner.round - rounds)
 
 
-@pytest.mark.slow
 def test_by_default_a_team_averages_every_step_or_two():
     assert 1 <= steps_in_round(settled(), seconds=5) <= 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "steps"),
     [
@@ -40,7 +38,6 @@ def test_peers_that_began_apart_keep_the_rounds_that_the_user_has_set(options, s
     assert steps_in_round(settled(options)) == pytest.approx(steps, rel=0.12)
 
 
-@pytest.mark.slow
 def test_a_slow_link_lengthens_the_rounds_and_no_queue_grows():
     team = settled()
     for transport in team.transports.values():
@@ -57,7 +54,6 @@ def test_rounds_that_the_user_has_set_are_kept_whatever_they_cost(options):
     assert steps_in_round(team, seconds=6) == pytest.approx(5, rel=0.12)
 
 
-@pytest.mark.slow
 def test_a_private_peer_keeps_the_rounds_of_its_budget():
     pytest.importorskip("opacus")
     private = {"privacy": {"unit": "node", "noise": 1.0}}
@@ -72,4 +68,5 @@ def test_a_private_peer_keeps_the_rounds_of_its_budget():
 
 def test_peers_that_set_the_former_default_differ_from_those_that_set_nothing():
     twenty = described(plan_of({"learner": {"local_steps": 20}}, None))
-    assert twenty != described(plan_of({}, None))
+    default = described(plan_of({}, None))
+    assert twenty == default | {"learner.local_steps": "20"} != default
