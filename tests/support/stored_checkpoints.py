@@ -4,7 +4,8 @@
 
 Run it when the format or the version of the computation is raised, and keep the earlier archives.
 An archive has the parts of runs that were stopped after cycle 4, and in `expected.json` what the
-same runs gave without a stop. format-6-heal-fast.tar.xz has FAST_RUNS, as c02d49d7 wrote them.
+same runs gave without a stop. format-6-heal-fast.tar.xz has FAST_RUNS, as c02d49d7 wrote them,
+and format-7-learnt.tar.xz as a5114950 did. In earlier archives than that, most runs learn little.
 """
 
 import contextlib
@@ -90,6 +91,7 @@ RUNS = {
     **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("noloco", "gasloc", "sparta")},
     "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
     "allreduce": [*BASE, *FAULTS, *BUSY, "run.algorithm=allreduce", "rule.outer=nesterov"],
+    "butterfly": [*BASE, *FAULTS, *BUSY, "run.algorithm=butterfly", "rule.outer=nesterov"],
     "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
     **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
     **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},
@@ -97,6 +99,17 @@ RUNS = {
     **FAST_RUNS,
 }  # fmt: skip
 """Every shipped rule and overlay with a state, on every clock. `-alone`: in one process."""
+
+
+def learning(overrides: list[str]) -> list[str]:
+    """The same run with a task that it learns in its few steps, so that its loss shows its model."""
+    if overrides is OVERLAY:
+        return overrides
+    easy = [*overrides, "data.noise=0.3", "learner.learning_rate=0.1"]
+    if NORMED[-1] in overrides:
+        # A bias before BatchNorm has only rounding errors as its gradient. Adam would magnify them.
+        return [*easy, "learner.optimizer=sgd", "learner.momentum=0.5"]
+    return easy
 
 
 def expected(path: Path) -> dict:
@@ -139,4 +152,8 @@ if __name__ == "__main__":
     from healmpi.transport.mpi import transport as mpi
 
     target, sys.argv = Path(sys.argv[1]).resolve(), ["healmpi"]
-    store(target, RUNS, Ranks(*mpi.place(), mpi))
+    store(
+        target,
+        {name: learning(overrides) for name, overrides in RUNS.items()},
+        Ranks(*mpi.place(), mpi),
+    )

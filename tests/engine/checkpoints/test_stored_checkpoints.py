@@ -4,10 +4,15 @@ If one of these tests fails after a change of healmpi, the change alters either 
 holds (engine/checkpoints/migrations.py) or what a run computes (runs/computation.py).
 """
 
+import contextlib
 import functools
+import itertools
 import json
+import math
+import re
 import shutil
 import tarfile
+import tempfile
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,6 +23,7 @@ from digests import LEARNT, probe
 from launch import SUPPORT
 from realtime_runs import overload
 from simulate import until
+from stored_arrays import loaded_arrays, stored_arrays
 from stored_checkpoints import FAST_RUNS, RUNS, STOP, expected
 
 from healmpi import state
@@ -49,17 +55,25 @@ def is_real(run: str) -> bool:
     return run.endswith("real-time")
 
 
-def is_short(name: str, run: str) -> bool:
-    """The short tests resume every twelfth run of an archive, and other ones in each archive."""
-    if (name, run) == ("format-8", "fast-busy"):
-        return True  # none of those is an uncorrected run of heal-fast
-    place = list(STORED[name]["runs"]).index(run)
-    return not is_real(run) and place % 12 == list(STORED).index(name)
+def has_models(run: str) -> bool:
+    return not run.startswith("overlay")
+
+
+SHORT = {
+    ("format-3", "heal-busy"),
+    ("format-4", "heal-diloco-topk"),
+    ("format-5", "fedavg-yogi"),
+    ("format-6", "federated-serial"),
+    ("format-6-heal-fast", "fast-normed"),
+    ("format-7-learnt", "fast-busy"),
+    ("format-8-learnt", "fast-eager"),
+}
+"""The short tests load and resume these runs."""
 
 
 def runs(wanted) -> list:
     return [
-        pytest.param(name, run, marks=[pytest.mark.smoke] if is_short(name, run) else [])
+        pytest.param(name, run, marks=[pytest.mark.smoke] if (name, run) in SHORT else [])
         for name, known in STORED.items()
         for run in known["runs"]
         if wanted(run, known["computation"] < CORRECTED.get(run, 0))
@@ -67,14 +81,23 @@ def runs(wanted) -> list:
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
-    """Return a folder with the files of each archive, below its name."""
-    folder = tmp_path_factory.mktemp("stored")
-    for name, path in ARCHIVES.items():
-        with tarfile.open(path) as packed:
-            packed.extractall(folder / name, filter="data")
-    yield folder
-    shutil.rmtree(folder)
+def copy_of(tmp_path_factory):
+    """Return a function that puts a stored run into a new folder, and returns its output path."""
+    top = tmp_path_factory.mktemp("stored")
+
+    def copy(name: str, run: str) -> Path:
+        if not (top / name).exists():
+            with tarfile.open(ARCHIVES[name], "r|xz") as packed:
+                packed.extractall(top / name, filter="data")
+        folder = Path(tempfile.mkdtemp(dir=top))
+        for path in (top / name).iterdir():
+            if path.name.startswith(("network.py", f"{run}.")):
+                copy_path = shutil.copytree if path.is_dir() else shutil.copy
+                copy_path(path, folder / path.name)
+        return folder / f"{run}.h5"
+
+    yield copy
+    shutil.rmtree(top)
 
 
 def saved_in(out: Path) -> tuple:
@@ -93,22 +116,17 @@ even earlier computation concerns them.
 
 
 @pytest.fixture(scope="module")
-def resumed(folder):
+def resumed(copy_of):
     """Return a function that resumes a stored run in one process, once, and returns its results."""
 
-    @functools.cache  # resuming removes the checkpoint
-    def are_twins(run: str) -> bool:
-        if run in CORRECTED or run not in STORED[MIDDLE]["runs"]:
-            return False
-        return saved_in(folder / MIDDLE / f"{run}.h5") == saved_in(folder / LATER / f"{run}.h5")
-
+    @functools.cache
     def results(name: str, run: str) -> Path:
-        if name in (MIDDLE, LATER) and are_twins(run):
-            name = LATER
-        out = folder / name / f"{run}.h5"
-        with pytest.MonkeyPatch.context() as patch:
-            patch.chdir(out.parent)
-            return out if out.exists() else until(STORED[name]["runs"][run]["set"], out, None)
+        out = copy_of(name, run)
+        may_have_twin = name == MIDDLE and run not in CORRECTED
+        if may_have_twin and saved_in(out) == saved_in(copy_of(LATER, run)):
+            return results(LATER, run)
+        with contextlib.chdir(out.parent):
+            return until(STORED[name]["runs"][run]["set"], out, None)
 
     return results
 
@@ -122,7 +140,6 @@ def this_torch() -> str:
     return probe()
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
     formats = {f"format-{one}" for one in range(checkpoint.OLDEST, checkpoint.VERSION + 1)}
@@ -131,12 +148,80 @@ def test_there_are_checkpoints_of_all_formats_and_of_this_computation():
     assert [one["runs"].keys() for one in newest][-1:] == [RUNS.keys()]
 
 
+def test_the_runs_of_the_newest_archive_have_learnt_their_two_classes():
+    *_, newest = STORED.values()
+    for run, stored in newest["runs"].items():
+        if not is_real(run) and has_models(run):
+            assert np.nanmedian(stored["loss"]) < 0.8 * math.log(2), run
+
+
+STATISTICS = 8
+"""In the runs called "normed", BatchNorm's statistics are so many values at the end of a model."""
+
+DROPPED = {
+    "format-6-heal-fast": r"/(_global|_hub|_sent|_answer)\b",
+    "format-7": r"/_exchange/(_slices|_hub/_parts)\b",
+}
+"""By the beginning of an archive's name: the places of heal-fast's round that a migration drops."""
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize(("name", "run"), runs(lambda run, is_corrected: has_models(run)))
+def test_weights_momentum_and_optimizers_are_loaded_bit_for_bit(name, run, copy_of):
+    out = copy_of(name, run)
+    stored = stored_arrays(out)
+    with contextlib.chdir(out.parent):
+        loaded = loaded_arrays(STORED[name]["runs"][run]["set"], out)
+
+    assert any(place.endswith("/model") for place in stored)
+    if (name, run) == ("format-4", "fedbuff-normed"):  # its updates get the server's statistics
+        (model,) = stored["nodes/0/rule/model"]
+        for update in stored["nodes/0/rule/_buffer"]:
+            update[-STATISTICS:] = model[-STATISTICS:]
+    dropped = [pattern for beginning, pattern in DROPPED.items() if name.startswith(beginning)]
+    for place, arrays in stored.items():
+        if not any(re.search(pattern, place) for pattern in dropped):
+            assert bits_of(loaded.get(place, [])) == bits_of(arrays), place
+
+
+def bits_of(arrays) -> list:
+    """Equal neighbours count once, since a migration may give one array to two parts of a rule."""
+    return [bits for bits, _ in itertools.groupby(array.tobytes() for array in arrays)]
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize(("run", "remembered"), [("fast", "_before"), ("fast-normed", "_ahead")])
+def test_heal_fast_of_format_6_keeps_its_global_model_and_momentum(run, remembered, copy_of):
+    """That format has two models of the outer optimizer, and later ones 0.9 of their difference."""
+    out = copy_of("format-6-heal-fast", run)
+    stored = stored_arrays(out)
+    with contextlib.chdir(out.parent):
+        loaded = loaded_arrays(FAST_RUNS[run], out)
+
+    rules = [
+        place.partition("/_global")[0]
+        for place in stored
+        if f"_global/_outer/{remembered}" in place
+    ]
+    assert len(rules) > 3
+    trained = slice(-STATISTICS if run == "fast-normed" else None)  # the others have no momentum
+    for rule in rules:
+        (model,) = stored[f"{rule}/model"]
+        (dealt,) = loaded[f"{rule}/_exchange/copy/dealt"]
+        assert sorted(dealt) == sorted(model)
+        (later,) = stored[f"{rule}/_global/_outer/model"]
+        (earlier,) = stored[f"{rule}/_global/_outer/{remembered}"]
+        (coast,) = loaded[f"{rule}/_exchange/copy/coast"]
+        np.testing.assert_array_equal(coast[trained], np.float32(0.9) * (later - earlier)[trained])
+
+
 SAME = runs(lambda run, is_corrected: not is_real(run) and not is_corrected)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), SAME)
-def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run, resumed):
+def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(
+    name, run, resumed, this_torch
+):
     out, stored = resumed(name, run), STORED[name]["runs"][run]
     found = numbers_in(out)
     exact = {table: one for table, one in stored["tables"].items() if table not in LEARNT}
@@ -145,21 +230,14 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(name, run
     assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
         assert "computed_differently" not in file["provenance"].attrs
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("name", "run"), SAME)
-def test_with_the_same_torch_its_models_have_the_same_bits(name, run, resumed, this_torch):
-    if this_torch != STORED[name]["probe"]:
-        pytest.skip("torch gives other last bits here than where the checkpoint was written")
-    found, stored = numbers_in(resumed(name, run))["tables"], STORED[name]["runs"][run]["tables"]
-    assert [found[table] for table in LEARNT] == [stored[table] for table in LEARNT]
+    if this_torch == STORED[name]["probe"]:  # on other processors torch gives other last bits
+        for table in LEARNT:
+            assert found["tables"][table] == stored["tables"][table], table
 
 
 DIFFERENT = runs(lambda run, is_corrected: is_corrected and not is_real(run))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), DIFFERENT)
 def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resumed, capfd):
     out = resumed(name, run)
@@ -168,6 +246,9 @@ def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resu
     # From version 4 on, runs in which no hub dies differ only in their messages.
     corrected = "tables" if STORED[name]["computation"] >= 4 else "loss"
     assert found[corrected] != stored[corrected]
+    # Format 6 resumes with a plain mean of all models, so the attack takes another course.
+    if (name, run) != ("format-6-heal-fast", "fast-attacked"):
+        assert np.nanmedian(found["loss"]) < 1.2 * np.nanmedian(stored["loss"])
     with h5py.File(out) as file:
         assert file["provenance"].attrs["computed_differently_from"] == STOP + 1
         assert f"differently from cycle {STOP + 1} on: " in file["summary"].attrs["notes"][0]
@@ -177,7 +258,6 @@ def test_a_corrected_run_continues_says_so_and_records_the_cycle(name, run, resu
 REAL = runs(lambda run, is_corrected: is_real(run) and not is_corrected)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), REAL)
 def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resumed, this_torch):
     out = resumed(name, run)
@@ -199,7 +279,6 @@ def test_a_stored_run_in_real_time_resumes_and_can_be_replayed(name, run, resume
 CORRECTED_REAL = runs(lambda run, is_corrected: is_real(run) and is_corrected)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "run"), CORRECTED_REAL)
 def test_a_corrected_run_in_real_time_resumes_and_says_why_it_has_no_replay(name, run, resumed):
     out = resumed(name, run)
@@ -213,7 +292,6 @@ def test_a_corrected_run_in_real_time_resumes_and_says_why_it_has_no_replay(name
         replay(out)
 
 
-@pytest.mark.slow
 def test_a_run_whose_samples_were_split_differently_says_so(tmp_path, capfd):
     """Its part is given the partition that a version with another split would have written."""
     out = until(RUNS["epidemic"], tmp_path / "x.h5", STOP)

@@ -1,0 +1,37 @@
+"""A peer continues from a team's checkpoint of each format, with the arrays that numpy reads in it."""
+
+import json
+import shutil
+
+import numpy as np
+import pytest
+import torch
+from launch import SUPPORT
+from peers import Team
+from stored_team import INPUTS, LABELS, OPTIONS, new_model
+
+from healmpi.peer.checkpoint.file_format import VERSION
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("algorithm", ["heal-fast", "streamed"])
+@pytest.mark.parametrize("version", range(1, VERSION + 1))
+def test_a_peer_begins_with_the_stored_weights_and_momentum(version, algorithm, tmp_path):
+    folder = shutil.copytree(SUPPORT / f"team_checkpoints/learnt-{version}", tmp_path / "state")
+    (path,) = folder.iterdir()
+    with np.load(path) as file:
+        stored = dict(file)
+    head = json.loads(stored["head.json"])
+    assert head["version"] == version and stored["momentum"].any()
+
+    model = new_model()
+    with Team(tmp_path, OPTIONS | {"run.algorithm": algorithm}) as team:
+        peer = team.add(0, model=model, checkpoint=folder)
+        tensors = model.state_dict()
+        weights = torch.cat([tensors[name].flatten() for name in head["terms"]["shapes"]])
+        momentum = np.concatenate(peer._part._member.replica.snapshot().momentum)
+        assert peer.progress == head["progress"]
+    assert weights.numpy().tobytes() == stored["model"].tobytes()
+    assert momentum.tobytes() == stored["momentum"].tobytes()
+    assert model[1].num_batches_tracked == int.from_bytes(stored["carried.bin"][-8:], "little")
+    assert (model.eval()(INPUTS).argmax(1) == LABELS).float().mean() > 0.95
