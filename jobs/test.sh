@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # Installs what is missing and runs the tests, under Open MPI and MPICH. CONTRIBUTING.md has the times.
-#   bash jobs/test.sh                           linter, types, quick tests, and a few of whole programs
-#   bash jobs/test.sh rest                      all other tests
-#   bash jobs/test.sh all                       both
+#   bash jobs/test.sh                           linter and short tests: the quick ones, and each promise
+#   bash jobs/test.sh gate [--commit=HASH]      what .ci/run adds: types, a case of each cheap test, and
+#                                               the commit's share of the costly ones
+#   bash jobs/test.sh rest                      all tests but the short ones
+#   bash jobs/test.sh all [--store-durations]   everything; the option renews tests/durations.txt
 #   bash jobs/test.sh fast                      only linter, types and quick tests
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
@@ -11,7 +13,7 @@
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
-#   bash jobs/test.sh PYTEST-ARGUMENTS          a selection, such as tests/algorithms/heal/test_client.py
+#   bash jobs/test.sh PYTEST-ARGUMENTS          all tests of a folder or file, such as tests/peer/round
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [ "${1:-}" = lowest ]; then what=lowest python=.venv-lowest/bin/python; else what=test python=.venv/bin/python; fi
@@ -23,11 +25,9 @@ export OPENBLAS_NUM_THREADS=1
 export OMP_WAIT_POLICY=PASSIVE
 # Packages are compiled when they are first imported.
 unset PYTHONDONTWRITEBYTECODE
-# Test files run in the order that tests/conftest.py determines. Slow tests often wait, so a third
+# Long files start first (tests/support/choosing). Slow tests often wait, so a third
 # process keeps two cores busy.
 by_file=(--dist loadfile --no-loadscope-reorder --timeout 900)
-quick="not (mpi or slurm or hosts or slow)"
-short="smoke or $quick"
 case "${1:-}" in
     soak)
         shift
@@ -38,12 +38,13 @@ case "${1:-}" in
     documents) shift; exec "$python" tests/support/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.
     lowest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" -W ignore::DeprecationWarning "$@" ;;
-    rest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" -m "not ($short)" "$@" ;;
+    rest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" --tier=rest "$@" ;;
 esac
 .venv/bin/ruff check .
 case "${1:-}" in
-    "") set -- -n 2 "${by_file[@]}" -m "$short" ;;
-    fast) shift; set -- -n 2 "${by_file[@]}" -m "$quick" "$@" ;;
+    "") exec "$python" -m pytest -n 2 "${by_file[@]}" --tier=short ;;
+    gate) shift; set -- -n 3 "${by_file[@]}" --tier=gate --commit="$(git rev-parse HEAD 2> /dev/null)" "$@" ;;
+    fast) shift; set -- -n 2 "${by_file[@]}" --tier=fast "$@" ;;
     all) shift; set -- -n 3 "${by_file[@]}" "$@" ;;
 esac
 # mypy takes half a minute in a new checkout. Meanwhile the tests start.

@@ -1,4 +1,4 @@
-"""Set-up for all tests: signals, order of test files, hypothesis."""
+"""Set-up for all tests: signals, the choice by cost, hypothesis."""
 
 import contextlib
 import gc
@@ -12,7 +12,7 @@ from testbed import launching
 
 from healmpi.plugins.finding import PREFIX
 
-pytest_plugins = ["slow_marks"]
+pytest_plugins = ["choosing.plugin"]
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit
@@ -21,30 +21,6 @@ for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(
             number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
         )
-
-LONGEST_FIRST = (
-    *(
-        "slurm",
-        "bits_on_any_ranks",
-        "hosts",
-        "tcp",
-        "example_under_faults",
-        "behind_firewalls",
-        "lost_ranks",
-        "checkpoint",
-        "realtime",
-        "suite",
-        "ledger",
-        "part_integrity",
-        "report_page",
-    ),
-    *("extending", "integrity", "simulated_time", "cli", "reading_damaged_files"),
-    *("paper_elevator", "byzantine_hubs", "model_attacks", "participation", "robust"),
-    *("slow_and_many_links", "tuning"),
-)
-"""Long test files start first, so that none of them is left for the end. Slurm's tests mostly wait,
-so the ranks of `transport` can use both cores.
-"""
 
 
 @pytest.fixture(autouse=True)
@@ -75,12 +51,6 @@ def here(tmp_path, monkeypatch):
     for name in set(sys.modules) - known:
         if name.startswith(PREFIX):
             del sys.modules[name]
-
-
-def pytest_collection_modifyitems(items):
-    """Run the longest test files first and keep the order of the others."""
-    places = {f"test_{name}.py": place for place, name in enumerate(LONGEST_FIRST)}
-    items.sort(key=lambda item: places.get(item.path.name, len(places)))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -6,7 +6,8 @@ import pytest
 from healmpi.pace import Pace
 from launch import finish, python, start
 
-from healmpi import aliases
+from healmpi import Peer, aliases
+from healmpi.peer.round.views import TeamPace
 from healmpi.plugins import released_homes
 from healmpi.state import Stateful, in_motion
 
@@ -32,11 +33,14 @@ def test_a_renamed_class_is_found_by_its_earlier_module_and_name():
     for earlier, name in aliases.RENAMED.items():
         module, _, attribute = earlier.rpartition(".")
         found = getattr(import_module(f"healmpi.{module}"), attribute)
-        assert found is getattr(import_module(found.__module__), name)
+        home = getattr(found, "__module__", f"healmpi.{module}")  # a constant has none
+        assert found is getattr(import_module(home), name)
 
 
 def test_the_digest_of_a_custom_rule_names_moved_classes_as_released():
     assert released_homes.of_class(Pace) == ("healmpi.pace", "Pace")
+    assert released_homes.of_class(Peer) == ("healmpi.api.peer", "Peer")
+    assert released_homes.of_class(TeamPace) == ("healmpi.algorithms.numbered_round.views", "Pace")
 
 
 # Importing mpi4py would initialize MPI in the process of the tests.
@@ -58,7 +62,28 @@ print(len(MODULES))
     assert (done.code, done.err, done.out) == (0, "", f"{len(aliases.MODULES)}\n")
 
 
-@pytest.mark.slow
+@pytest.mark.mpi
+@pytest.mark.gate
+def test_a_moved_module_is_loaded_once_under_both_names(tmp_path):
+    program = """
+import pkgutil
+from importlib import import_module, util
+from healmpi.aliases import MOVED
+for before, now in MOVED.items():
+    earlier = import_module(f"healmpi.{before}")
+    assert earlier is import_module(f"healmpi.{now}"), before
+    for inner in pkgutil.iter_modules(getattr(earlier, "__path__", [])):
+        module = import_module(f"healmpi.{before}.{inner.name}")
+        assert module is import_module(f"healmpi.{now}.{inner.name}"), module
+        assert module.__spec__.name == f"healmpi.{now}.{inner.name}"
+assert util.find_spec("healmpi.demo.no_such_module") is None
+from healmpi.algorithms.numbered_round.views import SUSPICION_TICKS, Pace
+from healmpi.peer.exact import ExactRunner
+"""
+    done = finish(start([python(), "-c", program], tmp_path), 280)
+    assert (done.code, done.err) == (0, "")
+
+
 def test_a_program_for_the_first_version_runs(tmp_path):
     program = """
 import sys, healmpi

@@ -20,6 +20,8 @@ from healmpi.config.catalogue import AVERAGES, DATASETS, LEARNERS, MODELS, RULES
 from healmpi.datasets.partition import PARTITIONS
 from healmpi.faults.plan import FAULTS
 
+pytestmark = pytest.mark.gate
+
 TOP = packages.ROOT
 ROOT, TESTS = TOP / "healmpi", TOP / "tests"
 

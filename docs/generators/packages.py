@@ -21,13 +21,13 @@ LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
         ("", "cli: one file for each command", "aliases: names of earlier versions"),
-        ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", ""),
-        ("", "runs: prepare, execute, resume", "peer: the library, with Peer"),
+        ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", "peer: the library, with Peer"),
+        ("", "runs: prepare, execute, resume", "option_tables: options from Python"),
     ],
     "What runs the nodes": [
         ("", "clocks: lockstep, simulated, real time", ""),
         ("", "engine: the cycles of one rank", ""),
-        ("option_tables: options from Python", "ledger: signed records, proofs", "results: HDF5 files, verdict"),
+        ("", "ledger: signed records, proofs", "results: HDF5 files, verdict"),
         ("", "config: sections, resolution, identity", ""),
         ("", "faults: plan, boundary, attacks", ""),
         ("", "transport: one process, MPI, TCP", ""),

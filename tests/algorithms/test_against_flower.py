@@ -103,7 +103,6 @@ def largest_difference(flower, name: str, constants: dict, found) -> float:
     return np.max(differences)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "constants", "options"),
     [
@@ -119,7 +118,6 @@ def test_global_models_agree(flower, name, constants, options):
     assert largest_difference(flower, name, constants, rounds(*options)) < 1e-6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "options"),
     [

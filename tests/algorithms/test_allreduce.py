@@ -106,7 +106,6 @@ def test_the_number_of_simulated_messages_grows_only_linearly():
 # Failures.
 
 
-@pytest.mark.slow_but_first
 @CLOCKS
 @pytest.mark.parametrize("victim", [0, 4], ids=["coordinator", "member"])
 @pytest.mark.parametrize("point", POINTS)
@@ -277,7 +276,6 @@ def test_what_a_group_cannot_do_is_refused(option, named):
 # The same bits.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", HARD_RUNS, ids=["lockstep", "aws", "phones"])
 def test_a_resumed_run_has_the_same_bits(options):
     whole = reference_bits(*options)

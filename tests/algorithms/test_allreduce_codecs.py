@@ -210,7 +210,6 @@ def test_the_audit_objects_to_a_wrong_mean_and_to_a_member_that_rounds_it_differ
         assert wrong.objections(1, right | {1: wrong}, average)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(7))
 def test_members_of_a_group_adopt_the_same_bits_under_random_faults(number, monkeypatch):
     adopted = {}
@@ -234,7 +233,6 @@ PACKED_RUNS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", PACKED_RUNS, ids=["lockstep", "aws", "phones", "trains on", "int2"]
 )

@@ -83,7 +83,6 @@ def faulty(*events: dict) -> list[str]:
     ]  # fmt: skip
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("fault", FAULTS)
 def test_after_a_fault_all_nodes_average_together_and_train_in_each_cycle(fault):
     run = simulate(*faulty(FAULTS[fault]))
@@ -95,7 +94,6 @@ def test_after_a_fault_all_nodes_average_together_and_train_in_each_cycle(fault)
 HARD = faulty(*FAULTS.values())
 
 
-@pytest.mark.slow
 def test_a_resumed_run_has_the_same_bits():
     assert_same(reference_bits(*HARD), bits(HARD, stops=(1, 2, 3, 6, 9, 14)), "resumed")
 

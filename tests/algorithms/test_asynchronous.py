@@ -121,7 +121,6 @@ def test_a_neighbour_that_does_not_answer_changes_nothing():
     assert active.receive(9, [late]) == [] and active.model.tolist() == [2, 4]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["lockstep", "virtual"])
 @pytest.mark.parametrize("name", ["fedasync", "fedbuff", "adpsgd"])
 def test_asynchronous_algorithms_learn_in_both_clocks_and_are_audited(name, clock):

@@ -106,7 +106,6 @@ TABLE = [
 ]
 
 
-@pytest.mark.slow
 def test_statistics_follow_the_data_if_every_answer_arrives_during_a_training():
     """A training takes 1 s, the next begins 5 ms later, and answers take 20 ms."""
     timed = (
@@ -118,7 +117,6 @@ def test_statistics_follow_the_data_if_every_answer_arrives_during_a_training():
         assert (node.rule.hand_over()[0][-4:] < 0.001).all(), "one training leaves 0.01"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "more"), TABLE)
 def test_variances_stay_positive_and_constants_exact(algorithm, more):
     done = simulate(*options("Watchful", algorithm, *more.split()))
@@ -129,7 +127,6 @@ def test_variances_stay_positive_and_constants_exact(algorithm, more):
     assert not done.column("models_refused").any() and done.complaints == []
 
 
-@pytest.mark.slow
 def test_a_real_time_run_saves_exact_constants_and_can_be_replayed(tmp_path):
     clock = "clock.kind=realtime", "clock.slack_ms=10", "results.save_models=true"
     out = execute(options("Watchful", "fedbuff", *clock, "rule.codec=bf16"), tmp_path / "out.h5")
@@ -138,7 +135,6 @@ def test_a_real_time_run_saves_exact_constants_and_can_be_replayed(tmp_path):
     assert main(["replay", str(out)]) == 0
 
 
-@pytest.mark.slow
 def test_saved_and_exported_models_have_the_constants_and_match_their_digests(tmp_path):
     more = "rule.codec=bf16", "results.save_models=true"
     out = execute(options("Watchful", "federated", *more), tmp_path / "out.h5")
@@ -152,7 +148,6 @@ def test_saved_and_exported_models_have_the_constants_and_match_their_digests(tm
     assert torch.equal(state["factors"], torch.tensor(FACTORS))
 
 
-@pytest.mark.slow
 def test_an_export_has_the_statistics_that_were_saved(tmp_path):
     """In a results file of version 0.1, those of a frozen part have moved."""
     saving = "results.save_models=true", "run.cycles=1"
@@ -221,7 +216,6 @@ def as_in_format_7(exchange):
     return exchange
 
 
-@pytest.mark.slow
 def test_heal_fast_resumes_from_slices_whose_buffers_have_no_share():
     timed = *SLOW.split(), "clock.phases=random", "clock.period_s=1", "run.cycles=12"
     config = Config.load(None, options("Watchful", "heal-fast", *timed)).resolve()
@@ -324,7 +318,6 @@ def loaded_whole(shape, classes) -> nn.Module:
 
 
 @pytest.mark.parametrize("kind", ["serial", "vmap"])
-@pytest.mark.slow
 def test_a_head_on_a_frozen_backbone_learns_as_in_torch(kind):
     learner = "learner.optimizer=sgd", "learner.learning_rate=0.1", "learner.weight_decay=0"
     more = f"learner.kind={kind}", "learner.batch_size=200", *learner

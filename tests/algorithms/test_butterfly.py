@@ -201,7 +201,6 @@ def test_the_members_of_a_large_allreduce_fit_into_a_packet(mark):
     assert len(payload) <= PACKET_IDS and unfolded(payload) == listed + mark
 
 
-@pytest.mark.slow
 def test_a_coordinator_on_a_slow_link_does_not_starve_a_large_allreduce():
     """As ids, the lists of 400 members would take its link two seconds."""
     large = "run.algorithm=allreduce", "run.nodes=400", "data.samples=5000", "data.features=4"
@@ -224,7 +223,6 @@ RUNS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", RUNS)
 def test_a_run_that_is_stopped_in_mid_round_has_the_same_bits(options):
     assert_same(reference_bits(*options), bits(options, stops=(2, 3, 5, 8, 11)), str(options))

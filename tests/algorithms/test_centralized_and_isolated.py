@@ -184,7 +184,6 @@ def test_in_a_suite_on_several_ranks_the_first_one_runs_centralized_training(tmp
         ] == [3, 5]
 
 
-@pytest.mark.slow
 def test_the_analysis_reads_files_and_parts_of_centralized_training(tmp_path):
     out = tmp_path / "c.h5"
     (tmp_path / "STOP").touch()

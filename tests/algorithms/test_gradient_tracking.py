@@ -47,7 +47,6 @@ def error(*options: str, live=range(NODES)) -> float:
     return max(np.abs(run.nodes[node].model - best).max() for node in live)
 
 
-@pytest.mark.slow
 def test_it_reaches_the_optimum_that_decentralized_sgd_misses():
     assert error(TRACKING) < 1e-5
     assert error("run.algorithm=ring") > 0.05
@@ -70,7 +69,6 @@ def test_it_follows_the_textbook_equations():
     np.testing.assert_allclose([node.model for node in run.nodes.values()], x, atol=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -98,7 +96,6 @@ def test_it_still_reaches_the_optimum(options):
     assert error(TRACKING, *options) < 1e-4
 
 
-@pytest.mark.slow
 def test_survivors_reach_the_optimum_of_their_own_data():
     crash = "faults.crash_cycle=20", "faults.crash_nodes=[2]", "run.cycles=200"
     assert error(TRACKING, *crash, live=[0, 1, 3, 4, 5]) < 1e-4
@@ -111,7 +108,6 @@ def test_links_that_change_or_go_one_way_are_refused(topology):
         Config.load(None, [*chosen, "run.nodes=8"]).resolve()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["clock.kind=lockstep", "clock.kind=virtual network.profile=aws"])
 def test_a_resumed_run_has_the_same_bits(clock):
     loss = 'faults.plan=[{kind="loss", cycle=1, last_cycle=8, fraction=0.3}]'

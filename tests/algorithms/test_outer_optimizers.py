@@ -218,7 +218,6 @@ FAULTS = (
 HARD = [*SMALL, "run.algorithm=heal-diloco", "run.nodes=14", "run.cycles=8", FAULTS]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [
@@ -235,7 +234,6 @@ def test_under_faults_all_averages_are_correct_and_a_run_can_be_resumed(more):
     assert_same(bits(overrides), bits(overrides, stops=[3, 6]), str(more))
 
 
-@pytest.mark.slow
 def test_momentum_survives_the_crash_of_all_hubs():
     """After five crashes the loss is nearly that without any. It is not if hubs alone remember it."""
     plan = ", ".join(f'{{cycle = {cycle}, hubs = "all"}}' for cycle in range(6, 30, 5))

@@ -317,7 +317,6 @@ def test_the_same_bits_on_any_number_of_ranks(flavour, ranks, alone, tmp_path):
     assert_same_on_ranks(flavour, ranks, RUNS, alone, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(0, len(RUNS), 3))
 def test_a_resumed_run_gives_the_same_bits(number, alone):
     assert_same(alone[number], bits(RUNS[number], stops=[1, 3, 5, 6]), str(RUNS[number]))
@@ -339,7 +338,6 @@ def test_simulated_time_without_durations_gives_the_models_of_lockstep(name):
     assert one.host.population.digests() == other.host.population.digests()
 
 
-@pytest.mark.slow
 def test_a_run_in_real_time_can_be_replayed(tmp_path):
     given = [*SMALL, "run.nodes=8", "run.cycles=6", "clock.kind=realtime", "clock.period_s=0.15"]
     churn = "faults.plan=[{kind = 'churn', cycle = 3, fraction = 0.3}, {cycle = 4, fraction = 0.2}]"

@@ -53,7 +53,6 @@ def test_it_follows_the_published_equations():
     np.testing.assert_allclose(found, x / w[:, None], atol=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("graph", [LOPSIDED, ["run.algorithm=sgp"]])
 @pytest.mark.parametrize(
     "fault",

@@ -175,7 +175,6 @@ def test_sizes_of_messages_are_powers_of_two_and_numbers_have_no_exponent():
 # The page.
 
 
-@pytest.mark.slow
 def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
     tmp_path, monkeypatch, capsys
 ):

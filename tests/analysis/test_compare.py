@@ -63,7 +63,6 @@ def verdict(capsys) -> str:
 # Verdicts from numbers.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes, expected, code",
     [
@@ -88,7 +87,6 @@ def test_the_verdict_and_exit_code_of_a_comparison(tmp_path, capsys, changes, ex
     assert json.loads((tmp_path / "found.json").read_text())["verdict"] == expected
 
 
-@pytest.mark.slow
 def test_changed_data_are_reported_and_need_not_give_the_same_bits(tmp_path, capsys):
     files = [{"samples_file": "d.csv", "samples_sha256": one * 64} for one in "ab"]
     a, b = (
@@ -173,7 +171,6 @@ def test_single_runs_are_compared_by_the_tolerance_of_accuracy(
     assert ("less accurate" in verdict(capsys)) == (code == REGRESSED)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lift", [0.4, 0.0, -0.4])
 def test_two_single_runs_with_different_seeds_give_no_verdict(tmp_path, capsys, lift):
     a, b = write(tmp_path / "a.h5"), write(tmp_path / "b.h5", config(run__seed=2), lift=lift)
@@ -213,7 +210,6 @@ def test_an_accuracy_that_b_did_not_measure_is_ignored(tmp_path, capsys):
 # Time.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count, turns", [(1, (0, 1)), (2, (0, 1)), (4, (None, None))])
 def test_time_is_compared_only_between_alternating_repeats(tmp_path, capsys, count, turns):
     a = seeds(tmp_path / "a", count, turn=turns[0])
@@ -228,7 +224,6 @@ def test_time_is_compared_only_between_alternating_repeats(tmp_path, capsys, cou
     assert main(["compare", str(a), str(b), "-q", "--strict"]) == NOT_EVALUATED
 
 
-@pytest.mark.slow
 def test_ignored_time_is_reported_and_needs_no_repeats(tmp_path, capsys):
     a, b = seeds(tmp_path / "a", 3, turn=0), seeds(tmp_path / "b", 3, turn=1, scale=2.0)
     assert main(["compare", str(a), str(b), "-q", "--ignore-time", "--strict"]) == OK
@@ -284,7 +279,6 @@ def empty(folder: Path) -> None:
     (folder / "heal 1.h5").write_bytes(b"")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "make", [missing_group, missing_seed, invalid, truncated, killed, empty], ids=broken
 )
@@ -309,7 +303,6 @@ def test_missing_failed_and_invalid_runs_in_b_are_a_regression_and_reported_firs
     assert main(["compare", str(tmp_path / "b"), str(tmp_path / "a"), "-q"]) in (OK, USAGE)
 
 
-@pytest.mark.slow
 def test_a_single_invalid_file_is_a_regression_as_b_and_an_error_as_a(tmp_path, capsys):
     a, b = write(tmp_path / "a.h5"), write(tmp_path / "b.h5", verdict="INVALID")
     assert main(["compare", str(a), str(b), "-q"]) == REGRESSED
@@ -404,7 +397,6 @@ def test_times_and_the_order_of_message_kinds_are_not_compared(tmp_path):
     assert (found.other_bits, found.agreed) == ((), 1)
 
 
-@pytest.mark.slow
 def test_equal_real_runs_agree_and_a_modified_one_is_found(tmp_path):
     small = [
         "data.dataset=synthetic",

@@ -109,7 +109,6 @@ def test_latex_gets_commands_for_its_special_characters():
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(
     not (shutil.which("pdflatex") and shutil.which("pdftotext")),
     reason="pdflatex or pdftotext is not installed",
@@ -162,7 +161,6 @@ def assert_harmless_in_a_terminal(printed: str) -> None:
     assert not any(line.startswith("healmpi-report: all") for line in printed.splitlines())
 
 
-@pytest.mark.slow
 def test_formulas_and_escape_sequences_in_strings_are_harmless(hostile, capsys):
     """matplotlib would interpret the dollars as formulas, and a terminal would execute the escape
     sequences.
@@ -176,7 +174,6 @@ def test_formulas_and_escape_sequences_in_strings_are_harmless(hostile, capsys):
     assert_harmless_in_a_terminal("".join(capsys.readouterr()))
 
 
-@pytest.mark.slow
 def test_no_file_of_a_report_or_an_export_has_a_formula_or_markup(hostile):
     assert main(["export", str(hostile), "-q", "-o", str(hostile / "series")]) == 0
 
@@ -193,7 +190,6 @@ def test_no_file_of_a_report_or_an_export_has_a_formula_or_markup(hostile):
     assert any(html.escape(MARKED) in text for text in texts("*.html"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["_mine", r"$\frac{$ 50% #1"])
 def test_a_legend_shows_a_name_that_means_something_to_matplotlib(name, tmp_path):
     for seed in (1, 2):

@@ -59,7 +59,6 @@ def test_curves_with_other_places_are_interpolated_where_all_have_values():
     assert curve.low == pytest.approx([0, 0.4, 0]) and curve.high == pytest.approx([1, 0.4, 1])
 
 
-@pytest.mark.slow
 def test_seeds_that_are_evaluated_in_other_cycles_end_in_their_mean_and_its_interval(runs):
     assert len({run.main.index[-1] for run in runs}) > 2
     finals = [final_score(run) for run in runs]
@@ -71,19 +70,16 @@ def test_seeds_that_are_evaluated_in_other_cycles_end_in_their_mean_and_its_inte
     )
 
 
-@pytest.mark.slow
 def test_repeats_of_a_seed_do_not_narrow_the_interval(runs):
     assert np.array_equal(main_score([*runs, *runs]), main_score(runs))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", OF_SCORES)
 def test_a_figure_says_if_runs_have_only_scores_of_held_models(runs, name):
     assert not any(map(says_held, pictures(runs, name)))
     assert all(map(says_held, pictures([run.held for run in runs], name)))
 
 
-@pytest.mark.slow
 def test_figures_by_class_and_on_own_labels_show_held_models_and_say_so(tmp_path):
     job = [option for option in JOB if option.startswith(("data", "model", "learner", "faults"))]
     job += ["run.algorithm=federated", "run.nodes=6", "run.cycles=5"]

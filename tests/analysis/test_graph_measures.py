@@ -51,7 +51,6 @@ def test_a_complete_graph_is_searched_in_blocks(monkeypatch):
     )
 
 
-@pytest.mark.slow
 def test_a_large_ring_is_measured(tmp_path):
     ring = (np.arange(1500)[:, None] + [1]) % 1500
     found = topology.measures(topology.overlay(ring, np.ones(1500, bool)))

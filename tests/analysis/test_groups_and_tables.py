@@ -94,7 +94,6 @@ SAID = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("said", [True, False], ids=["in words", "before schema 1.2"])
 def test_faults_of_different_kinds_are_different_scenarios(tmp_path, said):
     paths = []
@@ -116,7 +115,6 @@ def test_faults_of_different_kinds_are_different_scenarios(tmp_path, said):
     assert not said or {group.scenario for group in groups} == set(SAID)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["2 nodes crash at 3", ""])
 def test_other_victims_are_another_scenario_even_if_its_description_is_the_same(tmp_path, words):
     changes = [{"faults__crash_nodes": nodes} for nodes in ([0, 1], [2, 3])]

@@ -54,7 +54,6 @@ STORIES = [
 
 
 @pytest.mark.parametrize("rows, hub_count, answer, details", STORIES)
-@pytest.mark.slow
 def test_the_story_says_what_the_tables_say(
     tmp_path, monkeypatch, rows, hub_count, answer, details
 ):
@@ -92,7 +91,6 @@ def test_many_hubs_share_a_row_and_many_cycles_a_column(tmp_path, monkeypatch):
     assert "share the last row" in caption and "2 cycles share a column" in caption
 
 
-@pytest.mark.slow
 def test_an_absent_hub_has_not_crashed(tmp_path):
     (tmp_path / "away.csv").write_text("node,from,to\n0,2,4\n")
     options = ["run.algorithm=federated", "run.nodes=4", "run.cycles=8", "data.dataset=synthetic"]
@@ -106,7 +104,6 @@ def test_an_absent_hub_has_not_crashed(tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_the_command_writes_one_picture_and_prints_plain_lines(tmp_path, capsys):
     unmeasured = np.full_like(tables()["accuracy"], np.nan)
     other = config(run__algorithm="$x^$")

@@ -88,7 +88,6 @@ def test_the_worst_node_has_the_highest_perplexity_and_goals_are_reached_from_ab
     assert analysis.nodes(path)["perplexity"].shape == (CYCLES, NODES)
 
 
-@pytest.mark.slow
 def test_a_perplexity_that_rises_after_a_fault_is_a_loss(tmp_path):
     for seed in (1, 2, 3):
         for name in ("federated", "heal"):
@@ -117,7 +116,6 @@ def test_a_run_has_recovered_when_its_perplexity_has_fallen_again(tmp_path):
     assert (one.score_cycles, one.score_gap, one.score_drop) == (2, 13, 5)
 
 
-@pytest.mark.slow
 def test_models_that_diverge_only_with_the_fault_do_not_survive(tmp_path):
     for seed in (1, 2, 3):
         run(tmp_path, "heal", seed, QUIET)
@@ -161,7 +159,6 @@ def test_the_score_on_the_samples_of_a_nodes_owners_is_shown(tmp_path):
     assert row[-2] == "4.0000"
 
 
-@pytest.mark.slow
 def test_a_higher_error_is_a_regression(tmp_path, capsys):
     for side, lift in (("a", 1.0), ("b", 1.02), ("c", 1.001)):
         (tmp_path / side).mkdir()
@@ -178,7 +175,6 @@ def test_a_higher_error_is_a_regression(tmp_path, capsys):
     assert "verdict: no difference seen" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_runs_with_different_scores_are_never_averaged(tmp_path):
     """Even if their configurations are equal, because a custom task was edited."""
     scores = ("perplexity", "1", False), ("r2", "1", True)
@@ -220,7 +216,6 @@ def test_the_table_of_a_suite_shows_the_score_and_the_goals_of_its_task():
     assert second.split()[:3] == ["runs", "accuracy", "0.85"] and "perplexity" not in second
 
 
-@pytest.mark.slow
 def test_seeds_on_different_numbers_of_ranks_are_one_curve_over_simulated_time(tmp_path):
     options = ["data.dataset=synthetic", "run.cycles=2", "clock.kind=virtual"]
     first, second = (
@@ -277,7 +272,6 @@ def test_the_analysis_agrees_with_the_figures_of_merit(new):
     assert row["kept_share"] == 0.5
 
 
-@pytest.mark.slow
 def test_the_idle_rest_of_a_long_period_does_not_count_until_models_are_ready(tmp_path):
     # To the server and back, a model spends 1 s on each of four links, and 0.1 s on each way.
     job = [one for one in JOB if not one.startswith(("faults", "network"))]
@@ -296,7 +290,6 @@ def test_an_older_file_is_scored_on_held_models_and_the_report_says_so(old, new,
         assert text in " ".join((out / "index.html").read_text().split())
 
 
-@pytest.mark.slow
 def test_a_server_that_never_returns_does_not_survive_although_clients_keep_its_model(tmp_path):
     job = ["model.name=logistic", "run.nodes=6", "run.cycles=10", "learner.local_steps=1"]
     crash = ["faults.crash_cycle=3", "faults.crash_nodes=[0]"]

@@ -226,7 +226,6 @@ def test_a_run_that_drops_no_more_than_the_fault_free_one_has_lost_nothing(tmp_p
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "other",
     [{"run__seed": 2}, {"rule__fanout": 2}, {"evaluation__every": 2}, {"run__algorithm": "ring"}],
@@ -236,7 +235,6 @@ def test_the_fault_free_run_must_differ_only_in_its_faults(tmp_path, other):
     assert (one.against, one.score_cycles) == (BEFORE, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "other",
     [{"faults__crash_cycle": 9}, {"results__save_models": True}, {"limits__step_timeout_s": 9.0}],
@@ -327,7 +325,6 @@ def test_churn_is_shaded_from_the_start_of_its_first_to_the_end_of_its_last_cycl
     assert 2.0 < one.begins < 2.5 and one.ends == 4.0 and one.lasts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("faults", "last"),
     [

@@ -90,7 +90,6 @@ def test_a_seed_that_diverged_is_not_left_out_of_the_mean(folder, monkeypatch):
     assert texts.answers(comparisons)[0].details.startswith("Models diverged in 1 of 1.")
 
 
-@pytest.mark.slow
 def test_only_runs_with_the_same_seed_and_setting_are_paired(tmp_path):
     write_runs(tmp_path, "heal", FINALS["heal"])
     write_runs(tmp_path, "gossip", (0.7, 0.8, 0.1), first_seed=2)
@@ -101,7 +100,6 @@ def test_only_runs_with_the_same_seed_and_setting_are_paired(tmp_path):
     assert comparison.mean == pytest.approx(0.1)
 
 
-@pytest.mark.slow
 def test_the_page_and_the_terminal_begin_with_the_differences(folder, tmp_path):
     report = make_report([folder], tmp_path / "all", figures=False)
     assert re.search(r'<h2 id="(\w+)"', report.page.read_text())[1] == "paired"

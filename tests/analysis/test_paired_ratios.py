@@ -140,7 +140,6 @@ def test_an_opponent_does_not_lose_for_being_evaluated_less_often():
     assert shares(ours={"every_s": 1}, theirs={"every_s": 10})[WINS] <= plausible(0.025)[1]
 
 
-@pytest.mark.slow
 def test_several_opponents_give_no_further_chances_to_win():
     verdicts = shares(opponents=3)
     assert verdicts[WINS] <= 0.025
@@ -152,7 +151,6 @@ def test_a_ratio_at_the_end_of_the_range_is_rarely_called_a_tie():
     assert least <= shares(lead=1 / 1.1, spread=0.05)[TIES] <= most
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("spread", [0.1, 0.2])
 def test_a_lead_of_1_3_is_found_as_often_as_the_noncentral_t_says(spread):
     shift = math.log(1.3) * math.sqrt(PAIRS) / spread

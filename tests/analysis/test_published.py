@@ -108,7 +108,6 @@ def test_of_two_equal_runs_the_one_with_more_evaluations_is_used(
     assert rows_of(text_of(tmp_path), "## Without faults")["heal"][1] == "0.9600 (1)"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "scenario", "reason"),
     [
@@ -257,7 +256,6 @@ def claim_rows(text: str, words: str) -> list[list[str]]:
     ]
 
 
-@pytest.mark.slow
 def test_a_claim_is_evaluated_by_the_interval_over_pairs_with_equal_seeds(tmp_path):
     for seed, lift in ((1, 0.0), (2, 0.01), (3, 0.02)):
         for scenario in (
@@ -415,7 +413,6 @@ def test_a_repeated_run_replaces_the_old_one(tmp_path):
     assert to_csv([run]) == (tmp_path / "new").read_text()
 
 
-@pytest.mark.slow
 def test_the_figure_is_drawn_when_all_its_runs_exist(tmp_path):
     digits = {"data__dataset": "mnist10k"}
     for name in ("heal", "federated"):

@@ -65,7 +65,6 @@ def flip(path: Path, table: str, bit: int = 3) -> Path:
     return path
 
 
-@pytest.mark.slow
 def test_a_file_without_its_root_digest_is_recognized_by_the_digests_of_its_tables(sealed):
     with h5py.File(sealed, "a") as file:
         del file.attrs["root_sha256"]
@@ -92,7 +91,6 @@ def test_a_file_or_part_of_this_version_without_digests_is_rejected(sealed, chai
 # Random damage.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind, bits, blocks",
     [("plain", 14, 2), ("sealed", 20, 3), ("parts", 10, 2), ("chained", 12, 2)],
@@ -120,7 +118,6 @@ def test_random_damage_is_noticed_or_has_no_effect(tmp_path, kind, bits, blocks)
 # Single damages and their messages.
 
 
-@pytest.mark.slow
 def test_damage_in_an_unused_table_is_an_error_unless_verification_is_off(tmp_path, capsys):
     path = write(tmp_path / "a.h5")
     with h5py.File(path, "a") as file:
@@ -145,7 +142,6 @@ def test_damage_in_an_unused_table_is_an_error_unless_verification_is_off(tmp_pa
         assert main([*command, "-q", "--no-verify"]) == 0, capsys.readouterr().err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block_bytes", [1, 2**25])
 def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block_bytes):
     """If only some rows of a table were read, the others are read to complete its digest."""
@@ -269,7 +265,6 @@ def test_a_file_found_damaged_while_figures_are_drawn_is_left_out(tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_compare_returns_3_if_b_is_damaged_and_2_if_a_is(tmp_path, capsys, sealed):
     good = Path(shutil.copy(sealed, tmp_path / "good.h5"))
     flip(sealed, "groups/size")
@@ -348,7 +343,6 @@ CHANGES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CHANGES)
 @pytest.mark.parametrize("digests", [False, True])
 def test_a_malicious_file_is_rejected_also_with_valid_digests(tmp_path, name, digests):
@@ -470,7 +464,6 @@ PARTS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", PARTS)
 def test_an_implausible_part_without_digests_is_unreadable_and_the_others_are_read(tmp_path, name):
     """tests/results/test_part_integrity.py has the same for parts with digests."""
@@ -542,7 +535,6 @@ def test_two_parts_of_the_same_rank_or_nodes_are_rejected(tmp_path):
         read_record(folder)
 
 
-@pytest.mark.slow
 def test_a_part_with_digests_is_used_up_to_the_damaged_flush(chained):
     whole = read_record(chained)
     assert whole.rank_table["state"].tolist() == ["finished"] * 2 and whole.facts.reasons == (

@@ -30,7 +30,6 @@ NO_CRASH = {"faults__crash_hubs": "none"}
 # Scenarios.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes, text",
     [

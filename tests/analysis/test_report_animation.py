@@ -80,7 +80,6 @@ def press(opened, selector: str, key: str) -> None:
     element(opened, selector).send_keys(getattr(Keys, key))
 
 
-@pytest.mark.slow
 def test_the_slider_shows_the_hubs_faults_and_links_of_the_file(opened, folder):
     with h5py.File(folder / "heals.h5") as file:
         alive, hub = (file[f"cycles/{name}"][:] != 0 for name in ("alive", "is_hub"))
@@ -107,7 +106,6 @@ def test_the_slider_shows_the_hubs_faults_and_links_of_the_file(opened, folder):
         assert ("Links were not recorded" in shown[".status"]) == (cycle not in views)
 
 
-@pytest.mark.slow
 def test_play_runs_to_the_end_and_can_be_paused(opened):
     def state() -> tuple[str, str]:
         shown = opened.execute_script(SHOWN)
@@ -125,7 +123,6 @@ def test_play_runs_to_the_end_and_can_be_paused(opened):
     assert texts == ["Pause", "Play"] and state() == ("Cycle 1", "Play")
 
 
-@pytest.mark.slow
 def test_picture_and_player_are_on_the_first_screen_and_fit_a_phone(opened, folder):
     bottoms = opened.execute_script(BOTTOMS, [".run img", ".run input", ".run svg", ".run .status"])
     assert all(100 < bottom <= 768 for bottom in bottoms), bottoms
@@ -134,7 +131,6 @@ def test_picture_and_player_are_on_the_first_screen_and_fit_a_phone(opened, fold
     assert opened.execute_script("return performance.getEntriesByType('resource')") == []
 
 
-@pytest.mark.slow
 def test_another_run_can_be_chosen_and_hostile_names_stay_text(opened):
     press(opened, "select", "ARROW_DOWN")
     assert opened.execute_script(SHOWN)["hub"] == [0]
@@ -150,7 +146,6 @@ def test_another_run_can_be_chosen_and_hostile_names_stay_text(opened):
     ]
 
 
-@pytest.mark.slow
 def test_the_policy_lets_no_other_script_run(opened, folder):
     changed = folder / "report" / "changed.html"
     text = (folder / "report" / "index.html").read_text()
@@ -162,7 +157,6 @@ def test_the_policy_lets_no_other_script_run(opened, folder):
     )
 
 
-@pytest.mark.slow
 def test_without_javascript_the_pictures_of_all_runs_remain(opened):
     opened.execute_cdp_cmd("Emulation.setScriptExecutionDisabled", {"value": True})
     try:
@@ -173,7 +167,6 @@ def test_without_javascript_the_pictures_of_all_runs_remain(opened):
         opened.execute_cdp_cmd("Emulation.setScriptExecutionDisabled", {"value": False})
 
 
-@pytest.mark.slow
 def test_a_report_without_hubs_has_no_script_and_begins_with_survival(tmp_path):
     unmeasured = np.full_like(tables()["accuracy"], np.nan)
     path = write(tmp_path / "a.h5", hubs=False, hub_count=0, recorded=[], accuracy=unmeasured)
@@ -183,7 +176,6 @@ def test_a_report_without_hubs_has_no_script_and_begins_with_survival(tmp_path):
     assert "<script" not in text and "script-src" not in text
 
 
-@pytest.mark.slow
 def test_a_large_run_is_sampled_and_says_so(folder, monkeypatch):
     limits = {"MOST_NODES": 8, "MOST_FRAMES": 7, "MOST_LINKS": 5, "_BEFORE": 1, "_AFTER": 2}
     for name, limit in limits.items():
@@ -201,7 +193,6 @@ def test_a_large_run_is_sampled_and_says_so(folder, monkeypatch):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm, every, frames", [("federated", 1, 12), ("federated", 0, 0), ("heal", 7, 1)]
 )

@@ -178,7 +178,6 @@ def _bytes(cells: list[Cell], variant: str) -> str:
     )
 
 
-@pytest.mark.slow
 def test_algorithms_that_no_fault_hit_are_neither_survivors_nor_a_baseline_for_costs(tmp_path):
     """In gossip learning the crash of all hubs hits no node."""
     paths = [
@@ -204,7 +203,6 @@ def test_algorithms_that_no_fault_hit_are_neither_survivors_nor_a_baseline_for_c
     assert "not hit, n=3" in matrix_table(cells, "spambase")
 
 
-@pytest.mark.slow
 def test_a_difference_that_rounds_to_zero_is_not_reported(tmp_path):
     """The differences are 0.02, 0.03 and 0.04 points: significant, but too small to be visible in a
     table.
@@ -223,7 +221,6 @@ def test_a_difference_that_rounds_to_zero_is_not_reported(tmp_path):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("accuracy", [0.0, 0.5, 1.0])
 def test_equal_runs_are_reported_as_such(tmp_path, accuracy):
     paths = [run(tmp_path, name, seed, (accuracy,) * CYCLES, crash=crash) for name in ("heal", "gaia") for seed in (1, 2, 3)
@@ -234,7 +231,6 @@ def test_equal_runs_are_reported_as_such(tmp_path, accuracy):
     assert sentence.verdict == (UNHARMED if accuracy else HAD_LITTLE)
 
 
-@pytest.mark.slow
 def test_a_final_accuracy_below_that_before_the_fault_is_reported_with_its_interval(tmp_path):
     paths = [run(tmp_path, "heal", seed, QUIET, crash=False) for seed in (1, 2, 3)]
     # 2, 3 and 4 points below the 0.6 of cycle 2, after which the hubs die.
@@ -247,7 +243,6 @@ def test_a_final_accuracy_below_that_before_the_fault_is_reported_with_its_inter
     assert "; change since before the fault: −3.0 points (−5.5 to −0.5)" in sentence.text
 
 
-@pytest.mark.slow
 def test_a_fault_before_the_algorithm_has_learnt_is_explained(tmp_path):
     paths = [
         run(tmp_path, name, seed, means, crash=crash)
@@ -262,7 +257,6 @@ def test_a_fault_before_the_algorithm_has_learnt_is_explained(tmp_path):
     assert "gaia (0.700 in all 3 runs, 20.0 points lost, fault came early" in sentence.others
 
 
-@pytest.mark.slow
 def test_an_open_verdict_says_what_is_missing(tmp_path):
     paths = [
         run(tmp_path, name, seed, means, crash=crash)
@@ -357,7 +351,6 @@ def test_tasks_and_algorithms_can_be_chosen(tmp_path):
         chosen(records, ["x"])
 
 
-@pytest.mark.slow
 def test_the_python_interface_gives_the_same_answers(tmp_path):
     for crash in (False, True):
         run(tmp_path, "heal", 1, QUIET, crash=crash)
@@ -380,7 +373,6 @@ def test_the_python_interface_gives_the_same_answers(tmp_path):
         list(analysis.pictures(tmp_path, "x"))
 
 
-@pytest.mark.slow
 def test_the_notebook_in_docs_runs(tmp_path, monkeypatch, capsys):
     (tmp_path / "out" / "S").mkdir(parents=True)
     for seed in (1, 2, 3):
@@ -396,7 +388,6 @@ def test_the_notebook_in_docs_runs(tmp_path, monkeypatch, capsys):
     assert known["matrix"]["loss"].dropna().tolist() == [0.0] and len(known["pictures"]) == 1
 
 
-@pytest.mark.slow
 def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
     for crash in (False, True):
         run(tmp_path, "heal", 1, QUIET, crash=crash)
@@ -437,7 +428,6 @@ def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
     )
 
 
-@pytest.mark.slow
 def test_an_algorithm_looks_the_same_in_every_report(tmp_path):
     def looks(*algorithms: str) -> dict:
         paths = [run(tmp_path, name, 1, QUIET, crash=False) for name in algorithms]
@@ -515,7 +505,6 @@ must contain it).
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5, 10])
 @pytest.mark.parametrize("name", DRAWN)
 def test_intervals_contain_the_mean_as_often_as_documented(name, count):
@@ -525,7 +514,6 @@ def test_intervals_contain_the_mean_as_often_as_documented(name, count):
     assert least <= share < 0.965, f"{share:.3f} of 3000 intervals contain the mean"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5, 10])
 def test_intervals_of_two_samples_and_of_medians_contain_the_true_value_as_often_as_documented(
     count,
@@ -610,7 +598,6 @@ def test_plans_with_the_same_short_name_are_numbered():
     ]
 
 
-@pytest.mark.slow
 def test_many_settings_of_an_algorithm_all_look_different(tmp_path):
     paths = [run(tmp_path, name, 1, QUIET, crash=False, learner__learning_rate=0.001 * 1.5**place) for name in ("heal", "gaia")
              for place in range(14)]  # fmt: skip

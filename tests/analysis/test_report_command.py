@@ -75,7 +75,6 @@ def test_other_files_with_the_extension_h5_are_named(tmp_path):
     assert len(reading.records) == 1 and "b.h5 is not an HDF5 file" in reading.refused[0][1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["bench", "export", "published"])
 def test_a_folder_may_have_the_name_of_a_command(tmp_path, monkeypatch, capsys, name):
     monkeypatch.chdir(tmp_path)
@@ -144,7 +143,6 @@ def parts_of_many(folder: Path, ranks: int) -> Path:
     return made
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("given", ["many.h5.parts", "a.h5 many.h5.parts"])
 def test_too_low_a_limit_of_open_files_is_an_error(tmp_path, given):
     parts_of_many(tmp_path, 30)
@@ -157,7 +155,6 @@ def test_too_low_a_limit_of_open_files_is_an_error(tmp_path, given):
     assert not (tmp_path / "out" / "index.html").exists()
 
 
-@pytest.mark.slow
 def test_a_soft_limit_of_open_files_is_raised(tmp_path):
     parts_of_many(tmp_path, 40)
     done = command(
@@ -175,7 +172,6 @@ def test_a_part_that_cannot_be_opened_is_an_error_and_not_a_missing_rank(tmp_pat
         analysis.load(parts)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(
     shutil.which("setpriv") is None or os.getuid() != 0,
     reason="needs root and setpriv to be another user",
@@ -208,7 +204,6 @@ def test_a_pipe_is_rejected_immediately(tmp_path, capsys):
 SMALL = "REPORT a.h5 -o out --no-figures"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", [">&-", "2>&-", ">/dev/full", "<&- >&- 2>&-"])
 def test_closed_output_streams_do_not_change_the_exit_code(tmp_path, where):
     write(tmp_path / "a.h5", facts={"healmpi": "2"})
@@ -223,21 +218,18 @@ def test_closed_output_streams_do_not_change_the_exit_code(tmp_path, where):
     assert (tmp_path / "out" / "index.html").exists()
 
 
-@pytest.mark.slow
 def test_a_reader_that_closes_the_pipe_does_not_change_the_exit_code(tmp_path):
     write(tmp_path / "a.h5")
     done = command("REPORT compare a.h5 a.h5 | true; echo ${PIPESTATUS[0]}", tmp_path)
     assert (done.out, "Traceback" in done.err) == ("0\n", False), done.err
 
 
-@pytest.mark.slow
 def test_characters_that_a_stream_cannot_encode_are_escaped(tmp_path):
     write(tmp_path / "ä.h5")
     done = command("REPORT compare ä.h5 ä.h5 -q", tmp_path, PYTHONIOENCODING="ascii")
     assert done.code == 0 and r"A: \xe4.h5" in done.out, done.err
 
 
-@pytest.mark.slow
 def test_a_file_name_that_is_not_utf8_is_read_and_shown(tmp_path):
     path = os.path.join(os.fsencode(tmp_path), b"r\xe9s.h5")
     os.rename(write(tmp_path / "a.h5"), path)
@@ -257,7 +249,6 @@ def open_files(pid: int) -> list[str]:
     return found
 
 
-@pytest.mark.slow
 def test_an_interrupt_gives_exit_code_130_and_one_line(tmp_path):
     """The command is interrupted while it reads many files."""
     write(tmp_path / "0.h5")
@@ -291,7 +282,6 @@ def test_the_version_is_printed(capsys):
         assert ended.value.code == 0 and capsys.readouterr().out.startswith("healmpi-report 0.")
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 def test_real_runs_get_figures_and_a_second_report_removes_only_the_files_of_the_first(tmp_path):
     job = [*TINY, "run.cycles=6", "elevator.hub_count=2", "faults.crash_cycle=4"]
@@ -342,7 +332,6 @@ for out in outs:
 """Reports that are interrupted, or that cannot write files larger than 9 kB from some point on."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "code", "words"), [("signal", 130, "interrupted"), ("full", 2, "cannot be written")]
 )

@@ -358,7 +358,6 @@ def test_the_profile_has_one_line_for_a_tuned_algorithm_and_a_miss_is_infinite(r
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "least", "most"), [("uniform", 1, 1.05), ("phones", 2, 100)])
 def test_rounds_and_unequal_links_are_measured_in_a_real_run(tmp_path, profile, least, most):
     options = [
@@ -377,7 +376,6 @@ def test_rounds_and_unequal_links_are_measured_in_a_real_run(tmp_path, profile, 
     assert least <= record.link_spread <= most
 
 
-@pytest.mark.slow
 def test_a_large_tuned_contest_has_two_figures_and_names_stay_text(runs, tmp_path):
     name = "<b>$x_|"
     records = tuned(runs, name)
@@ -401,7 +399,6 @@ def test_a_large_tuned_contest_has_two_figures_and_names_stay_text(runs, tmp_pat
     assert "<b>" not in table and "$" not in table
 
 
-@pytest.mark.slow
 def test_the_report_of_real_runs_agrees_with_their_figures_of_merit(tmp_path, capsys):
     common = [
         "data.dataset=synthetic", "model.name=logistic", "run.nodes=6", "clock.kind=virtual", "run.seconds=12",

@@ -54,7 +54,6 @@ def folder(tmp_path_factory) -> Path:
     return made
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "files, survival, cost",
     [
@@ -76,7 +75,6 @@ def test_survival_and_cost_begin_with_their_answer(folder, tmp_path, files, surv
     assert second == f"{when} sends 26.5 kB in a run."
 
 
-@pytest.mark.slow
 def test_each_verdict_and_each_order_of_costs_has_its_sentence(folder):
     (task,) = split_tasks(read_all([folder]).records)
     heal, gaia = verdicts.of_scenario(verdicts.matrix(task), CRASH)
@@ -104,7 +102,6 @@ def test_each_verdict_and_each_order_of_costs_has_its_sentence(folder):
         assert answers.cost(task, [heal, survivor], CRASH).endswith(expected)
 
 
-@pytest.mark.slow
 def test_a_contest_with_hubs_has_its_answer_above_them(tmp_path):
     common = [
         "run.nodes=8", "run.cycles=8", "data.dataset=synthetic", "data.samples=240", "model.name=logistic", "clock.kind=virtual",

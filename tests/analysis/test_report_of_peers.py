@@ -2,7 +2,6 @@
 
 import h5py
 import pandas as pd
-import pytest
 from healmpi_analysis.cli import main
 
 from healmpi.results.peer_log_writer import LogWriter
@@ -33,7 +32,6 @@ def write(path, clock_s, joined_s, hub_from=99):
     return str(path)
 
 
-@pytest.mark.slow
 def test_peers_are_placed_by_the_age_of_the_team_whatever_their_clocks_show(tmp_path, capsys):
     write(tmp_path / "logs" / "_a<i>.h5", 5e8, 0, hub_from=3)
     write(tmp_path / "logs" / "b.h5", 1000, 2)

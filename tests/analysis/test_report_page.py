@@ -106,7 +106,6 @@ def kinds_of(pictures: Path) -> set[str]:
     return {re.sub(r"-\d+$", "", path.stem) for path in pictures.glob("*.png")}
 
 
-@pytest.mark.slow
 def test_a_report_of_real_runs_has_every_figure(report):
     assert kinds_of(report / "figures") == EVERY_FIGURE
     for png in (report / "figures").glob("*.png"):
@@ -116,7 +115,6 @@ def test_a_report_of_real_runs_has_every_figure(report):
         assert len(png.with_suffix(".csv").read_text().splitlines()) > 1, png.stem
 
 
-@pytest.mark.slow
 def test_every_table_exists_in_three_formats(report):
     names = {
         "answers",
@@ -135,7 +133,7 @@ def test_every_table_exists_in_three_formats(report):
     assert {path.suffix for path in (report / "tables").iterdir()} == {".csv", ".md", ".tex"}
 
 
-@pytest.mark.slow
+@pytest.mark.gate
 def test_the_page_is_complete_and_readable_in_a_browser(report, tmp_path):
     with browser(tmp_path / "profile") as opened:
         narrow, wide = (look(opened, report / "index.html", width_px) for width_px in (390, 1280))
@@ -151,7 +149,6 @@ def test_the_page_is_complete_and_readable_in_a_browser(report, tmp_path):
         assert seen["early"] == 0, "folded figures are loaded only when they are unfolded"
 
 
-@pytest.mark.slow
 def test_the_page_needs_nothing_from_outside(report):
     text = (report / "index.html").read_text()
     # The only script is the animation of the package, inside the page.
@@ -162,7 +159,6 @@ def test_the_page_needs_nothing_from_outside(report):
     )
 
 
-@pytest.mark.slow
 def test_the_page_lists_the_runs_and_their_provenance(report, folder):
     text = (report / "index.html").read_text()
     scenarios = {read_record(folder / name).scenario for name in RUNS}
@@ -177,7 +173,6 @@ def test_the_page_lists_the_runs_and_their_provenance(report, folder):
         assert piece in text, piece
 
 
-@pytest.mark.slow
 def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
     learning = 0
     for path in find_sources([folder]):
@@ -203,7 +198,6 @@ def test_the_numbers_agree_with_the_figures_of_merit_of_healmpi(folder):
     assert learning
 
 
-@pytest.mark.slow
 def test_a_run_that_was_killed_is_reported(tmp_path):
     out = tmp_path / "killed.h5"
     process = start_forked(
@@ -276,7 +270,6 @@ def test_without_views_there_is_no_graph_and_without_accuracy_no_learning(tmp_pa
     }
 
 
-@pytest.mark.slow
 def test_many_groups_are_spread_over_figures(tmp_path):
     for fanout in range(1, 18):
         write(tmp_path / f"{fanout}.h5", config(rule__fanout=fanout))
@@ -350,7 +343,6 @@ print(hashlib.sha256(first_picture(sys.argv[1])).hexdigest())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rc", "variables"),
     [
@@ -479,7 +471,6 @@ def central(path: Path) -> Path:
     return path
 
 
-@pytest.mark.slow
 def test_centralized_training_is_a_line_in_every_figure_of_accuracy(tmp_path):
     paths = [
         write(tmp_path / "a.h5"),
@@ -502,7 +493,6 @@ def test_centralized_training_is_a_line_in_every_figure_of_accuracy(tmp_path):
     assert sum("all data (n=1)" in str(lines_of(picture)) for picture in pictures) == 7
 
 
-@pytest.mark.slow
 def test_a_report_of_centralized_training_alone_has_figures(tmp_path):
     names = {
         picture.name
@@ -562,7 +552,6 @@ def lend(names: set[str], folder: Path) -> None:
                 (folder / top).symlink_to(found.locate_file(top))
 
 
-@pytest.mark.slow
 def test_the_packages_install_alone_and_together(tmp_path):
     """The analysis package works without healmpi, torch and MPI, and in one environment with
     healmpi, whichever is installed first.

@@ -16,7 +16,6 @@ JOB = ["data.dataset=synthetic", "model.name=logistic", "run.algorithm=federated
 JOB += ["run.cycles=2", "learner.local_steps=2"]
 
 
-@pytest.mark.slow
 def test_a_line_goes_through_the_epsilons_and_scores_of_the_files(tmp_path):
     stored = {}
     for noise in (8, 2, 0):
@@ -48,7 +47,6 @@ def test_a_line_goes_through_the_epsilons_and_scores_of_the_files(tmp_path):
     assert "epsilon" not in score_table(plain).frame
 
 
-@pytest.mark.slow
 def test_the_caption_says_whether_privacy_is_only_simulated(tmp_path):
     def caption_with(randomness):
         private = ["privacy.unit=node", "privacy.noise=2", f"privacy.randomness={randomness}"]

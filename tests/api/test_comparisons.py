@@ -58,7 +58,6 @@ def seeds() -> list[healmpi.Result]:
     return [run(SERVER_DIES, {"run.seed": seed}) for seed in range(1, 6)]
 
 
-@pytest.mark.slow
 def test_the_curve_and_the_plot_have_the_averaged_scores_of_the_file(here):
     result = run(SERVER_DIES, out="a.h5")
     with h5py.File("a.h5") as file:
@@ -80,7 +79,6 @@ def test_the_curve_and_the_plot_have_the_averaged_scores_of_the_file(here):
     assert axes.get_ylabel().startswith("accuracy of held models")
 
 
-@pytest.mark.slow
 def test_another_task_has_the_averaged_columns_of_its_scores():
     x = np.random.default_rng(0).normal(size=(200, 3)).astype(np.float32)
     options = {"run.nodes": 4, "run.cycles": 2, "model.name": "mlp"}
@@ -95,7 +93,6 @@ def test_another_task_has_the_averaged_columns_of_its_scores():
     )
 
 
-@pytest.mark.slow
 def test_byzantine_nodes_count_as_little_as_in_the_report(here):
     attack = {"kind": "byzantine", "behaviour": "sign_flip", "nodes": [1, 2], "cycle": 2}
     attack["last_cycle"] = 4
@@ -114,7 +111,6 @@ def test_byzantine_nodes_count_as_little_as_in_the_report(here):
     assert attacked.curve[honest].iloc[-1] == pytest.approx(attacked.figures[honest])
 
 
-@pytest.mark.slow
 def test_with_a_run_from_before_averaged_scores_all_show_held_models_and_say_so(here, seeds):
     with tarfile.open(ROOT / "tests/support/checkpoints/format-3.tar.xz") as archive:
         archive.extractall(here, filter="data")
@@ -128,7 +124,6 @@ def test_with_a_run_from_before_averaged_scores_all_show_held_models_and_say_so(
     assert "accuracy_mean" in healmpi.intervals([seeds[0], old])
 
 
-@pytest.mark.slow
 def test_seeds_become_a_mean_with_students_interval(seeds):
     other = run(SERVER_DIES, {"learner.learning_rate": 0.5, "run.seed": 9})
     (axes,) = healmpi.plot([*seeds, other]).axes
@@ -151,14 +146,12 @@ def test_seeds_become_a_mean_with_students_interval(seeds):
         assert table[columns].iloc[1].isna().tolist() == [False, True, True]
 
 
-@pytest.mark.slow
 def test_the_same_seed_twice_is_no_further_sample(seeds):
     assert healmpi.intervals([*seeds, seeds[0]])["seeds"].tolist() == [5, 1]
     with pytest.raises(healmpi.UsageError, match="expected runs with different seeds"):
         healmpi.plot({"mine": [seeds[0], seeds[0]]})
 
 
-@pytest.mark.slow
 def test_a_goal_that_a_seed_misses_has_no_mean(seeds):
     scores = [result.curve[SCORE].max() for result in seeds[:2]]
     goal = round(max(scores) - 0.001, 4)
@@ -168,7 +161,6 @@ def test_a_goal_that_a_seed_misses_has_no_mean(seeds):
     assert healmpi.intervals(results, name)[name].isna().all()
 
 
-@pytest.mark.slow
 def test_invalid_runs_are_left_out_and_counted(seeds):
     diverging = {"learner.learning_rate": 1000.0, "learner.optimizer": "sgd"}
     diverging |= {"learner.weight_decay": 1.0, "learner.local_steps": 20, "run.seed": 9}
@@ -187,7 +179,6 @@ def test_invalid_runs_are_left_out_and_counted(seeds):
 NAMES = ["=1+1", "_mine", r"$\alpha$ & 5 % #1", "$a^^$", "../α", "../β"]
 
 
-@pytest.mark.slow
 def test_any_text_names_a_value_in_a_suite_its_table_and_its_figure(here):
     class Mine(Epidemic):
         """A rule of the user."""
@@ -211,7 +202,6 @@ def test_any_text_names_a_value_in_a_suite_its_table_and_its_figure(here):
     assert [float(row[SCORE]) for row in rows] == table[SCORE].tolist()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("figures", "out", "text"),
     [
@@ -225,7 +215,6 @@ def test_a_table_that_cannot_be_made_gets_a_sentence(here, seeds, figures, out, 
         healmpi.intervals(seeds, *figures, out=out)
 
 
-@pytest.mark.slow
 def test_a_failed_experiment_is_not_dropped_silently(seeds):
     with pytest.raises(healmpi.UsageError, match="leave out failed experiments"):
         healmpi.plot([seeds[0], None])

@@ -40,7 +40,6 @@ def bits(path: str) -> tuple:
         return file["models/sha256"][:].tolist(), file["cycles/loss"][:].tobytes()
 
 
-@pytest.mark.slow
 def test_a_run_has_the_bits_and_the_figures_of_the_command_line(here, capsys):
     given = sets(*(f"{name}={value}" for name, value in SMALL.items()))
     assert dispatch.main(["run", *given, "-o", "cli.h5"]) == 0
@@ -59,7 +58,6 @@ def test_a_run_has_the_bits_and_the_figures_of_the_command_line(here, capsys):
     assert run(SMALL, out="cli.h5", resume=True).valid and Path("cli.h5").read_bytes() == written
 
 
-@pytest.mark.slow
 def test_options_can_be_flat_nested_or_in_a_file_and_have_types_of_numpy(here):
     Path("a.toml").write_text('[run]\nalgorithm = "elevator"\nnodes = 9\ncycles = 2\n')
     faults = {"crash_nodes": (np.int64(1), 2), "crash_cycle": np.array(2)}
@@ -75,7 +73,6 @@ def test_a_dictionary_that_changes_later_does_not_change_the_experiment():
     assert experiment.run(progress=False).options["run.cycles"] == 2
 
 
-@pytest.mark.slow
 def test_without_out_nothing_is_left_and_the_result_works_in_full(here, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(here))
     results = []
@@ -98,7 +95,6 @@ def test_without_out_nothing_is_left_and_the_result_works_in_full(here, monkeypa
     assert torch.equal(opened.model()(X), last.model()(X))
 
 
-@pytest.mark.slow
 def test_the_model_is_that_of_export_model_until_the_file_is_replaced(here):
     result = run(SMALL, out="a.h5")
     assert dispatch.main(["export-model", "a.h5", "-o", "a.pt"]) == 0
@@ -116,7 +112,6 @@ def with_targets(y, outputs, **options) -> healmpi.Result:
     return experiment.run(progress=False)
 
 
-@pytest.mark.slow
 def test_a_model_of_a_regression_has_the_reported_error_in_plain_torch():
     y = 100 + 30 * X[:, :1]
     result = with_targets(y, 1)
@@ -131,7 +126,6 @@ def test_a_model_of_a_regression_has_the_reported_error_in_plain_torch():
     assert error == pytest.approx(result.figures["rmse_mean"], rel=1e-4)
 
 
-@pytest.mark.slow
 def test_a_model_says_if_its_outputs_are_not_the_numbers_of_the_labels():
     y = X[:, :3].argmax(1) + 1
     result = with_targets(y, 3)
@@ -194,7 +188,6 @@ def test_bad_input_raises_usage_error(options, how, message, here, capsys):
     assert capsys.readouterr() == ("", "") and not [*here.iterdir()]
 
 
-@pytest.mark.slow
 def test_an_error_has_the_sentence_of_the_command_line_and_its_cause(here, capsys):
     run(OVERLAY, out="a.h5")
     with pytest.raises(healmpi.UsageError, match="--force is force=True") as caught:
@@ -206,7 +199,6 @@ def test_an_error_has_the_sentence_of_the_command_line_and_its_cause(here, capsy
     assert isinstance(caught.value.__cause__, ZeroDivisionError)
 
 
-@pytest.mark.slow
 def test_a_stopped_run_can_be_resumed(here):
     Path("a.h5.stop").touch()
     with pytest.raises(healmpi.Stopped, match="after cycle 1"):
@@ -222,7 +214,6 @@ def test_progress_is_only_a_bar_on_stderr(capsys):
     assert "2/2" in shown.err
 
 
-@pytest.mark.slow
 def test_a_plot_tells_runs_apart_and_marks_crashes():
     import matplotlib.pyplot as plt
 

@@ -92,7 +92,6 @@ CALLS = {
 
 @pytest.mark.usefixtures("here", "unusual")
 @pytest.mark.parametrize("call", CALLS)
-@pytest.mark.slow
 def test_the_process_is_afterwards_as_before(call):
     before = state()
     CALLS[call]()
@@ -100,7 +99,6 @@ def test_the_process_is_afterwards_as_before(call):
 
 
 @pytest.mark.usefixtures("here")
-@pytest.mark.slow
 def test_after_a_suite_the_garbage_collector_sees_all_objects_again():
     gc.unfreeze()  # conftest.py has frozen the imported modules
     try:
@@ -111,7 +109,6 @@ def test_after_a_suite_the_garbage_collector_sees_all_objects_again():
 
 
 @pytest.mark.usefixtures("unusual")
-@pytest.mark.slow
 def test_the_settings_of_the_caller_do_not_reach_the_run():
     seen = []
 
@@ -129,7 +126,6 @@ def test_the_settings_of_the_caller_do_not_reach_the_run():
     assert set(seen) <= {1}
 
 
-@pytest.mark.slow
 def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
     options = SMALL | {"run.algorithm": "epidemic", "run.cycles": 9}
     with pytest.raises(KeyboardInterrupt, match=r"healmpi merge a\.h5"):
@@ -140,7 +136,6 @@ def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
     assert not merged.valid and merged.curve.equals(whole.curve[:2])
 
 
-@pytest.mark.slow
 def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch):
     from healmpi.results.writer import PartWriter
 
@@ -169,7 +164,6 @@ def test_a_run_works_in_another_thread():
     assert len(found) == 1
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "variables",
     [

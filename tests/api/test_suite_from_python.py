@@ -24,7 +24,6 @@ seed = [1, 2]
 """
 
 
-@pytest.mark.slow
 def test_a_dictionary_a_file_and_the_command_line_give_the_same_suite(here, capsys):
     Path("s.toml").write_text(FILE)
     base = {"run.nodes": 4, "run.cycles": 2, "data.dataset": "synthetic", "data.samples": 100}
@@ -40,14 +39,12 @@ def test_a_dictionary_a_file_and_the_command_line_give_the_same_suite(here, caps
     assert again["loss_mean"].equals(table["loss_mean"].iloc[2:])
 
 
-@pytest.mark.slow
 def test_an_included_suite_takes_overrides():
     suite = healmpi.Suite("S", {"run.cycles": 1, "run.nodes": 12})
     table = suite.run(only=["spambase-heal-none-s1"], progress=False)
     assert table.loc["spambase-heal-none-s1", "result"].options["run.cycles"] == 1
 
 
-@pytest.mark.slow
 def test_a_failed_experiment_is_a_row_and_a_suite_that_cannot_start_an_error(capsys):
     def good():
         return nn.Linear(3, 2)

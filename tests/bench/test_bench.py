@@ -138,7 +138,6 @@ def test_flipped_bytes_and_a_wrong_order_make_each_case_invalid(fault, tmp_path)
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.parametrize("benchmark", ["latency", "sparse", "communicator", "average", "exchange"])
 def test_a_lost_message_ends_the_job_with_a_message(benchmark, tmp_path):
     """One benchmark for each kind of wait: Recv, consensus, a group, a collective, a tick."""
@@ -208,7 +207,6 @@ def test_a_network_that_is_too_slow_for_the_timeout_ends_with_a_verdict(tmp_path
     assert "timeout after 0.3 s of waiting for" in read(tmp_path / "a.h5").facts["reasons"]
 
 
-@pytest.mark.slow
 def test_invalid_options_are_rejected_with_a_message(tmp_path):
     for arguments, said in (
         (["bench"], "ranks = 1 is not allowed: at least 2"),
@@ -365,7 +363,6 @@ def test_the_interval_of_the_median_agrees_with_published_tables():
     )
 
 
-@pytest.mark.slow
 def test_the_interval_contains_the_median_as_often_as_stated():
     rng = np.random.default_rng(1)
     for count in (6, 10, 25):
@@ -473,7 +470,6 @@ def noisy(rng, factor=1.0):
     return bench_file(times * np.array([[factor], [1.0]]))
 
 
-@pytest.mark.slow
 def test_slower_cases_are_found_and_noise_is_ignored():
     rng = np.random.default_rng(2)
     alike = [compare([noisy(rng)], noisy(rng), 0.05).changes for _ in range(100)]
@@ -518,7 +514,6 @@ def test_samples_that_lost_their_core_are_ignored_unless_most_have():
     assert {one.verdict for one in compare([busy(1)], busy(1), 0.05).changes} == {""}
 
 
-@pytest.mark.slow
 def test_compare_returns_an_exit_code_for_ci(tmp_path):
     rng = np.random.default_rng(3)
     write(tmp_path / "old.h5", noisy(rng))
@@ -544,7 +539,6 @@ def test_compare_returns_an_exit_code_for_ci(tmp_path):
     assert "only in the old file: average (average)" in bad.out and "INVALID: bad.h5" in bad.out
 
 
-@pytest.mark.slow
 def test_compare_needs_no_mpi(tmp_path):
     write(tmp_path / "old.h5", noisy(np.random.default_rng(3)))
     done = healmpi(

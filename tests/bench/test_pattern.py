@@ -128,7 +128,6 @@ def test_a_row_that_cannot_be_replayed_is_named(tmp_path, text, reason):
         list(pattern.read(tmp_path / "a.csv")[1])
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
@@ -146,7 +145,6 @@ def test_wrong_usage_is_named(folder, words, reason):
     assert (done.code, done.out) == (2, "") and reason in done.err, done
 
 
-@pytest.mark.slow
 def test_only_a_run_in_lockstep_is_recorded(tmp_path):
     job = sets("run.algorithm=elevator", "run.cycles=2", "clock.kind=virtual")
     assert healmpi("run", *job, "-o", "a.h5", cwd=tmp_path).code == 0
@@ -154,7 +152,6 @@ def test_only_a_run_in_lockstep_is_recorded(tmp_path):
     assert done.code == 2 and "clock.kind = 'simulated'" in done.err, done
 
 
-@pytest.mark.slow
 def test_packed_groups_have_their_packed_size_and_a_mix_of_sizes_is_refused(tmp_path):
     packed = *SMALL, *sets("run.algorithm=allreduce", "run.nodes=4", "rule.codec=bf16")
     for name, initial in (("a", "common"), ("b", "independent")):

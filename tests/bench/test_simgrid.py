@@ -87,7 +87,6 @@ BY_HAND = {
 
 
 @needs_simgrid
-@pytest.mark.slow
 @pytest.mark.parametrize("case", BY_HAND)
 def test_the_simulated_time_follows_from_latency_and_bandwidth(tmp_path, case):
     nodes, rows, options, expected_s = BY_HAND[case]
@@ -96,7 +95,6 @@ def test_the_simulated_time_follows_from_latency_and_bandwidth(tmp_path, case):
 
 
 @needs_simgrid
-@pytest.mark.slow
 def test_the_command_writes_a_trace_that_runs_on_the_fat_tree(tmp_path):
     write(tmp_path, 2, MODEL)
     words = "pattern simgrid a.csv --ranks 2 --training 0.25 --message-cost 0.001 -o trace"
@@ -126,7 +124,6 @@ def test_a_trace_that_is_too_long_is_refused(tmp_path):
     assert not (tmp_path / "a trace").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
@@ -153,7 +150,6 @@ def test_wrong_usage_of_the_export_is_named(tmp_path, words, reason):
     assert not (tmp_path / "new").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [8, PACKET_IDS + 1])
 def test_the_built_cycle_of_the_all_reduce_has_the_messages_of_a_run(nodes):
     def messages(rows: list[pattern.Row]) -> Counter:

@@ -63,7 +63,6 @@ def test_the_included_references_cover_the_suite_s_and_the_main_job():
     }
 
 
-@pytest.mark.slow
 def test_runs_of_the_suite_s_agree_with_the_included_references(tmp_path):
     """If a change alters results on purpose, CONTRIBUTING.md says how to renew the references."""
     only = ["spambase-gossip-crash30-s2", "skewed-heal+-hubs-s3"]
@@ -105,7 +104,6 @@ def test_a_file_of_references_fails_if_any_bit_is_changed(folder, check, tmp_pat
     assert code == 3 and "is damaged" in text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", reference_check.BITS)
 def test_a_digest_that_differs_by_one_bit_fails_on_the_same_platform(folder, check, tmp_path, name):
     (one,) = reference_file.read(folder / "mine.jsonl")
@@ -124,7 +122,6 @@ def test_on_another_platform_the_intervals_decide_and_the_output_says_so(folder,
     assert code == 3 and "outside of 1.4 to 1.6" in text
 
 
-@pytest.mark.slow
 def test_another_configuration_a_damaged_file_and_an_unfinished_run_fail(folder, check, tmp_path):
     assert healmpi("run", *SMALL, "-o", "other.h5", cwd=tmp_path).code == 0
     (tmp_path / "cut.h5").write_bytes((folder / "mine" / "a.h5").read_bytes()[:-999])
@@ -166,7 +163,6 @@ def files_in(folder: Path) -> set[str]:
     return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_an_installed_source_distribution_has_the_main_job_scripts_and_references(tmp_path):
     """The new environment borrows the other packages, and has a space in its path."""

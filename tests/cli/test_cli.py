@@ -96,7 +96,6 @@ for command in json.loads(sys.argv[1]):
 """Runs several commands in one process. Each must succeed and print something."""
 
 
-@pytest.mark.slow
 def test_commands_that_only_read_need_neither_torch_nor_mpi(tmp_path):
     job = sets("run.algorithm=elevator", "run.cycles=2")
     (tmp_path / "half.h5.stop").touch()
@@ -125,7 +124,6 @@ def test_a_dry_run_prints_a_file_that_loads_back_to_the_same_configuration(tmp_p
     assert [path.name for path in tmp_path.iterdir()] == ["again.toml"], "a dry run writes nothing"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -165,7 +163,6 @@ def test_invalid_runs_are_rejected_in_one_line(arguments, words, tmp_path):
     assert (tmp_path / "existing.h5").read_text() == "precious"
 
 
-@pytest.mark.slow
 def test_a_run_ends_with_its_verdict_and_figures_of_merit(tmp_path):
     done = healmpi("run", *SMALL, "-o", "out.h5", cwd=tmp_path)
     assert done.code == 0, done.err
@@ -196,7 +193,6 @@ def assert_verdict_and_figures_last(out: str, verdict: str) -> None:
     } <= set(names)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("command", ["info", "merge"])
 def test_info_and_merge_reject_invalid_files_in_one_line(command, tmp_path):
     (tmp_path / "garbage.h5").write_text("not a results file")
@@ -223,7 +219,6 @@ def test_a_diverged_run_is_invalid_with_a_reason(tmp_path):
     assert "Traceback" not in done.err and (tmp_path / "out.h5").exists()
 
 
-@pytest.mark.slow
 def test_a_custom_model_is_loaded_from_the_current_folder(tmp_path):
     (tmp_path / "mine.py").write_text(
         "import torch\n\n\ndef small(input_shape, classes):\n"
@@ -238,7 +233,6 @@ def test_a_custom_model_is_loaded_from_the_current_folder(tmp_path):
         assert models.shape == (8, 20 * 3 + 3 + 3 * 2 + 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_terminated_run_says_how_to_merge_its_parts(number, tmp_path):
     process = start_forked([python(), "-m", "healmpi", "run", *ENDLESS, "-o", "out.h5"], tmp_path)

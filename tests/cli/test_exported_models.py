@@ -111,7 +111,6 @@ def test_a_network_has_its_accuracy_in_plain_torch_and_in_a_run_that_starts_from
     assert of_last_cycle(tmp_path / "b.h5") == pytest.approx(found, abs=0.05)
 
 
-@pytest.mark.slow
 def test_the_default_is_the_average_of_the_live_nodes(tmp_path):
     own(tmp_path)
     crash = sets("run.algorithm=gossip", "faults.crash_nodes=[1]", "faults.crash_cycle=2")
@@ -125,7 +124,6 @@ def test_the_default_is_the_average_of_the_live_nodes(tmp_path):
     assert state["0.weight"].flatten().numpy() == pytest.approx(expected, abs=1e-6)
 
 
-@pytest.mark.slow
 def test_predictions_of_a_regression_have_the_unit_of_the_targets(tmp_path):
     pytest.importorskip("safetensors")
     from safetensors import safe_open
@@ -147,7 +145,6 @@ def test_predictions_of_a_regression_have_the_unit_of_the_targets(tmp_path):
     assert r2 > 0.9 and facts["targets"] == ["length", "width"]
 
 
-@pytest.mark.slow
 def test_a_run_of_the_overlay_alone_has_nothing_to_export(tmp_path):
     only = sets("run.algorithm=elevator", "run.cycles=1")
     ran(healmpi("run", *only, "-o", "a.h5", cwd=tmp_path))
@@ -155,7 +152,6 @@ def test_a_run_of_the_overlay_alone_has_nothing_to_export(tmp_path):
     assert "the results of a complete run that trains models" in text
 
 
-@pytest.mark.slow
 def test_models_can_be_added_to_a_finished_run(tmp_path):
     own(tmp_path)
     ran(healmpi("run", *RUN, "-o", "a.h5", "--keep-state", cwd=tmp_path))
@@ -168,7 +164,6 @@ def test_models_can_be_added_to_a_finished_run(tmp_path):
     assert np.array_equal(before, of_last_cycle(tmp_path / "a.h5", "model_crc32"))
 
 
-@pytest.mark.slow
 def test_a_last_layer_of_another_size_starts_at_random(tmp_path):
     mine = own(tmp_path)
     torch.save(mine["net"]((4,), 3).state_dict(), tmp_path / "plain.pt")
@@ -184,7 +179,6 @@ def test_a_last_layer_of_another_size_starts_at_random(tmp_path):
     assert "the file of model.start, plain.pt, has changed since" in refused(again)
 
 
-@pytest.mark.slow
 def test_a_changed_custom_model_is_not_exported(tmp_path):
     own(tmp_path)
     ran(healmpi("run", *RUN, *KEEP, *sets("run.cycles=1"), "-o", "a.h5", cwd=tmp_path))
@@ -193,7 +187,6 @@ def test_a_changed_custom_model_is_not_exported(tmp_path):
     assert "has changed since" in text and not (tmp_path / "a.pt").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["get_peft_model", "inject_adapter_in_model"])
 def test_a_network_with_lora_becomes_a_folder_for_from_pretrained(way, tmp_path, monkeypatch):
     monkeypatch.setenv("HF_HUB_OFFLINE", "1")
@@ -259,7 +252,6 @@ def test_without_the_package_safetensors_the_error_says_what_to_do(tmp_path, mon
         files.check_format("-o", tmp_path / "a.safetensors")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.pt", "a.safetensors"])
 def test_a_run_that_starts_from_a_file_gives_its_inputs_and_outputs_the_same_meaning(
     tmp_path, name

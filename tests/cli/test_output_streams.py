@@ -10,7 +10,6 @@ RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycl
 """A run of the overlay alone, which does not load torch."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["<&- >&- 2>&-", ">/dev/full 2>/dev/full"])
 def test_closed_output_streams_change_neither_exit_code_nor_result(where, tmp_path):
     """This holds for every command. Commands that report an error keep its exit code."""
@@ -36,7 +35,6 @@ def test_closed_output_streams_change_neither_exit_code_nor_result(where, tmp_pa
         assert file["summary"].attrs["verdict"] == "VALID"
 
 
-@pytest.mark.slow
 def test_a_reader_that_closes_the_pipe_does_not_change_the_exit_code(tmp_path):
     done = shell(
         f"{RUN} -o a.h5 | true; echo ${{PIPESTATUS[0]}}; healmpi run --dry-run | head -1; echo ${{PIPESTATUS[0]}}",
@@ -60,7 +58,6 @@ def test_closed_output_streams_are_harmless_under_mpirun(tmp_path):
     assert done.out.split()[0] == "0", done
 
 
-@pytest.mark.slow
 def test_characters_that_a_stream_cannot_encode_are_escaped(tmp_path):
     done = shell(
         f"{RUN} -o ä.h5 && healmpi info ä.h5", tmp_path, PYTHONIOENCODING="ascii", LC_ALL="C"
@@ -68,7 +65,6 @@ def test_characters_that_a_stream_cannot_encode_are_escaped(tmp_path):
     assert done.code == 0 and r"results: \xe4.h5" in done.out, done
 
 
-@pytest.mark.slow
 def test_output_without_paths_fits_into_80_columns(tmp_path):
     small = [
         "--set",

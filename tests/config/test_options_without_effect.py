@@ -198,7 +198,6 @@ BASES = {
 """Options of a run, and those that would have an effect on it if it were larger or had faults."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("base", "dormant"), BASES.values(), ids=BASES)
 def test_an_option_either_changes_the_bits_of_a_run_or_gets_a_note(base, dormant):
     tried = list(trials(base))
@@ -308,7 +307,6 @@ ATTACKED = {
 """Algorithms, and the behaviours that would alter something in a larger run, or with other options."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "clock"),
     [*drawn.covering(ATTACKED, [(), ROUND_PER_CYCLE]), ("heal", ROUND_PER_CYCLE)],
@@ -336,14 +334,12 @@ def test_attackers_either_change_a_run_or_get_a_note(algorithm, clock):
 ON_ALPHA = "healmpi: note: data.alpha has no effect"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", [["--dry-run"], ["-o", "out.h5"]], ids=["dry run", "run"])
 def test_the_command_prints_a_note_once_and_goes_on(how, tmp_path):
     done = healmpi("run", *sets(*TINY, "data.alpha=0.1"), *how, cwd=tmp_path)
     assert done.code == 0 and done.err.count(ON_ALPHA) == 1
 
 
-@pytest.mark.slow
 def test_an_experiment_notes_a_test_fraction_beside_test_data(capsys):
     samples = np.arange(80, dtype=np.float32).reshape(40, 2), np.arange(40) % 2
     options = {"run.cycles": 1, "model.name": "logistic", "data.test_fraction": 0.5}
@@ -353,7 +349,6 @@ def test_an_experiment_notes_a_test_fraction_beside_test_data(capsys):
     assert "healmpi: note: data.test_fraction has no effect" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_suite_notes_what_no_experiment_uses_and_each_algorithm_that_a_fault_spares(capsys):
     base = {
         "run.nodes": 8,

@@ -24,7 +24,6 @@ RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycl
 # Names that are not UTF-8.
 
 
-@pytest.mark.slow
 def test_a_results_file_may_have_a_name_that_is_not_utf8(tmp_path):
     done = shell(
         rf"{RUN} -o $'r\xe9s.h5' && healmpi info $'r\xe9s.h5' && healmpi run --resume {RUN[12:]} -o $'r\xe9s.h5'",
@@ -35,7 +34,6 @@ def test_a_results_file_may_have_a_name_that_is_not_utf8(tmp_path):
         assert r"r\xe9s.h5" in file["provenance"].attrs["command"]
 
 
-@pytest.mark.slow
 def test_a_tilde_means_the_home_folder_in_every_path(tmp_path):
     home, here = tmp_path / "home", tmp_path / "here"
     home.mkdir()
@@ -91,7 +89,6 @@ BYTES = os.fsdecode(b"r\xe9s")
 # Names that are not UTF-8.
 
 
-@pytest.mark.slow
 def test_folders_files_and_arguments_may_have_names_that_are_not_utf_8(tmp_path):
     folder = tmp_path / BYTES
     folder.mkdir()

@@ -53,7 +53,6 @@ def test_a_suite_keeps_the_names_and_hashes_of_its_runs():
     assert experiment.config.hash() == "ec41e0fd1aa323bc"
 
 
-@pytest.mark.slow
 def test_a_stopped_run_continues_under_todays_names_with_the_same_bits(tmp_path):
     whole = execute([*SMALL, *EARLIER], tmp_path / "whole.h5")
     resumed = tmp_path / "resumed.h5"
@@ -69,7 +68,6 @@ def test_the_analysis_knows_the_same_names():
     assert scenario.RENAMED_VALUES == RENAMED_VALUES
 
 
-@pytest.mark.slow
 def test_what_programs_read_from_the_analysis_has_the_earlier_names(tmp_path):
     homes = execute([*SMALL, *TODAY], tmp_path / "a.h5")
     lan = execute([*SMALL, *TODAY, "network.profile=lan"], tmp_path / "b.h5")

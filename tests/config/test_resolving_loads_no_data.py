@@ -71,7 +71,6 @@ def folder(tmp_path, monkeypatch):
     return tmp_path
 
 
-@pytest.mark.slow
 def test_files_are_opened_after_resolving_and_not_by_it(folder):
     command = [sys.executable, "-c", WATCHER, json.dumps(READERS)]
     found = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)

@@ -153,7 +153,6 @@ def test_the_length_of_a_run_may_change_unless_the_noise_was_planned_from_it():
     assert difference(*PLANNED, "privacy.trainings=5") == difference(*NODE) == ""
 
 
-@pytest.mark.slow
 def test_a_run_prints_its_remarks_and_stores_them(capsys, tmp_path):
     path = execute((*SMALL, *NODE), tmp_path / "private.h5")
     printed = capsys.readouterr().err

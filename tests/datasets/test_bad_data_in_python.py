@@ -89,7 +89,6 @@ def test_unusable_data_are_refused_before_the_run(text):
     assert text in str(raised.value)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "item, text",
     [

@@ -76,7 +76,6 @@ FORMS = {
 }
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("place", ["owner", "test", "own test", "part"])
 @pytest.mark.parametrize("form", FORMS)
 def test_each_sample_gets_the_label_of_its_class(form, place):
@@ -179,7 +178,6 @@ def test_one_hot_labels_in_two_orders_are_refused():
         data_of(train, Folder("dog", "cat", target_transform=one_hot))
 
 
-@pytest.mark.slow
 def test_a_run_has_the_bits_of_one_with_a_single_numbering():
     owners = [Folder("cat", "dog"), Folder("dog", "fox"), Folder("fox", "cat"), Folder("fox")]
     test = Folder("cat", "dog", "fox")

@@ -62,7 +62,6 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-@pytest.mark.slow
 def test_arrays_and_datasets_give_the_bits_of_an_npz_file(tmp_path, case):
     x, y, options, model = CASES[case]
     np.savez(tmp_path / "data.npz", x=x, y=y)
@@ -73,7 +72,6 @@ def test_arrays_and_datasets_give_the_bits_of_an_npz_file(tmp_path, case):
     assert_same(bits_of(Plain(x, y), None, options, model), expected)
 
 
-@pytest.mark.slow
 def test_all_forms_of_the_same_samples_give_the_same_bits():
     test, whole = table(30, 1), tensors(X, Y)
     expected = bits_of((X, Y), test)
@@ -92,7 +90,6 @@ def test_all_forms_of_the_same_samples_give_the_same_bits():
     assert_same(bits_of((X, Y), Plain(*test)), expected)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("kind", ["serial", "batched", "vmap"])
 @pytest.mark.parametrize("behaviour", ["label_flip", "backdoor"])
 def test_each_learner_gives_a_dataset_the_bits_of_its_arrays_also_when_poisoned(kind, behaviour):
@@ -139,7 +136,6 @@ def test_a_list_has_the_shard_of_each_node(first, second):
         np.testing.assert_array_equal(own, tested.astype(np.float32))
 
 
-@pytest.mark.slow
 def test_more_than_ten_shards_keep_their_order_and_each_gives_a_share_to_the_test():
     shards = [Plain(*table(10 * (node + 1), node)) for node in range(12)]
     with given(shards, None, {"run.cycles": 1}) as options:

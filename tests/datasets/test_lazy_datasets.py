@@ -35,7 +35,6 @@ def are_same(one, other):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.slow
 def test_each_epoch_reads_each_sample_once_and_draws_anew(kind):
     def reads(cycles):
         train = Noisy(X, Y)
@@ -51,7 +50,6 @@ def test_each_epoch_reads_each_sample_once_and_draws_anew(kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.slow
 def test_random_transforms_follow_the_seed_also_after_a_resume(kind):
     with given(Noisy(X, Y), Noisy(*table(20, 1)), {"learner.kind": kind}) as options:
         expected = bits(options)
@@ -97,7 +95,6 @@ class Virtual:
         return np.full((3, 256, 256), index % 2, np.float32), index % 2
 
 
-@pytest.mark.slow
 def test_a_dataset_of_gigabytes_trains_in_little_memory():
     def model(shape, classes):
         return nn.Sequential(nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(3, classes))
@@ -180,7 +177,6 @@ def test_very_long_samples_are_not_searched_for_overlaps(has_test):
     assert "not checked for overlaps" in " ".join(data.notes)
 
 
-@pytest.mark.slow
 def test_a_factory_may_be_a_dataset_or_return_one():
     assert are_same(bits(of_factory("Jittered")), bits(of_factory("Loads")))
     data = simulate(*of_factory("two_parts")).learner.dataset
@@ -191,7 +187,6 @@ def test_a_factory_may_be_a_dataset_or_return_one():
         simulate(*of_factory("fails"))
 
 
-@pytest.mark.slow
 def test_a_run_does_not_resume_with_other_samples(tmp_path, monkeypatch):
     options = of_factory("Jittered", **{"data.scaling": "none"})
     until(options, tmp_path / "run.h5", 1)
@@ -205,7 +200,6 @@ def on_two_ranks(options, folder):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_random_transforms_give_the_same_bits_on_two_ranks(tmp_path):
     assert on_two_ranks(of_factory("Jittered"), tmp_path).code == 0
     execute(of_factory("Jittered"), tmp_path / "one.h5")
@@ -215,7 +209,6 @@ def test_random_transforms_give_the_same_bits_on_two_ranks(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_ranks_with_different_inputs_are_refused(tmp_path):
     done = on_two_ranks(of_factory("of_this_rank", **{"data.scaling": "none"}), tmp_path)
     assert done.code == 2 and "expected the same samples on every rank" in " ".join(
@@ -224,7 +217,6 @@ def test_ranks_with_different_inputs_are_refused(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_an_error_in_an_item_ends_the_run_on_all_ranks(tmp_path):
     done = on_two_ranks(of_factory("Breaks", **{"run.cycles": 30}), tmp_path)
     said = " ".join((done.out + done.err).split())

@@ -26,7 +26,6 @@ def arrays(rng, count, labels=(0, 1, 2), shape=(4,)):
     return {"x": rng.normal(3, 2, (count, *shape)), "y": rng.choice(labels, count)}
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", range(12))
 def test_random_arrays_on_random_ranks_equal_the_shared_ones(tmp_path, seed):
     rng = np.random.default_rng(seed)

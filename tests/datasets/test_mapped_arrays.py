@@ -69,7 +69,6 @@ def save(folder, **arrays):
         np.save(folder / name, array)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_mapped_arrays_give_the_bits_of_held_ones(case, map_all):
     arrays, options = CASES[case]
@@ -82,7 +81,6 @@ def test_mapped_arrays_give_the_bits_of_held_ones(case, map_all):
     assert_same(held, bits(options), case)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [tiny_models.CAUSAL, tiny_models.CLASSIFIER])
 def test_a_pretrained_model_finds_the_padding_of_mapped_tokens(kind, map_all, tmp_path):
     tiny_models.make("gpt2", kind, tmp_path / "model")
@@ -199,7 +197,6 @@ class Whole(Data):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "option", ["file=x.npy", "factory=on_disk.py:Parts", "factory=on_disk.py:Whole"]
 )

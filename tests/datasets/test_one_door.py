@@ -2,7 +2,6 @@
 
 import ast
 
-import pytest
 from launch import finish, python, start
 from packages import ROOT, module_graph, modules
 
@@ -26,7 +25,6 @@ def test_two_files_outside_the_package_import_a_reader():
     assert outside == {"healmpi.config.resolution.readers", "healmpi.runs.model_export"}
 
 
-@pytest.mark.slow
 def test_a_configuration_that_names_its_format_loads_no_reader(tmp_path):
     (tmp_path / "a.csv").write_text("age,label\n1,a\n2,b\n")
     program = f"""

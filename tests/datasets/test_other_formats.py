@@ -168,7 +168,6 @@ CONVERTED = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", CONVERTED)
 def test_the_command_of_a_refusal_converts_the_file(here, ending):
     pytest.importorskip("pandas")

@@ -367,7 +367,6 @@ def class_loss(network, texts) -> float:
     return cross_entropy(logits, torch.tensor(CLASSES)).item()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("side", ["left", "right"])
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_classifier_gives_the_loss_of_the_texts_alone(family, side, transformers, tmp_path):
@@ -376,7 +375,6 @@ def test_a_classifier_gives_the_loss_of_the_texts_alone(family, side, transforme
     assert evaluated(learner).loss == pytest.approx(class_loss(network, TEXTS), rel=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("side", ["left", "right"])
 @pytest.mark.parametrize("has_mask", [True, False])
 def test_a_language_model_gives_the_loss_of_the_texts_alone(has_mask, side, transformers, tmp_path):
@@ -495,7 +493,6 @@ class Wrapped(nn.Module):
         return self.inner(tokens, **others)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "has_mask"), [("llama", True), ("Wrapped", False)])
 def test_a_custom_model_can_be_or_wrap_a_network(name, has_mask, transformers, tmp_path):
     arrays = with_mask(TEXTS, 0) if has_mask else {"tokens": padded(TEXTS, 0)}

@@ -77,7 +77,6 @@ def cases(draw):
     return labels, way, nodes, draw(st.integers(0, 2**63 - 1))
 
 
-@pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(cases())
 def test_every_sample_belongs_to_one_node_and_every_node_has_samples(case):

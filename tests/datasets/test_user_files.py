@@ -22,7 +22,6 @@ SAID = (
 )
 
 
-@pytest.mark.slow
 def test_runs_dry_runs_and_info_say_what_was_read(tmp_path, capsys):
     csv(tmp_path, IRISES)
     given = [
@@ -47,7 +46,6 @@ def test_runs_dry_runs_and_info_say_what_was_read(tmp_path, capsys):
         assert json.loads(file["provenance"].attrs["class_names"]) == ["setosa", "virginica"]
 
 
-@pytest.mark.slow
 def test_a_suite_says_once_what_all_its_experiments_read(tmp_path, capsys):
     csv(tmp_path, IRISES.replace("setosa", "sylvestris"))
     (tmp_path / "s.toml").write_text(

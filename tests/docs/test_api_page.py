@@ -4,7 +4,6 @@ import re
 from importlib import import_module
 
 import healmpi_analysis
-import pytest
 from documents import DOCUMENTS, ROOT
 
 import healmpi
@@ -40,7 +39,6 @@ def test_the_page_has_the_base_classes_that_the_manual_names_without_importing_t
     assert {"FileReader", "Heal", "Client", "Hub"} - classes == set()
 
 
-@pytest.mark.slow
 def test_each_name_is_the_object_of_the_file_that_it_links_to():
     links = re.findall(r"\[`([\w.]+)\.(\w+)`\]\(\.\./(?:analysis/)?([\w/]+)\.py\)", PAGE)
     assert len(links) > 40

@@ -59,7 +59,6 @@ def test_suites_that_take_hours_are_only_listed():
     assert followed and [one for one in followed if "--list" not in shorter(one)] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("document", ["docs/results.md"])
 def test_the_commands_of_a_document_succeed(document, tmp_path):
     steps = list(follow(document, tmp_path))

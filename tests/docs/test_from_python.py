@@ -20,7 +20,6 @@ BLOCKS = list(blocks((ROOT / "docs/python.md").read_text(encoding="utf-8")))
 (RECIPE,) = (block for block in BLOCKS if "`race.py`" in block.before and block.language)
 
 
-@pytest.mark.slow
 def test_the_code_of_the_page_runs(here, capsys):
     import matplotlib.pyplot as plt
 
@@ -36,7 +35,6 @@ def test_the_code_of_the_page_runs(here, capsys):
     assert {one.name for one in here.glob("*.png")} == {"curve.png", "compare.png"}
 
 
-@pytest.mark.slow
 def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     import matplotlib.pyplot as plt
 
@@ -99,7 +97,6 @@ def printed(cell, stream: str) -> str:
     return "".join(one["text"] for one in cell.get("outputs", ()) if one.get("name") == stream)
 
 
-@pytest.mark.slow
 def test_the_tutorial_runs_in_a_kernel(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))

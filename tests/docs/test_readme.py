@@ -39,7 +39,6 @@ def test_the_claim_runs_under_mpirun_and_its_file_is_read_as_shown(here, capsys)
         assert file["ranks/communicators_created"][:].all()
 
 
-@pytest.mark.slow
 def test_the_comparison_plots_three_valid_runs(here):
     (here / "comparison.py").write_text(COMPARISON)
     runs = runpy.run_path("comparison.py", run_name="__main__")["runs"]
@@ -47,7 +46,6 @@ def test_the_comparison_plots_three_valid_runs(here):
     assert [run.valid for run in runs] == 3 * [True] and (here / "curves.png").exists()
 
 
-@pytest.mark.slow
 def test_two_peers_learn_the_same_weights(tmp_path):
     first, second = free_address(), free_address()
     (tmp_path / "train.py").write_text(TRAINING.replace("127.0.0.1:7460", first))

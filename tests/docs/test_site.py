@@ -61,7 +61,6 @@ def visible(chromium, selector: str, text: str = ""):
     return wait.until(lambda _: chromium.execute_script(FIND, selector, text))
 
 
-@pytest.mark.slow
 def test_a_broken_link_or_anchor_or_a_page_outside_the_navigation_fails_the_build(tmp_path):
     shutil.copytree(ROOT / "docs/site", tmp_path / "docs/site")
     small = tmp_path / "docs/site/small.yml"
@@ -77,14 +76,12 @@ def test_a_broken_link_or_anchor_or_a_page_outside_the_navigation_fails_the_buil
     assert re.search(r'WARNING.*not included in the "nav".*\n +- docs/forgotten.md\n', done.stderr)
 
 
-@pytest.mark.slow
 def test_the_site_names_no_folder_of_this_machine(site):
     folders = [str(one).encode() + b"/" for one in (ROOT, site, Path(sys.prefix, "lib"))]
     files = [path for path in site.rglob("*") if path.is_file()]
     assert [path for path in files if any(one in path.read_bytes() for one in folders)] == []
 
 
-@pytest.mark.slow
 def test_no_page_embeds_anything_from_another_host(site):
     embedded = [
         address
@@ -97,7 +94,6 @@ def test_no_page_embeds_anything_from_another_host(site):
     assert {one for one in embedded if "//" in one} == set()
 
 
-@pytest.mark.slow
 def test_the_site_shows_linked_files_notebooks_and_docstrings(site):
     def text(name: str) -> str:
         return re.sub(r"<[^>]+>", "", (site / name).read_text(encoding="utf-8"))
@@ -125,7 +121,6 @@ return {
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("width_px", [390, 1366])
 @pytest.mark.parametrize("name", ["index", "docs/findings", "docs/reference", "docs/api"])
 def test_a_page_fits_the_screen_and_loads_only_files_of_the_site(site, chromium, name, width_px):
@@ -135,7 +130,6 @@ def test_a_page_fits_the_screen_and_loads_only_files_of_the_site(site, chromium,
     assert chromium.get_log("browser") == []
 
 
-@pytest.mark.slow
 def test_the_navigation_has_the_chapters_and_leads_to_a_page(site, chromium):
     show(chromium, site / "index.html", 1366)
     chapters = chromium.find_elements("css selector", ".md-nav--primary > ul > li > label")
@@ -147,7 +141,6 @@ def test_the_navigation_has_the_chapters_and_leads_to_a_page(site, chromium):
     assert chromium.current_url == (site / "docs/clocks.html").as_uri()
 
 
-@pytest.mark.slow
 def test_the_search_finds_an_option_without_a_server(site, chromium):
     show(chromium, site / "docs/clocks.html", 1366)
     visible(chromium, ".md-search__input").send_keys("crash_fraction")

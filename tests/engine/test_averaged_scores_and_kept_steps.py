@@ -31,7 +31,6 @@ def figures(job, folder):
 # Averaged models.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["federated", "diloco", "fedasync", "fedbuff"])
 @pytest.mark.parametrize("clock", [[], TIMED])
 def test_clients_of_a_dead_server_keep_the_score_of_their_last_global_model(algorithm, clock):
@@ -78,7 +77,6 @@ def test_a_custom_rule_reports_an_average_by_setting_updated_in(monkeypatch):
     assert (averaged[2:] == held[2]).all() and (held[3:] != held[2]).all()
 
 
-@pytest.mark.slow
 def test_targets_are_reached_by_averaged_models_and_cost_the_bytes_until_then(tmp_path):
     job = [*SMALL, *TIMED, "run.algorithm=gossip", "network.model_mb=1", "run.cycles=10"]
     run = simulate(*job)
@@ -98,7 +96,6 @@ def test_targets_are_reached_by_averaged_models_and_cost_the_bytes_until_then(tm
     assert found["accuracy_mean"] == pytest.approx(held[-1])
 
 
-@pytest.mark.slow
 def test_other_tasks_have_the_scores_of_averaged_models_too(tmp_path):
     x = np.random.default_rng(1).normal(size=(200, 3)).astype(np.float32)
     np.savez(tmp_path / "line.npz", x=x, y=x.sum(axis=1))
@@ -131,7 +128,6 @@ def test_nodes_with_the_same_model_have_no_distance():
 # Kept steps.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [
@@ -217,7 +213,6 @@ def test_a_model_for_a_restarted_node_counts_with_its_simulated_size():
     assert found.column("link_bytes").sum() == pytest.approx(1e6 * models.sum(), abs=1e5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("model_mb", [0, 1])
 def test_bytes_to_a_goal_are_left_out_if_earlier_cycles_have_not_counted_them(model_mb, tmp_path):
     job = [*SERVER, *TIMED, f"network.model_mb={model_mb}", "task.goals=[0.55]"]

@@ -29,7 +29,6 @@ def read(path, *names):
         return [file[name][()] for name in names]
 
 
-@pytest.mark.slow
 def test_a_run_ends_exactly_after_its_seconds_with_an_evaluation(tmp_path):
     job = [*SMALL, *TIMED, "run.seconds=65", "run.cycles=2", "run.warmup_cycles=1"]
     job += ["faults.crash_cycle=31", "faults.crash_nodes=[3]"]
@@ -40,7 +39,6 @@ def test_a_run_ends_exactly_after_its_seconds_with_an_evaluation(tmp_path):
     assert_same(tables(whole), tables(in_pieces(job, tmp_path, [31])), "resumed")
 
 
-@pytest.mark.slow
 def test_a_run_ends_with_the_cycle_that_uses_up_its_megabytes(tmp_path):
     # Five clients send and receive 10 MB in each cycle.
     job = [*TEN_MB, "run.megabytes=350"]
@@ -51,7 +49,6 @@ def test_a_run_ends_with_the_cycle_that_uses_up_its_megabytes(tmp_path):
     assert_same(tables(whole), tables(in_pieces(job, tmp_path, [2])), "resumed")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("more", [[], ["run.algorithm=elevator", "run.nodes=30"], TIMED])
 def test_a_run_with_megabytes_is_the_run_with_as_many_cycles(more):
     expected = bits([*SMALL, *more, "run.cycles=4"])
@@ -109,7 +106,6 @@ def test_the_bar_of_a_suite_never_goes_back_after_a_run_with_many_cycles():
         assert before <= bar._bar.n == pytest.approx(bar._bar.total / 2)
 
 
-@pytest.mark.slow
 def test_the_summary_shows_only_the_fields_that_an_entry_of_the_plan_sets(tmp_path):
     job = [*SMALL, *TIMED, "run.seconds=4", "faults.plan=[{at_s=2.0, nodes=[1]}]"]
     text = info.describe(execute(job, tmp_path / "x.h5"))

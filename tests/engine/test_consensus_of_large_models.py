@@ -48,7 +48,6 @@ def test_different_models_need_less_memory_than_one_of_them():
     assert peak_bytes < models[0].nbytes
 
 
-@pytest.mark.slow
 def test_a_run_whose_models_are_equal_in_some_cycles_has_the_same_tables(tmp_path, monkeypatch):
     run = ["data.dataset=synthetic", "run.cycles=6", "evaluation.nodes=3"]
     run += ["faults.crash_cycle=4", "faults.crash_hubs=all"]

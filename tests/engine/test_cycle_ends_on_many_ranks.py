@@ -14,7 +14,6 @@ from healmpi.engine.audit import Recomputed
 HEAL = [*drawn.TINY, "run.nodes=8", "run.cycles=3", "topology.view_size=5", "elevator.hub_count=2"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
 def test_reductions_and_the_sparse_exchange_agree_with_a_direct_computation(flavour, tmp_path):
     done = run_command(

@@ -50,14 +50,12 @@ def direct_cycles(run: Simulated) -> list[int]:
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(12))
 def test_random_runs_are_equal_with_and_without_messages(number):
     name = ("heal+", "gossip", "epidemic", "")[number % 4]
     run_both_ways(drawn.of_algorithm(number, name) if name else drawn.overrides(number))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", drawn.LEARNING)
 def test_every_rule_gives_the_same_with_and_without_messages(rule):
     """Overlay steps of Newscast and Elevator take ticks, that of 'uniform' takes none, and a static
@@ -77,7 +75,6 @@ def test_every_rule_gives_the_same_with_and_without_messages(rule):
         assert direct_cycles(run) == ([1, 2, 3, 4] if RULES[rule].direct else [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["lockstep", "virtual"])
 @pytest.mark.parametrize(
     ("option", "cycles"),

@@ -114,7 +114,6 @@ def test_a_models_accuracy_on_its_own_shard_is_weighted_by_the_labels_that_it_ho
     )
 
 
-@pytest.mark.slow
 def test_accuracy_by_class_and_on_own_labels_is_stored_and_consistent(tmp_path):
     """Labels are skewed, so that nodes do better on their own labels than on all."""
     given = [

@@ -17,7 +17,6 @@ WITHOUT_AVX = "(DEFAULT|NO AVX)"
 """How versions of torch call the capability of processors without AVX."""
 
 
-@pytest.mark.slow
 def test_provenance_contains_processor_binding_transport_and_commit_but_no_secrets(tmp_path):
     environment = {
         "OMPI_MCA_btl": "self,sm",
@@ -45,7 +44,6 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
         assert ranks["cores"][0] == len(cores.GIVEN)
 
 
-@pytest.mark.slow
 def test_resuming_with_other_processor_instructions_is_reported(tmp_path):
     small = [
         "run",

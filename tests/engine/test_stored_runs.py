@@ -21,7 +21,6 @@ def repeated(request, tmp_path_factory) -> tuple[int, Path]:
     return request.param, execute(overrides, tmp_path_factory.mktemp("repeated") / "run.h5")
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 def test_a_stored_run_is_valid_and_has_the_same_views_faults_and_traffic(repeated):
     number, path = repeated
@@ -29,7 +28,6 @@ def test_a_stored_run_is_valid_and_has_the_same_views_faults_and_traffic(repeate
     assert conclusion(path)[0] == []
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 def test_a_stored_run_gives_the_same_models_and_scores(repeated):
     number, path = repeated
@@ -41,7 +39,6 @@ def test_a_stored_run_gives_the_same_models_and_scores(repeated):
     assert split(digests(path))[1] == learnt[number]
 
 
-@pytest.mark.slow
 def test_in_real_time_a_stored_run_is_valid_and_has_the_same_views_and_data(tmp_path):
     stored = STORED["runs"][3]  # on a static graph, whose views do not depend on timing
     path = execute([*SERIAL, *stored["set"], *realtime_runs.PATIENT], tmp_path / "run.h5")

@@ -31,7 +31,6 @@ def figures(path):
     return {figure.name: figure.value for figure in merits}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("job", JOBS)
 def test_the_run_is_the_one_with_as_many_cycles_as_the_goal_takes(job, tmp_path):
     cycles = int(figures(execute(job, tmp_path / "long.h5"))["cycles_to_0.8"])
@@ -61,7 +60,6 @@ def test_a_goal_is_rounded_to_six_digits_and_allows_for_float32():
     assert len(run.rows) == 1 + np.argmax(exact >= goal)
 
 
-@pytest.mark.slow
 def test_the_hardest_goal_for_a_perplexity_is_the_lowest():
     job = ["data.dataset=shakespeare", "data.test_samples=8", "run.algorithm=fedavg", "run.nodes=2"]
     job += ["run.cycles=4", "learner.local_steps=1", "learner.batch_size=2"]

@@ -207,7 +207,6 @@ SPLIT = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "clock", [[], ["clock.kind=virtual"], ["clock.kind=virtual", "network.profile=lan"]]
 )
@@ -278,7 +277,6 @@ def honest_accuracy(*overrides: str) -> tuple[float, int]:
     return float(np.delete(last.accuracy, byzantine).mean()), int(last.is_hub[byzantine].sum())
 
 
-@pytest.mark.slow
 def test_colluders_that_become_all_hubs_can_poison_learning():
     found = {
         how: honest_accuracy("faults.byzantine_fraction=0.1", f"faults.byzantine_behaviour={how}")
@@ -288,7 +286,6 @@ def test_colluders_that_become_all_hubs_can_poison_learning():
     assert found["bloc"][0] > 0.7 > 0.4 > found["bloc+poison"][0] and found["bloc+poison"][1] >= 5
 
 
-@pytest.mark.slow
 def test_one_poisoning_hub_of_five_affects_means_but_not_medians_of_three():
     plan = 'faults.plan=[{kind = "byzantine", behaviour = "poison", hubs = "one", cycle = 2, last_cycle = 99}]'
     run = ["run.warmup_cycles=10", "rule.fanout=3", "rule.average=median"]
@@ -333,7 +330,6 @@ def random_attack(number: int) -> list[str]:
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(8))
 def test_runs_with_byzantine_nodes_and_crashes_are_valid(number, tmp_path):
     with h5py.File(execute(random_attack(number), tmp_path / "run.h5")) as file:
@@ -361,7 +357,6 @@ def test_byzantine_runs_give_the_same_bits_on_any_number_of_ranks(flavour, ranks
     assert_same_on_ranks(flavour, ranks, RUNS, alone, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(0, len(RUNS), 4))
 def test_a_resumed_run_with_byzantine_nodes_gives_the_same_bits(number, alone):
     assert_same(alone[number], bits(RUNS[number], stops=[2, 4]), str(RUNS[number]))

@@ -115,7 +115,6 @@ def test_a_combined_attack_that_began_as_a_hub_continues_after_a_checkpoint():
 # The same results in all ways of execution.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(12))
 def test_byzantine_runs_are_equal_with_and_without_real_messages(number):
     name = VIEW_BEHAVIOURS[number % len(VIEW_BEHAVIOURS)]
@@ -192,7 +191,6 @@ def hubs(*overrides: str) -> tuple[int, int]:
     return len(common), len(common & byzantine)
 
 
-@pytest.mark.slow
 def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
     attacked = [*ATTACKED, "faults.byzantine_behaviour=bloc"]
     assert hubs(*attacked) == (6, 6)
@@ -203,7 +201,6 @@ def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
     )
 
 
-@pytest.mark.slow
 def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():
     attacked = [*ATTACKED, "faults.byzantine_behaviour=bloc", "elevator.backward_contacts=peers"]
     assert hubs(*attacked) == (6, 6)
@@ -211,7 +208,6 @@ def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():
     assert found[0] == 6 and found[1] <= 2, "twenty cycles after Lift the bloc has few hubs"
 
 
-@pytest.mark.slow
 def test_colluders_with_random_answers_fill_all_views_and_leave_no_common_hub():
     run = simulate_config(Config.load(None, [*ELEVATOR, *ATTACKED]).resolve())
     byzantine = {fault.node for fault in run.faults if fault.kind == "byzantine"}
@@ -261,7 +257,6 @@ def test_the_new_hubs_follow_from_the_old_ones(generator):
     )
 
 
-@pytest.mark.slow
 def test_adaptive_colluders_influence_which_nodes_lift_selects():
     """Right after a Lift, the new hubs of a bloc are random nodes. Those of adaptive colluders are
     mostly Byzantine.

@@ -209,7 +209,6 @@ def test_the_wording_is_short_whatever_the_trace():
     assert wording(entry) == "bursts 1-end (every 2 cycles on average, repair_ratio 0)"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("length", "clock"),
     [("last_cycle=11", ()), ("until_s=20", ("clock.kind=virtual", "clock.period_s=2"))],
@@ -227,7 +226,6 @@ def test_nodes_are_down_when_their_machines_are(saved, length, clock):
     }  # fmt: skip
 
 
-@pytest.mark.slow
 def test_a_resumed_run_has_the_same_bits(saved):
     trace = f"{{kind='trace', file='{saved(TABLE)}', last_cycle=11}}"
     options = [
@@ -266,7 +264,6 @@ def test_an_arriving_machine_takes_the_lowest_free_place(saved, text):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("period_s", [1, 2])
 def test_as_many_nodes_live_as_machines_of_the_included_trace(period_s):
     # The file has 32 machines after 25 minutes, loses four after 34, and gets four after 43.

@@ -345,7 +345,6 @@ def test_without_a_server_clients_continue_to_train_alone(algorithm, servers):
     assert spread == [1, 20 - servers], "all nodes have the same model, and later different ones"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["heal", "federated", "gaia", "gossip", "epidemic"])
 def test_equal_numbers_of_victims_leave_equally_many_nodes_in_every_algorithm(algorithm):
     run = simulate(
@@ -457,7 +456,6 @@ def test_churn_replaces_nodes_by_newcomers_with_the_same_id():
     assert sum(fault.kind == "churn" for fault in run.faults) == 18
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("point", POINTS)
 @pytest.mark.parametrize("hubs", ["one", "all"])
 def test_hubs_can_crash_at_every_point_and_the_others_continue(point, hubs):
@@ -531,14 +529,12 @@ def test_a_client_crashes_before_or_after_sending():
         )
 
 
-@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.integers(0, 10**9))
 def test_every_run_of_heal_is_valid_with_any_fault_plan(number):
     check_valid(simulate(*drawn.overrides(number)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 @settings(max_examples=2)
 @given(st.integers(0, 10**9))
@@ -546,7 +542,6 @@ def test_every_algorithm_is_valid_with_any_fault_plan(name, number):
     check_valid(simulate(*drawn.of_algorithm(number, name)))
 
 
-@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.integers(0, 10**9))
 def test_every_pair_of_topology_and_rule_is_valid_with_any_fault_plan(number):

@@ -114,7 +114,6 @@ PLAN = (
 )
 
 
-@pytest.mark.slow
 def test_runs_with_different_periods_meet_the_same_faults_at_the_same_seconds():
     found = []
     for period in (1, 2):
@@ -126,13 +125,11 @@ def test_runs_with_different_periods_meet_the_same_faults_at_the_same_seconds():
     ]
 
 
-@pytest.mark.slow
 def test_a_resumed_run_meets_the_same_faults():
     options = [*SMALL, PLAN, "clock.period_s=2", "run.cycles=6"]
     np.testing.assert_equal(bits(options, stops=[2]), bits(options))
 
 
-@pytest.mark.slow
 def test_the_analysis_finds_the_cycles_of_a_fault_that_is_placed_in_seconds(tmp_path):
     plan = (
         'faults.plan=[{kind="partition", at_s=1, until_s=5.2, every_s=11},'

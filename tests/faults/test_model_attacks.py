@@ -266,7 +266,6 @@ def test_the_success_of_a_backdoor_is_measured_on_samples_of_other_classes():
         assert backdoor_success(right, tested) == share
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("learner", ["serial", "batched"])
 def test_a_backdoor_succeeds_with_a_mean_and_fails_with_a_median(learner, tmp_path):
     run = ["run.algorithm=federated", "run.nodes=20", "run.cycles=8", "data.dataset=mnist10k", "model.name=logistic",
@@ -355,7 +354,6 @@ def alone() -> list[dict]:
     return [*map(bits, RUNS)]
 
 
-@pytest.mark.slow
 def test_a_run_under_attack_is_valid(tmp_path):
     for number in range(len(ATTACKS), 2 * len(ATTACKS)):
         overrides = attacked(number)
@@ -372,7 +370,6 @@ def test_attacks_give_the_same_bits_on_any_number_of_ranks(flavour, ranks, alone
     assert_same_on_ranks(flavour, ranks, RUNS, alone, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(0, len(RUNS), 3))
 def test_an_attack_continues_after_a_resumed_run(number, alone):
     assert_same(alone[number], bits(RUNS[number], stops=[2, 4, 5]), str(RUNS[number]))
@@ -395,7 +392,6 @@ def test_every_average_rejects_models_with_nan(tmp_path):
         ).tolist() == [0, 0, 1, 1, 1, 1]
 
 
-@pytest.mark.slow
 @np.errstate(all="ignore")
 @pytest.mark.parametrize("algorithm", ["epidemic", "gossip"])
 def test_a_run_destroyed_by_an_attack_is_valid_with_a_note(algorithm, tmp_path):
@@ -450,7 +446,6 @@ def test_nodes_that_attack_only_as_hubs_are_honest_clients(when):
     assert refused.any() == (when == ALWAYS)
 
 
-@pytest.mark.slow
 def test_attackers_know_the_models_of_the_previous_cycle(tmp_path):
     """The three Byzantine clients of nine learn models of the previous cycle. This traffic is
     counted separately.

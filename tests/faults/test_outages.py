@@ -11,7 +11,6 @@ from healmpi.network.machines import Absences, drawn_absences
 # Partitions.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_no_message_crosses_a_partition_until_it_ends(name):
     run = simulate(

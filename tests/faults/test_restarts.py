@@ -153,7 +153,6 @@ def test_an_attacker_remains_one():
 # Algorithms.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_after_the_hubs_and_others_have_restarted_all_nodes_average_again(name):
     def restart(cycle: int, source: str) -> dict:
@@ -175,7 +174,6 @@ def test_after_the_hubs_and_others_have_restarted_all_nodes_average_again(name):
     check_valid(simulate(*drawn.restarting(0, name)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("point", ["start", "before_send", "after_send"])
 def test_push_sum_finds_the_exact_mean_although_parcels_were_given_up(point):
     """Receipts are lost, and then their senders are down for longer than others wait."""
@@ -226,7 +224,6 @@ def expected() -> list[dict]:
     return [bits(run) for run in RUNS]
 
 
-@pytest.mark.slow
 def test_random_runs_have_the_same_bits_after_a_resume_and_without_fast_paths(expected):
     for number, (run, whole) in enumerate(zip(RUNS, expected, strict=True)):
         stops = sorted(random.Random(number).sample(range(2, 8), 2))
@@ -264,7 +261,6 @@ def test_others_get_the_messages_of_the_tick_in_which_a_hub_commits_and_crashes(
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_a_run_resumes_on_other_ranks_while_nodes_are_down_or_ask(tmp_path):
     events = plan(down([0, 1], 2, 2, "ask"), down([3], 3, 3, point="after_send"))
     runs = [[*SMALL, "run.cycles=8", events, *more] for more in ([], NETWORK)]
@@ -274,7 +270,6 @@ def test_a_run_resumes_on_other_ranks_while_nodes_are_down_or_ask(tmp_path):
         assert_same(whole, tables(until(run, tmp_path / f"{number}.h5", None)), str(run))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["diloco", "heal"])
 def test_a_run_in_real_time_is_replayed(name, tmp_path):
     events = plan(down([0, 3], 2, 1, "ask"), down([0, 4], 5, 1, point="before_send"))

@@ -67,7 +67,6 @@ def test_a_newcomer_inherits_the_role_of_a_hub_only_with_its_id(clock):
     assert run.column("is_hub")[-1].sum() == 2 and not run.complaints
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", drawn.OPEN_ALGORITHMS)
 def test_views_forget_those_that_left_and_newcomers_take_part(algorithm):
     cycles = 80 if algorithm == "heal-fast" else 24  # its nodes gossip once in four cycles
@@ -93,7 +92,6 @@ def test_the_results_name_places_and_leave_out_links_to_nodes_that_left():
     assert max(member for group in run.groups for member in group.members) < 16
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overrides", DRAWN)
 def test_a_run_resumes_in_the_middle_of_churn_with_the_same_bits(overrides):
     assert_same(reference_bits(*overrides), bits(overrides, stops=(4,)), str(overrides))
@@ -126,7 +124,6 @@ def test_in_real_time_messages_to_those_that_left_are_lost_and_the_run_replays(t
 ALL_ARE_NEW = '{kind = "churn", cycle = 1, fraction = 1.0}'
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["bloc+poison", "heavy", "everywhere", "split", "alie"])
 def test_newcomers_attack_under_their_own_ids(behaviour):
     victims = 'cycle = 7, last_cycle = 9, hubs = "all", dose = 7'
@@ -138,7 +135,6 @@ def test_newcomers_attack_under_their_own_ids(behaviour):
     assert np.array_equal(honest[:6], attacked[:6]) and not np.array_equal(honest, attacked)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["gossip", "heal-fast"])
 def test_a_newcomer_behind_a_firewall_knows_only_nodes_that_it_can_call(algorithm):
     options = [*SIMULATED, "network.unreachable=0.5", f"run.algorithm={algorithm}", "run.cycles=9"]
@@ -148,7 +144,6 @@ def test_a_newcomer_behind_a_firewall_knows_only_nodes_that_it_can_call(algorith
     assert not np.isin(run.column("views")[:, hidden], hidden).any()
 
 
-@pytest.mark.slow
 def test_the_overlay_alone_has_true_churn_too(tmp_path):
     options = [*SMALL[-3:], "run.algorithm=elevator", "run.cycles=8", HUBS_LEAVE, NEW]
     with h5py.File(execute(options, tmp_path / "run.h5")) as file:

@@ -55,7 +55,6 @@ def test_this_file_knows_all_kinds_of_faults():
     assert set(FAULTS) == {"crash", "churn", "loss", "partition", "byzantine", "trace", "bursts"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "point"),
     [*(("heal", point) for point in POINTS), *((name, "start") for name in WITH_ROLES[1:])],
@@ -68,7 +67,6 @@ def test_crashed_hubs_fall_silent_and_others_take_over(results, algorithm, point
     assert run.is_hub[-1].any() and run.is_updated[-3:, ~is_down[-1]].any(axis=0).all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["state", "ask"])
 @pytest.mark.parametrize("algorithm", ["heal", "federated-standby"])
 def test_a_hub_that_restarts_after_it_was_replaced_is_a_client(results, algorithm, source):
@@ -80,7 +78,6 @@ def test_a_hub_that_restarts_after_it_was_replaced_is_a_client(results, algorith
     assert run.is_updated[-1].all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", WITH_ROLES)
 def test_hubs_that_leave_in_churn_pass_no_role_on(results, algorithm):
     run = results(
@@ -93,7 +90,6 @@ def test_hubs_that_leave_in_churn_pass_no_role_on(results, algorithm):
     assert not run.dropped[:, ~victims].any() and run.is_updated[-1].all()
 
 
-@pytest.mark.slow
 def test_loss_takes_its_share_of_the_messages_and_with_them_averages(results):
     run = results({"kind": "loss", "last_cycle": CYCLE + 4, "fraction": 0.2})
     lossy = slice(DURING, DURING + 5)
@@ -103,7 +99,6 @@ def test_loss_takes_its_share_of_the_messages_and_with_them_averages(results):
     assert run.is_updated[BEFORE].all() and run.is_updated[lossy].mean() < 0.8
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", WITH_ROLES)
 def test_each_side_of_a_partition_needs_hubs_and_a_model_of_its_own(results, algorithm):
     run = results({"kind": "partition", "last_cycle": CYCLES}, f"run.algorithm={algorithm}")
@@ -113,7 +108,6 @@ def test_each_side_of_a_partition_needs_hubs_and_a_model_of_its_own(results, alg
     assert run.is_hub[-1, :8].any() and run.is_hub[-1, 8:].any()
 
 
-@pytest.mark.slow
 def test_the_clients_of_byzantine_hubs_lose_what_these_withhold(results):
     fault = {"kind": "byzantine", "hubs": "all", "behaviour": "withhold", "last_cycle": CYCLE + 1}
     run = results(fault)
@@ -122,7 +116,6 @@ def test_the_clients_of_byzantine_hubs_lose_what_these_withhold(results):
     assert served.tolist() == [14, 0, 0, 14]
 
 
-@pytest.mark.slow
 def test_the_machines_of_a_trace_are_silent_while_they_are_down(results, tmp_path):
     rows = "".join(f"{node},{node // 2},{node // 2 + 3}\n" for node in range(NODES))
     (tmp_path / "trace.csv").write_text(f"node,start,end\n{rows}")
@@ -131,7 +124,6 @@ def test_the_machines_of_a_trace_are_silent_while_they_are_down(results, tmp_pat
     assert_silent(run, ~run.alive)
 
 
-@pytest.mark.slow
 def test_the_victims_of_bursts_are_silent_while_they_are_down(results):
     run = results({"kind": "bursts", "mtbf_cycles": 0.5})
     assert (run.is_hub[:-1] & ~run.alive[1:]).any()

@@ -95,7 +95,6 @@ COMMANDS = {
 }  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", COMMANDS)
 def test_a_command_refuses_a_deep_input_with_a_sentence(place, tmp_path):
     name, text, arguments = COMMANDS[place]
@@ -107,7 +106,6 @@ def test_a_command_refuses_a_deep_input_with_a_sentence(place, tmp_path):
     assert len(said) < 500
 
 
-@pytest.mark.slow
 def test_a_column_with_more_axes_than_an_array_has_is_refused_until_it_is_dropped(tmp_path):
     (tmp_path / "a.jsonl").write_text(records(99))
     code, said = healmpi(tmp_path, *DRY, "--set", "data.file=a.jsonl")

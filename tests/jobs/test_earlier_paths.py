@@ -39,7 +39,6 @@ def test_all_links_are_listed_and_survive_a_move_of_the_checkout():
     assert {link: str((ROOT / link).resolve().relative_to(ROOT)) for link in FILES} == FILES
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("link", SCRIPTS)
 def test_a_script_starts_through_its_link(link, tmp_path):
     arguments, code, expected = SCRIPTS[link]

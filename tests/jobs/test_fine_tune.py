@@ -13,7 +13,6 @@ SCRIPT = ROOT / "jobs/benchmarks/fine_tune.py"
 IMPORTS = f"{HUGGING_FACE} transformers.trainer transformers.models.gpt2.modeling_gpt2"
 
 
-@pytest.mark.slow
 @pytest.mark.hosts
 @pytest.mark.timeout(900)
 def test_a_team_follows_one_schedule_through_its_failures_and_beats_one_process(tmp_path):

@@ -85,7 +85,6 @@ def test_a_connection_takes_at_least_the_round_trip():
     assert float(printed) >= 0.04
 
 
-@pytest.mark.slow
 def test_all_installed_methods_train_and_a_second_call_repeats_no_run(tmp_path):
     needs_slow_links()
     command = "gain.py bandwidth --divisors 32 --seeds 1 --usual-rate --steps 8 --step-ms 10"

@@ -204,7 +204,6 @@ def test_only_the_exit_file_can_report_a_verdict_or_a_saved_state(tmp_path, line
     assert not exit_files(tmp_path)
 
 
-@pytest.mark.slow
 def test_a_launcher_that_hangs_after_the_job_is_ended(tmp_path):
     lines = "trap 'echo TERM' TERM; echo 75 > $file; while true; do sleep 0.1; done"
     done = finish(start([*LAUNCH, launcher(tmp_path, lines)], tmp_path, HEALMPI_GRACE_S="1"), 280)
@@ -348,7 +347,6 @@ def checkout(tmp_path: Path) -> Path:
     return folder
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("index", "version"),
     [("", "2.13.0+usual"), ("file://{}/named", "2.13.0"), ("{}/named/torch", "2.13.0")],

@@ -1,6 +1,5 @@
 """jobs/benchmarks/key_cost.py compares a round with a key for each member to one with a shared key."""
 
-import pytest
 from benchmark_scripts import run_script, tables
 from key_cost import OWN, SHARED, Cost, row_of
 
@@ -11,7 +10,6 @@ def test_costs_are_compared_within_each_repeat():
     assert [*row.values()] == ["1,000", OWN, "6.0", "2.000 ± 0.000", "0.250 ± 0.000"]
 
 
-@pytest.mark.slow
 def test_a_short_run_measures_both_kinds_of_keys(tmp_path):
     (rows,) = tables(run_script(tmp_path, "key_cost.py --values 1000 --repeats 1 --seconds 0.2"))
     assert [row["key"] for row in rows] == ["one for each", "shared again"]

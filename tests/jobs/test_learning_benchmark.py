@@ -39,7 +39,6 @@ def test_the_search_for_a_rate_goes_on_until_the_best_is_not_at_an_end(tmp_path)
     assert Results(tmp_path / "results.jsonl").of([series.run]) == series.outcomes[:1]
 
 
-@pytest.mark.slow
 def test_peers_train_through_kills_and_with_8_bits(tmp_path):
     needs_slow_links()
     done = run_script(tmp_path, f"learning.py kills codec {SMALL}")
@@ -50,7 +49,6 @@ def test_peers_train_through_kills_and_with_8_bits(tmp_path):
     assert float(packed["above float32"]) == pytest.approx(difference, abs=0.002)
 
 
-@pytest.mark.slow
 def test_local_sgd_averages_after_each_period_and_at_its_end(tmp_path):
     needs_slow_links()
     done = run_script(tmp_path, f"learning.py outer --methods local {SMALL} --steps 21")

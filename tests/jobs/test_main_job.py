@@ -18,8 +18,6 @@ HEALING = """heal (8 nodes, 12 cycles):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_the_main_job_learns_digits_through_the_crash_of_both_hubs(tmp_path):
     """It runs in a folder from `healmpi jobs`, where it installs nothing."""
     assert healmpi("jobs", ".", cwd=tmp_path).code == 0

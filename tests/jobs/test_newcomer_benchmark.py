@@ -1,7 +1,6 @@
 """jobs/benchmarks/newcomer.py measures how far fresh optimizers set a team back."""
 
 import newcomer
-import pytest
 from newcomer import ALL, CASES, FRESH, UNDISTURBED, Case, Outcome, row_of
 
 
@@ -17,7 +16,6 @@ def test_final_losses_are_compared_within_each_seed():
     assert row["above undisturbed"] == "+0.500 ± 0.000"
 
 
-@pytest.mark.slow
 def test_a_short_run_learns_in_every_case(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["newcomer.py", "--peers=2", "--seeds=1", "--steps=80"])
     monkeypatch.setattr(newcomer, "TESTED_STEPS", (4,))

@@ -57,7 +57,6 @@ def test_a_small_bandwidth_keeps_three_digits(in_python, row):
     assert row in table("MPI", found)
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_messages_in_c_and_in_python_are_compared(tmp_path):
     if shutil.which("cc") is None or not (PREFIXES["openmpi"] / "bin" / "mpicc").exists():

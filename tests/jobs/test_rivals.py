@@ -39,7 +39,6 @@ def test_a_step_counts_with_its_least_weight_in_any_model_and_at_most_once():
     assert kills.shares(marks, size=4).tolist() == [1, 1, 0.5, 0, 0]
 
 
-@pytest.mark.slow
 def test_peers_keep_steps_through_a_kill_and_bare_loops_share_none(tmp_path):
     small = ["--processes", "3", "--kills", "1", "--step-ms", "10"]
     bare, peers = rivals(tmp_path, "kills", *small, "--programs", "bare", "healmpi")

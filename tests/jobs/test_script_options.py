@@ -55,7 +55,6 @@ def options_of(launched: str) -> list[str]:
     return re.findall(r"--set (\S+)", launched)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", [*JOBS, "scaling.sh strong", "scaling.sh weak"])
 def test_every_job_script_gives_the_users_option_the_last_word_or_refuses_it(submit, script):
     done, launches = submit(f"{script} --set run.cycles=12")
@@ -81,7 +80,6 @@ def test_an_option_that_would_falsify_a_sweep_is_refused(submit, command, advice
     assert (done.returncode, launches) == (2, []) and advice in done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("per_rank", [4, 30, 1000])
 def test_in_weak_scaling_each_rank_trains_on_equally_many_samples(submit, per_rank):
     _, launches = submit("scaling.sh weak", SLURM_NTASKS="4", PER_RANK=str(per_rank))
@@ -93,7 +91,6 @@ def test_in_weak_scaling_each_rank_trains_on_equally_many_samples(submit, per_ra
     assert len(work) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "more", "variables", "code"),
     [

@@ -55,7 +55,6 @@ def test_the_bytes_of_a_row_are_shared_among_the_rounds_that_it_covers():
     assert bytes_in_round(rows[1:], first_round=1, last_round=4) == 200 / 2
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
     table = cells(sizes(tmp_path, f"{TINY} --codecs none --json out/sizes.json"))

@@ -100,7 +100,6 @@ RESULTS = {
 # The scripts themselves.
 
 
-@pytest.mark.slow
 def test_shellcheck_finds_nothing_in_the_scripts():
     for path in SHELL:
         subprocess.run(["bash", "-n", path], check=True, timeout=280)
@@ -355,6 +354,7 @@ def local_run(tmp_path_factory) -> Path:
     ],
     ids=["mpirun", "srun-pmi2", "srun-pmix"],
 )
+@pytest.mark.gate
 def test_each_launcher_gives_the_same_bits_as_a_local_run(
     slurm, tmp_path, local_run, site, script, options, ranks, library
 ):
@@ -840,7 +840,6 @@ def checks_with(verdict: str, done) -> set[str]:
     return set(re.findall(rf"^\[ +{verdict} \] \(\d/3\) Healmpi(\w+)", done.out, re.MULTILINE))
 
 
-@pytest.mark.slow
 def test_reframe_passes_a_suite_a_reference_and_bench_without_a_scheduler(tmp_path):
     done = reframe(
         tmp_path,
@@ -855,7 +854,6 @@ def test_reframe_passes_a_suite_a_reference_and_bench_without_a_scheduler(tmp_pa
     assert re.search(r"valid_cases +│ case +│ +2 ", done.out), done.out
 
 
-@pytest.mark.slow
 def test_reframe_fails_an_absent_suite_one_without_a_reference_and_a_slower_bench(tmp_path):
     done = reframe(
         tmp_path,

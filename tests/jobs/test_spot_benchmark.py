@@ -47,7 +47,6 @@ def test_a_wrong_trace_is_refused_with_the_reason(tmp_path, text, reason):
         trace.thinned(trace.read(path), processes=8, seed=0)
 
 
-@pytest.mark.slow
 def test_all_installed_methods_learn_in_a_replay_with_a_kill(tmp_path):
     namespaces = ["unshare", "--map-root-user", "--net", "--uts", "true"]
     if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call(namespaces):

@@ -36,7 +36,6 @@ def run(folder, python, arguments, **variables):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("signal", "squeue", "scontrol", "requeues", "told"),
     [

@@ -41,7 +41,6 @@ def only_free(megabytes):
         resource.setrlimit(resource.RLIMIT_DATA, before)
 
 
-@pytest.mark.slow
 def test_a_compressed_file_is_refused_and_trains_when_saved_as_advised():
     x, y = np.zeros((50_000, 16, 4, 16), np.float32), np.arange(50_000) % 2
     x[:, 0, 0, 0] = y

@@ -32,7 +32,6 @@ def files(tmp_path, monkeypatch):
     np.savez("texts.npz", tokens=tokens, attention_mask=tokens.cumsum(axis=1) < 700)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "poison"),
     [

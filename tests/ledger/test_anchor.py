@@ -78,7 +78,6 @@ def compiled(folder):
     return json.loads(done.out)
 
 
-@pytest.mark.slow
 def test_the_stored_code_is_that_of_the_source(compiled):
     assert compiled["london"] == {
         "abi": contract.ABI,
@@ -96,7 +95,6 @@ def ask(url: str, method: str, *params: object):
     return found["result"]
 
 
-@pytest.mark.slow
 def test_a_contract_with_other_code_is_refused_and_an_earlier_one_is_not(folder, compiled):
     server = start([sys.executable, SUPPORT / "ethereum_chain.py"], folder)
     try:
@@ -129,7 +127,6 @@ def chain(tmp_path):
     finish(server, 60)
 
 
-@pytest.mark.slow
 def test_an_anchored_root_is_found_with_its_first_time(chain, folder, tmp_path):
     url, key = chain
     (tmp_path / "key").write_text(f"{key}\r\n")
@@ -186,7 +183,6 @@ def with_tokens(port: int, how: str = "v3") -> str:
     return f"http://SECRETuser:SECRET%2Bword@127.0.0.1:{port}/{how}/SECRETpath?key=SECRET%7equery"
 
 
-@pytest.mark.slow
 def test_no_message_shows_a_token_of_the_url(folder):
     (folder / "poor").write_text("11" * 32)
     address, closed = "0x" + "12" * 20, with_tokens(*free_ports(1))

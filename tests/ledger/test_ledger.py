@@ -157,7 +157,6 @@ class Round:
 
 
 @pytest.mark.smoke
-@pytest.mark.slow
 @given(
     st.sampled_from(["mean", "median", "trimmed_mean", "multi_krum", "centred_clipping"]),
     st.integers(0, SIZE - 1),
@@ -243,7 +242,6 @@ def test_a_ledger_selects_no_custom_code():
 # Runs.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(8))
 def test_random_runs_have_the_same_models_with_and_without_a_ledger(number, tmp_path):
     job = ledger_runs.job(number, attacked=False)
@@ -252,7 +250,6 @@ def test_random_runs_have_the_same_models_with_and_without_a_ledger(number, tmp_
     assert complaints(kept) == [] and not ledger_of(tmp_path / "without.h5").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(100, 108))
 def test_in_random_attacks_no_correct_node_is_proven_false(number, tmp_path):
     assert complaints(execute([*ledger_runs.job(number, True), *LEDGER], tmp_path / "a.h5")) == []
@@ -282,7 +279,6 @@ def attacked(tmp_path_factory):
     return {name: execute(caught(name), folder / f"{name}.h5") for name in CAUGHT}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CAUGHT)
 def test_a_false_hub_is_proven_dropped_by_all_and_replaced(name, attacked):
     out = attacked[name]
@@ -311,14 +307,12 @@ def test_ranks_write_the_same_ledger_as_one_process(flavour, ranks, attacked, tm
         assert verified(out).root == verified(attacked[name]).root
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["poison", "simulated"])
 def test_a_run_that_is_stopped_and_resumed_writes_the_same_ledger(name, attacked, tmp_path):
     out = in_pieces(caught(name), tmp_path, [2, 3, 5])
     assert same_models(out, attacked[name]) and verified(out).root == verified(attacked[name]).root
 
 
-@pytest.mark.slow
 def test_without_checks_a_false_hub_stays_and_is_proven_afterwards(tmp_path):
     options = [*HEAL, attack("poison")]
     out = execute([*options, "ledger.kind=log"], tmp_path / "a.h5")
@@ -326,7 +320,6 @@ def test_without_checks_a_false_hub_stays_and_is_proven_afterwards(tmp_path):
     assert verified(out).false.keys() == byzantine(out) and not verified(out).stored
 
 
-@pytest.mark.slow
 def test_a_newcomer_learns_the_proof_and_does_not_inherit_it(tmp_path):
     options = [*HEAL, *LEDGER, "ledger.check_rate=1.0", "run.cycles=16"]
     (hub,) = byzantine(execute([*options, "run.cycles=2", attack("poison")], tmp_path / "a.h5"))
@@ -338,7 +331,6 @@ def test_a_newcomer_learns_the_proof_and_does_not_inherit_it(tmp_path):
         assert file["cycles/staleness"][-1, hub] == 0, "its successor gets global models again"
 
 
-@pytest.mark.slow
 def test_a_withholding_hub_is_not_proven_false_but_clients_can_drop_it(tmp_path):
     options = [*HEAL, *LEDGER, attack("withhold"), "run.cycles=20"]
     out = execute(options, tmp_path / "a.h5")
@@ -353,7 +345,6 @@ def test_a_withholding_hub_is_not_proven_false_but_clients_can_drop_it(tmp_path)
         assert not file["cycles/is_hub"][-1, hub]
 
 
-@pytest.mark.slow
 def test_a_hub_that_signs_one_vector_and_contributes_another_harms_nobody(tmp_path, monkeypatch):
     options, sign = [*HEAL, *LEDGER, "results.audit=off"], Members.sign
     fair = execute(options, tmp_path / "fair.h5")
@@ -375,7 +366,6 @@ def signing(monkeypatch, cheat) -> None:
     monkeypatch.setattr(Record, "sign", lambda key, **fields: sign(key, **fields | cheat(fields)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("weight", [7, 2**31])
 def test_a_client_that_signs_its_model_twice_cannot_have_its_hub_proven_false(
     weight, tmp_path, monkeypatch
@@ -426,7 +416,6 @@ def test_a_hub_whose_log_is_no_chain_is_proven_false(tmp_path, monkeypatch):
     assert [*found.damaged] == [*found.false] == [0] and figures(out)["drops"] == 11
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["federated", "gaia"])
 def test_a_proof_against_a_fixed_server_reaches_all_nodes(algorithm, tmp_path):
     options = f"run.algorithm={algorithm}", "run.nodes=20", "ledger.check_rate=0.1", "run.cycles=12"
@@ -443,7 +432,6 @@ def test_a_model_without_a_record_is_rejected(tmp_path, monkeypatch):
         assert (file["cycles/staleness"][-1, 1:] == -1).all(), "no client has used an answer"
 
 
-@pytest.mark.slow
 def test_with_an_outer_optimizer_only_the_averages_among_hubs_are_recomputed(tmp_path):
     out = execute([*HEAL, "run.algorithm=heal-diloco", "ledger.kind=log"], tmp_path / "a.h5")
     found = verified(out)
@@ -465,7 +453,6 @@ def test_on_the_wall_clock_the_models_are_those_of_a_replay_without_a_ledger(tmp
     assert [*verified(tmp_path / "1.h5").false] == [0] and figures(tmp_path / "1.h5")["drops"]
 
 
-@pytest.mark.slow
 def test_the_ledger_stays_whole_if_a_rank_is_killed(tmp_path):
     kill = "faults.real=true", 'faults.plan=[{cycle=3, nodes=[0], point="after_send"}]'
     started = realtime_runs.on_loopback(
@@ -476,7 +463,6 @@ def test_the_ledger_stays_whole_if_a_rank_is_killed(tmp_path):
     assert complaints(tmp_path / "a.h5") == []
 
 
-@pytest.mark.slow
 def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path, request):
     run = ["run", *sets(*PATIENT, "run.warmup_cycles=0", "run.cycles=24"), "-o", "a.h5"]
     started = realtime_runs.on_loopback(run, 3, tmp_path)
@@ -505,7 +491,6 @@ def sections_of(path: Path, header: bytes) -> list[bytes]:
     return [blocks.section(*one[:2]) for one in blocks.sections(path.read_bytes()[len(header) :])]
 
 
-@pytest.mark.slow
 @given(st.integers(0, 11), st.data())
 def test_a_missing_replayed_reordered_or_changed_record_is_found(honest, node, data):
     folder = LedgerFolder(ledger_of(honest))
@@ -532,7 +517,6 @@ def test_a_missing_replayed_reordered_or_changed_record_is_found(honest, node, d
         assert [*verified(honest).damaged] == [node]
 
 
-@pytest.mark.slow
 @given(st.integers(0, 11), st.data())
 def test_a_missing_replayed_reordered_or_changed_leaf_is_found(honest, node, data):
     log = LedgerFolder(ledger_of(honest)).log(node)
@@ -556,7 +540,6 @@ def test_a_missing_replayed_reordered_or_changed_leaf_is_found(honest, node, dat
             assert [*found.damaged] == [node] and not found.false
 
 
-@pytest.mark.slow
 def test_random_damage_to_any_file_is_found(poisoned):
     assert ledger_runs.is_whole(ledger_of(poisoned))
     assert ledger_runs.unnoticed_damage(poisoned, random.Random(1), 40) == []
@@ -589,7 +572,6 @@ def test_what_the_root_does_not_cover_is_damage(honest, poisoned, tmp_path):
     assert [*found.damaged] == [1] and len(found.problems) == 2 and not found.false
 
 
-@pytest.mark.slow
 def test_a_run_does_not_resume_with_a_shortened_ledger(tmp_path, capsys):
     out = tmp_path / "a.h5"
     run = "run", *sets(*HEAL, *LEDGER, "run.cycles=2"), "-o", out, "--keep-state"
@@ -604,7 +586,6 @@ def test_a_run_does_not_resume_with_a_shortened_ledger(tmp_path, capsys):
 # Commands.
 
 
-@pytest.mark.slow
 def test_verify_names_the_false_hub_without_torch_mpi_and_results(poisoned, tmp_path):
     shutil.copytree(ledger_of(poisoned), tmp_path / "copy")
     absent = without(tmp_path, "torch", "mpi4py", "h5py")
@@ -623,7 +604,6 @@ def test_the_root_in_the_results_is_that_of_the_ledger(honest, capsys):
     assert code == 2 and "expected a CID" in text
 
 
-@pytest.mark.slow
 def test_the_libraries_of_ipfs_read_the_export_and_compute_the_same_cids(
     poisoned, tmp_path, capsys
 ):
@@ -671,7 +651,6 @@ def write_key(path: Path, key, password: bytes = b"") -> None:
     path.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, how))  # fmt: skip
 
 
-@pytest.mark.slow
 def test_keys_come_from_files_and_no_two_runs_share_records(tmp_path, capsys):
     keys = [ed25519.Ed25519PrivateKey.generate() for _ in range(8)]
     for node, key in enumerate(keys):
@@ -711,7 +690,6 @@ def test_what_cannot_work_is_refused_before_the_run(options, words, tmp_path, ca
     assert code == 2 and words in text and not [*tmp_path.iterdir()]
 
 
-@pytest.mark.slow
 def test_without_the_extra_only_the_ledger_is_refused(tmp_path):
     absent, run = without(tmp_path, "libipld"), ["run", *sets(*TINY, "run.cycles=1"), "-o", "a.h5"]
     done = healmpi(*run, *sets(*LEDGER), cwd=tmp_path, **absent)
@@ -729,7 +707,6 @@ SIZED = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [

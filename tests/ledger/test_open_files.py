@@ -69,7 +69,6 @@ def counted(nodes: int, out: Path, opens: Counter[str]) -> tuple[dict[int, int],
     return of_cycle, len(at_end)
 
 
-@pytest.mark.slow
 def test_files_are_opened_once_as_far_as_the_hard_limit_allows(opens, tmp_path, monkeypatch):
     with limited(256):
         of_cycle, files = counted(130, tmp_path / "usual.h5", opens)

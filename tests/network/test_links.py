@@ -109,7 +109,6 @@ def test_the_busy_time_of_a_link_is_its_bytes_over_its_rate():
     assert tried.take_busy() == ({0: 200_000}, {1: 100_000}) and tried.take_busy() == ({}, {})
 
 
-@pytest.mark.slow
 def test_waiting_times_of_random_messages_agree_with_queueing_theory():
     """M/D/1 queue: with load rho and service time s the mean waiting time is rho s / (2 (1 - rho)),
     by the Pollaczek-Khinchine formula.

@@ -44,7 +44,6 @@ BAD = {
 }  # fmt: skip
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("name", BAD)
 def test_an_invalid_profile_is_rejected_with_a_message(name, tmp_path):
     text, sentence = BAD[name]

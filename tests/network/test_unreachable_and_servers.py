@@ -22,7 +22,6 @@ REACHABLE = 4
 CRASH = "faults.plan=[{nodes=[0, 9], cycle=4, restart_after=3}]"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", drawn.ALGORITHM_NAMES)
 def test_no_message_passes_between_two_unreachable_nodes(algorithm, monkeypatch):
     pairs = set()
@@ -40,7 +39,6 @@ def test_no_message_passes_between_two_unreachable_nodes(algorithm, monkeypatch)
     assert max(len(pair & unreachable) for pair in pairs) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm",
     ["heal-fast", "heal", "heal+", "butterfly", "allreduce", "federated-standby", "epidemic"],

@@ -67,7 +67,6 @@ def test_with_other_numbers_one_peer_only_approaches_the_mean(count):
     np.testing.assert_allclose(play(nodes, range(rounds + 1, 10 * rounds)), 1 / count, atol=1e-5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("k", [1, 2, 3, 4, 7])
 def test_base_k_gives_the_exact_mean_for_any_n(k):
     for count in (*range(k + 1, 42), 63, 100, 127):

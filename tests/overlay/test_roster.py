@@ -41,7 +41,6 @@ def leaders(run) -> set[int]:
     return {node.overlay.claim[1] for node in run.nodes.values() if alive[node.id]}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", [(), (*TIMED, "network.profile=aws", "clock.phases=random")])
 def test_while_nothing_fails_views_stay_partial_and_a_node_sends_at_most_four_messages(clock):
     run = simulate(*FAST, *clock, "run.nodes=50", "run.cycles=12", "topology.view_size=8")
@@ -54,7 +53,6 @@ def test_while_nothing_fails_views_stay_partial_and_a_node_sends_at_most_four_me
     assert sum(bool(node.overlay._leader.followers) for node in run.nodes.values()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cycles", "faults"),
     [(3, ()), (8, (plan({"kind": "crash", "cycle": 4, "hubs": "all", "restart_after": 2}),))],
@@ -69,7 +67,6 @@ def test_the_fast_tenth_of_the_nodes_become_the_hubs(cycles, faults, tmp_path):
     assert roster.hubs == (45, 46, 47, 48, 49)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", [(), (*TIMED, "network.profile=lan")])
 def test_after_a_long_partition_there_is_one_leader_again(clock):
     cut = plan({"kind": "partition", "cycle": 3, "last_cycle": 40})
@@ -105,7 +102,6 @@ def test_a_node_that_returns_while_all_others_are_dead_meets_them_later():
     assert len(leaders(run)) == 1 and run.nodes[0].view and run.column("trained")[-1].all()
 
 
-@pytest.mark.slow
 def test_results_name_no_intended_number_of_hubs(tmp_path):
     crash = plan({"kind": "crash", "cycle": 3, "hubs": "all"})
     path = execute(

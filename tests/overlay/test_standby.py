@@ -80,7 +80,6 @@ def test_the_first_live_successor_takes_over_in_the_cycle_of_any_crash(seed):
     assert len({node.model.tobytes() for node in live(run)}) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_there_is_one_server_soon_after_any_faults(seed):
     """In lockstep after one cycle; after four if messages take time and nodes begin at any time."""
@@ -121,7 +120,6 @@ def test_after_a_partition_the_server_of_the_larger_part_stays():
     assert servers(run)[-2:] == [[0, 5], [5]] and is_united(run)
 
 
-@pytest.mark.slow
 def test_five_percent_of_lost_messages_cause_no_failover():
     loss = {"kind": "loss", "cycle": 1, "last_cycle": 100, "fraction": 0.05}
     run = simulate(*SMALL, "run.nodes=20", "run.cycles=100", "evaluation.every=0", plan(loss))
@@ -168,7 +166,6 @@ def test_successors_continue_the_outer_steps_of_torch():
     assert servers(runs[-1])[-1] == [2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("phases", ["common", "random"])
 @pytest.mark.parametrize("network", NETWORKS)
 def test_in_simulated_time_only_a_crash_causes_a_failover(network, phases):
@@ -190,7 +187,6 @@ def test_clients_do_not_wait_for_a_server_that_was_replaced():
     assert all(node.updated_in is not None for node in live(run))
 
 
-@pytest.mark.slow
 def test_a_server_that_was_away_follows_its_successor():
     run = simulate(
         *SMALL, "run.nodes=8", "run.cycles=40", "clock.kind=virtual", "clock.period_s=1.0", "network.profile=lan",

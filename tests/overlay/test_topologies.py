@@ -279,7 +279,6 @@ def test_a_step_of_all_nodes_at_once_gives_the_views_that_messages_give(n, c, se
             del one_by_one.nodes[3], at_once.nodes[3]
 
 
-@pytest.mark.slow
 def test_newscast_stays_connected_with_short_paths_and_balanced_degrees():
     fleet = Newscasts(300, 20, 1)
     fleet.run(30)

@@ -38,7 +38,6 @@ def assert_is_trained_founder(state):
     torch.testing.assert_close(state, expected.state_dict(), rtol=0, atol=0.005)
 
 
-@pytest.mark.slow
 @each_device
 def test_a_peer_trains_the_model_of_a_founder_on_the_cpu(team, device):
     team.add(0, model=network(seed=1), linger=DEADLINE_S)
@@ -51,7 +50,6 @@ def test_a_peer_trains_the_model_of_a_founder_on_the_cpu(team, device):
         assert_is_trained_founder(state_on_host(model))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["ddp", "fsdp"])
 @pytest.mark.parametrize(
     "backend", ["gloo", pytest.param("nccl", marks=[pytest.mark.gpu, needs_nccl])]
@@ -111,7 +109,6 @@ def sum_of_weights(net):
     return sum(parameter.sum() for parameter in net.parameters())
 
 
-@pytest.mark.slow
 @each_device
 @pytest.mark.parametrize(
     "kind", [own_loops.Loop, own_loops.Masters, own_loops.FlatMasters, own_loops.Lookahead]
@@ -131,7 +128,6 @@ def test_a_newcomer_takes_less_than_half_a_model_on_its_device(team, device, kin
         torch.testing.assert_close(tensor.cpu().float(), expected, rtol=0, atol=0.01)
 
 
-@pytest.mark.slow
 @pytest.mark.gpu
 def test_a_private_peer_keeps_its_copy_on_the_host(team):
     net = deep_network(seed=1).cuda()
@@ -139,7 +135,6 @@ def test_a_private_peer_keeps_its_copy_on_the_host(team):
         team.add(0, model=net, options={"privacy.unit": "sample", "privacy.noise": 1.0})
 
 
-@pytest.mark.slow
 @each_device
 def test_no_other_thread_touches_a_tensor_for_a_checkpoint_a_newcomer_or_the_end(
     team, tmp_path, device, monkeypatch

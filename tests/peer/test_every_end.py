@@ -125,7 +125,6 @@ class Scene(Team):
         return round(peer.global_model().counts[0].item())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("case", [*cases()], ids="-".join)
 def test_a_restart_has_each_step_or_a_warning_has_counted_it(tmp_path, case):
     with Scene(tmp_path, case) as scene:

@@ -109,7 +109,6 @@ class Scripts:
             self.until(lambda side=side: (board["members"][side] == len(side)).all(), f"{side}")
 
 
-@pytest.mark.slow
 def test_after_a_kill_a_freeze_a_cut_and_a_newcomer_all_have_the_same_good_model(tmp_path):
     disks = tmp_path / "disks"
     write_data(disks)

@@ -68,7 +68,6 @@ def counting():
     return model
 
 
-@pytest.mark.slow
 def test_a_hub_averages_without_torch_and_remembers_over_a_restart(team, tmp_path):
     folder = tmp_path / "state"
     before = listening_sockets(os.getpid())
@@ -94,8 +93,6 @@ def test_a_hub_averages_without_torch_and_remembers_over_a_restart(team, tmp_pat
         assert torch.equal(team.models[2].counts, team.models[number].counts)
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_a_hub_passes_steps_on_to_a_later_peer_shows_them_and_saves_them(team, tmp_path, capsys):
     hub = start_hub(team, "--checkpoint", tmp_path / "state")
     with team.add(0, [HUB], listen=None, linger=DEADLINE_S) as peer:
@@ -112,7 +109,6 @@ def test_a_hub_passes_steps_on_to_a_later_peer_shows_them_and_saves_them(team, t
     assert read_latest(tmp_path / "state", "").fragments[0].tolist() == [12] * 300
 
 
-@pytest.mark.slow
 def test_a_hub_continues_the_folder_of_a_peer_of_an_earlier_release(team, tmp_path):
     team.add(0, model=Tally(start=4.0), progress=40, checkpoint=tmp_path / "state").close()
     with contextlib.closing(Folder(tmp_path / "state")) as folder:
@@ -135,7 +131,6 @@ def test_with_an_advertised_address_a_hub_may_listen_on_all(team):
         assert json.load(asker.stdout)["address"] == f"{address}:7460"
 
 
-@pytest.mark.slow
 def test_a_hub_says_why_it_refuses_and_then_takes_another_team(team, monkeypatch):
     hub = start_hub(team, "--max-values", "300")
     with pytest.raises(healmpi.UsageError, match=r"301 values.* --max-values is 300"):
@@ -162,7 +157,6 @@ def start_small_hub(team, free_bytes, *arguments):
     return hub
 
 
-@pytest.mark.slow
 def test_a_hub_refuses_a_model_beyond_its_memory_and_serves_one_that_just_fits(team, tmp_path):
     folder = tmp_path / "state"
     hub = start_small_hub(team, 300 * 10**6, "--checkpoint", folder, "--checkpoint-every", "0.5")
@@ -174,7 +168,6 @@ def test_a_hub_refuses_a_model_beyond_its_memory_and_serves_one_that_just_fits(t
     assert hub.wait(DEADLINE_S) == 0
 
 
-@pytest.mark.slow
 def test_a_hub_goes_on_if_frozen_values_change_that_do_not_fit(team):
     hub = start_small_hub(team, 150 * 10**6, "--max-values", "300")
     model = Tally()
@@ -200,7 +193,6 @@ def test_a_hub_runs_no_code_that_a_peer_names(option, tmp_path):
     assert not (tmp_path / "ran").exists()
 
 
-@pytest.mark.slow
 def test_the_status_has_all_members_and_asking_adds_none(team, capsys):
     start_hub(team)
     assert ask(team, capsys) == f"{team.addresses[HUB]} is not in a team yet\n"
@@ -225,7 +217,6 @@ def test_the_status_has_all_members_and_asking_adds_none(team, capsys):
     wait_until(lambda: len(first.status()["members"]) == 2, DEADLINE_S, "one has left")
 
 
-@pytest.mark.slow
 def test_watching_goes_on_without_answers_and_ends_with_its_reader(team):
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     how = "--json", "--watch", "--timeout", "2"
@@ -237,7 +228,6 @@ def test_watching_goes_on_without_answers_and_ends_with_its_reader(team):
     assert watcher.wait(DEADLINE_S) == 0
 
 
-@pytest.mark.slow
 def test_the_status_needs_the_key(team, tmp_path, capsys):
     team.add(HUB)
     write_key(other := tmp_path / "other.key")

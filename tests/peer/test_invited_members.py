@@ -27,7 +27,6 @@ def entries(status, kind):
     return {entry["who"]: entry for entry in status["access_log"] if entry["kind"] == kind}
 
 
-@pytest.mark.slow
 def test_later_members_join_and_processes_share_a_key_without_the_owners_file(team):
     early = team.key_of("spot")
     team.add(0)
@@ -41,7 +40,6 @@ def test_later_members_join_and_processes_share_a_key_without_the_owners_file(te
     assert all(torch.equal(model.counts, team.models[0].counts) for model in team.models.values())
 
 
-@pytest.mark.slow
 def test_members_that_name_each_other_meet_also_when_a_place_passes_to_another(team):
     team.add(0, through=[0, 1])
     team.add(1, through=[0, 1])
@@ -51,7 +49,6 @@ def test_members_that_name_each_other_meet_also_when_a_place_passes_to_another(t
     team.until(lambda: team.names_seen_by(0) == ["ada", "heir"])
 
 
-@pytest.mark.slow
 def test_with_a_name_in_join_only_that_member_is_accepted_there(team, caplog):
     place = team.addresses[0]
     team.add(0, model=Tally(start=3.0), advertise="localhost")
@@ -63,7 +60,6 @@ def test_with_a_name_in_join_only_that_member_is_accepted_there(team, caplog):
         team.add(3, join=[f"ada@{place}"], key=team.key)
 
 
-@pytest.mark.slow
 def test_status_and_logs_name_members_downloads_and_refusals(team, tmp_path, caplog, capsys):
     caplog.set_level(logging.INFO, "healmpi.peer")
     log = tmp_path / "ada.h5"
@@ -96,14 +92,12 @@ def test_status_and_logs_name_members_downloads_and_refusals(team, tmp_path, cap
     assert download in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_a_download_with_the_shared_key_is_recorded_too(team):
     team.add(0, key=team.key)
     team.add(1, through=[0], key=team.key)
     assert [*entries(team.ask(0, team.key), "download")] == [team.addresses[1]]
 
 
-@pytest.mark.slow
 def test_a_training_with_the_shared_key_goes_on_with_a_key_for_each_member(team, tmp_path):
     before = team.add(0, key=team.key, checkpoint=tmp_path / "{peer}")
     team.until(lambda: before.progress == 5)
@@ -126,7 +120,6 @@ def counting():
     return model
 
 
-@pytest.mark.slow
 def test_a_watcher_follows_the_model_outlives_its_source_and_changes_nothing(team, caplog):
     team.add(0, model=counting())
     team.add(1, through=[0], model=counting())
@@ -150,7 +143,6 @@ def test_a_watcher_follows_the_model_outlives_its_source_and_changes_nothing(tea
     assert "refused" not in caplog.text
 
 
-@pytest.mark.slow
 def test_a_watcher_ends_with_the_model_that_a_hub_keeps_and_a_revoked_hub_ends(team, caplog):
     command = [sys.executable, "-m", "healmpi", "hub", "--listen", team.addresses[0]]
     command += ["--key", team.key_of("hub"), "--checkpoint", team.folder / "state"]
@@ -174,7 +166,6 @@ def test_a_watcher_ends_with_the_model_that_a_hub_keeps_and_a_revoked_hub_ends(t
     assert again.returncode == 2 and "revoked the key of hub" in again.stderr
 
 
-@pytest.mark.slow
 def test_a_watcher_is_told_when_its_team_is_gone(tmp_path, caplog):
     with InvitedTeam(tmp_path, {"run.algorithm": "gossip"}) as team:
         team.add(0, model=Tally(start=3.0))
@@ -210,7 +201,6 @@ def test_a_hub_needs_the_role_train(team, capsys):
         assert "with the role train, but" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_a_key_of_another_team_gets_nothing(team, tmp_path, is_shared, caplog):
     (tmp_path / "other").mkdir()
@@ -224,7 +214,6 @@ def test_a_key_of_another_team_gets_nothing(team, tmp_path, is_shared, caplog):
     ]
 
 
-@pytest.mark.slow
 def test_a_key_warns_before_it_expires_and_then_ends_its_member(team, monkeypatch, caplog):
     key = team.key_of("ben", days=0.5)
     team.add(0)

@@ -45,7 +45,6 @@ print(json.dumps(names))
 
 
 @pytest.mark.smoke
-@pytest.mark.slow
 def test_working_peers_and_their_hub_load_no_data_set(tmp_path):
     address = free_address()
     key = tmp_path / "team.key"

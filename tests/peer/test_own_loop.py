@@ -47,7 +47,6 @@ def test_the_plain_script_learns(arguments, tmp_path):
     assert accuracy(run_command([python(), PLAIN, *arguments], tmp_path, **FOR_OPTIMIZERS)) > 0.9
 
 
-@pytest.mark.slow
 def test_the_script_as_a_peer_teaches_a_peer_that_has_no_data(arguments, tmp_path):
     net = nn.Sequential(nn.Linear(3, 64), nn.ReLU(), nn.Linear(64, 3))
     nn.init.zeros_(net[2].weight)

@@ -33,8 +33,6 @@ def record(path, values):
             log.record({b"loss": value}, step)
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_logs_have_the_rounds_events_and_figures_of_their_peers(team, tmp_path):
     first = team.add(0, log=tmp_path / "logs" / "{peer}.h5")
     team.until(lambda: first.global_model().counts[0] > 0)
@@ -160,7 +158,6 @@ for step in range(600_000):
 """
 
 
-@pytest.mark.slow
 def test_a_killed_peer_leaves_a_log_that_its_workers_do_not_keep_locked(tmp_path):
     path, process = tmp_path / "a.h5", launch.start([sys.executable, "-c", KILLED], tmp_path)
     try:

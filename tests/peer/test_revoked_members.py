@@ -8,8 +8,6 @@ from healmpi import UsageError
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.keys.owner import invite
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def team(tmp_path):

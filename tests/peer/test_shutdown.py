@@ -97,7 +97,6 @@ def fail(step):
     raise RuntimeError("a worker is dead")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "loop", [pytest.param(train_on, marks=pytest.mark.smoke), evaluate, load_with_workers, fail]
 )
@@ -105,8 +104,6 @@ def test_without_a_handler_the_process_ends_by_the_signal(team, tmp_path, loop):
     assert run(team, tmp_path, loop) == -signal.SIGTERM
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_a_schedulers_signal_ends_the_process_after_the_shutdown(team, tmp_path):
     def loop(step):
         signal.raise_signal(signal.SIGUSR1)
@@ -116,13 +113,10 @@ def test_a_schedulers_signal_ends_the_process_after_the_shutdown(team, tmp_path)
     assert run(team, tmp_path, loop) == -signal.SIGUSR1
 
 
-@pytest.mark.slow
 def test_a_handler_that_ends_the_process_at_once_runs_after_the_shutdown(team, tmp_path):
     assert run(team, tmp_path, train_on, lambda *_: os._exit(42)) == 42
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_a_later_handler_that_calls_the_one_before_runs_once_and_the_loop_may_go_on(team, tmp_path):
     calls = []
 
@@ -153,8 +147,6 @@ def test_a_handler_that_python_does_not_know_stays(team, tmp_path):
             faulthandler.unregister(signal.SIGUSR2)
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_after_ctrl_c_a_loop_may_go_on_and_a_second_one_does_not_wait(team, tmp_path):
     def loop(step):
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -13,8 +13,6 @@ from peers import DEADLINE_S, Tally, Team
 
 from healmpi.results import peer_log
 
-pytestmark = pytest.mark.slow
-
 RATE = 0.01
 
 OTHER_PROCESS = """

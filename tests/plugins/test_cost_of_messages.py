@@ -54,7 +54,6 @@ def test_a_rule_that_sends_a_hundredth_waits_for_that_and_gets_everything_in_tim
     assert all(set(node.rule.heard) == {PEERS} for node in run.nodes.values())
 
 
-@pytest.mark.slow
 def test_it_makes_many_more_rounds_in_the_same_time_with_the_default_period():
     whole = simulate(*job(), "run.seconds=6").column("trained").sum()
     hundredth = simulate(*job(share=0.01), "run.seconds=6").column("trained").sum()
@@ -74,7 +73,6 @@ def test_a_packed_part_counts_as_it_is_packed():
     assert model_hop(run) == pytest.approx(way_of(PEERS * 50_000), rel=0.02)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "overrides",
     [job(), job(share=0.01, pieces=100), job(share=0.01, whole_in=100), job("LargeChanges")],
@@ -90,7 +88,6 @@ def test_a_rehearsal_that_fails_is_silent_and_changes_nothing(capsys):
     assert capsys.readouterr().out.count("offering") == run.column("trained").sum()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overrides", [job(share=0.01), [*RUN, "run.algorithm=sparta"]])
 def test_a_node_that_restarts_waits_for_a_whole_model_although_its_rule_sends_parts(overrides):
     crash = '{kind="crash", cycle=3, nodes=[1], restart_after=1, restart_from="ask"}'
@@ -105,7 +102,6 @@ def test_a_node_that_restarts_waits_for_a_whole_model_although_its_rule_sends_pa
 # Bytes.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "payload_bytes"),
     [
@@ -130,7 +126,6 @@ def test_a_budget_of_megabytes_ends_a_run_whose_kind_is_not_marked():
     assert len(run.rows) == 1  # eight models
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["list", "tuple", "dict", "dataclass", "tensor"])
 def test_a_model_cannot_travel_uncounted_in_another_object(form):
     with pytest.raises(RunFailed, match=r"sends a message of kind plain with (a|the) payload"):
@@ -140,14 +135,12 @@ def test_a_model_cannot_travel_uncounted_in_another_object(form):
 # Notes.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["Part", "Declared"])
 @pytest.mark.parametrize("share", [0.01, 1.0])
 def test_a_run_that_allows_for_what_is_sent_has_no_note(rule, share, tmp_path):
     assert notes_of(job(rule, share=share), tmp_path) == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["array", "ids"])
 def test_a_model_in_a_kind_that_is_not_marked_gets_a_note(form, tmp_path):
     notes = notes_of(job(marked=False, form=form), tmp_path)
@@ -155,13 +148,11 @@ def test_a_model_in_a_kind_that_is_not_marked_gets_a_note(form, tmp_path):
     assert "carries_model=True" in notes
 
 
-@pytest.mark.slow
 def test_more_than_a_model_in_a_message_gets_a_note(tmp_path):
     notes = notes_of(job(share=2.0), tmp_path)
     assert "8000 floats in a message, and deadlines allow for 4000, so such messages" in notes
 
 
-@pytest.mark.slow
 def test_more_than_in_the_rehearsal_gets_a_note(tmp_path):
     notes = notes_of([*job(share=0.01, whole_in=129), "run.cycles=130"], tmp_path)
     assert "4000 floats in a message, and deadlines allow for 82, so such messages" in notes
@@ -177,13 +168,11 @@ def test_a_run_that_is_too_large_to_rehearse_says_how_to_wait_less(tmp_path, mon
 # The same bits.
 
 
-@pytest.mark.slow
 def test_a_rehearsed_run_resumes_with_the_same_bits(tmp_path):
     whole = execute(job(share=0.01), tmp_path / "whole.h5")
     assert_same(tables(whole), tables(in_pieces(job(share=0.01), tmp_path, [2, 4])), "resumed")
 
 
-@pytest.mark.slow
 def test_a_run_that_began_without_a_rehearsal_keeps_its_period(tmp_path, monkeypatch):
     overrides = job(share=0.01)
     with monkeypatch.context() as patch:

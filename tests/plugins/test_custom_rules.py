@@ -35,7 +35,6 @@ def subclasses(algorithm: str, folder) -> list[str]:
     return [f"topology.factory={path}:Links", f"rule.factory={path}:Round"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_unchanged_subclasses_give_the_bits_of_each_algorithm(algorithm, tmp_path):
     shipped = [*TINY, f"run.algorithm={algorithm}"]
@@ -45,7 +44,6 @@ def test_unchanged_subclasses_give_the_bits_of_each_algorithm(algorithm, tmp_pat
     assert Config.from_table(tomllib.loads(resolved.to_toml())).resolve() == resolved
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["heal+", "gossip", "adpsgd", "noloco"])
 def test_subclasses_train_once_a_cycle_on_slow_and_absent_machines(algorithm, tmp_path):
     slow = "clock.kind=virtual", "network.profile=phones", "compute.profile=phones"

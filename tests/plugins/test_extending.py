@@ -178,7 +178,6 @@ def test_the_pages_link_to_each_example():
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CONFIGURATIONS)
 def test_each_example_runs_from_the_top_folder(name, monkeypatch, tmp_path):
     """The command is the one in the second line of the file."""
@@ -203,7 +202,6 @@ def test_the_example_of_a_suite_compares_two_topologies(monkeypatch):
     assert names == [f"{links}-s{seed}" for seed in (1, 2, 3) for links in ("ring", "tree")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "block", blocks("toml"), ids=lambda block: " ".join(re.findall(r'"(.*?)"', block))
 )
@@ -263,7 +261,6 @@ def test_a_tree_is_connected_without_cycles(nodes, branching, inside):
     assert all(sum(peer > node for peer in tree.links(node)) <= branching for node in range(nodes))
 
 
-@pytest.mark.slow
 def test_a_graph_with_servers_gives_the_central_rule_its_hubs(inside, tmp_path):
     out = execute(
         ["topology.factory=stars:TwoStars", "run.nodes=8", "run.cycles=3", *AUDITED],
@@ -284,7 +281,6 @@ def test_a_graph_with_servers_gives_the_central_rule_its_hubs(inside, tmp_path):
         assert file["groups/outcome"][:].tolist() == [0] * 6, "both hubs average in each cycle"
 
 
-@pytest.mark.slow
 def test_classes_derived_from_shipped_ones_give_the_same_results(inside, tmp_path):
     run = ["run.nodes=11", "run.cycles=6", *AUDITED, *HARD]
     shipped = execute(
@@ -349,7 +345,6 @@ def test_krum_selects_one_of_the_similar_models(inside):
 # One process and several ranks.
 
 
-@pytest.mark.slow
 def test_runs_with_custom_classes_are_valid_and_audited(results):
     for path in results.values():
         assert info.conclusion(path)[0] == []
@@ -528,7 +523,6 @@ def assert_resumes(folder: Path, flavour: str | None, whole: Path) -> None:
     assert_same(tables(folder / "out.h5"), tables(whole), "in pieces")
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_a_resumed_run_gives_the_same_bits_on_two_ranks(results, tmp_path):
     folder, stop = make_workshop(tmp_path), tmp_path / "out.h5.stop"
@@ -538,7 +532,6 @@ def test_a_resumed_run_gives_the_same_bits_on_two_ranks(results, tmp_path):
     assert_resumes(folder, "mpich", results["all, with faults"])
 
 
-@pytest.mark.slow
 def test_a_run_resumes_with_the_same_bits_but_not_with_a_changed_file(results, tmp_path):
     folder, stop = make_workshop(tmp_path), tmp_path / "out.h5.stop"
     stop.touch()
@@ -563,7 +556,6 @@ def test_a_run_resumes_with_the_same_bits_but_not_with_a_changed_file(results, t
     assert_refused(run_all(folder, None), "-o", "out.h5", "--force")
 
 
-@pytest.mark.slow
 def test_a_suite_rejects_results_of_a_changed_file(tmp_path):
     folder = make_workshop(tmp_path)
     (folder / "own.toml").write_text(SUITE)
@@ -642,7 +634,6 @@ FILES_THAT_FAIL = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", FILES_THAT_FAIL, ids=lambda text: text.splitlines()[-1])
 def test_a_file_that_cannot_be_imported_is_rejected_in_one_line(text, tmp_path):
     (tmp_path / "fails.py").write_text(text)
@@ -746,7 +737,6 @@ def doing(overrides: str) -> list[str]:
     return [*SMALL, *OWN_DATA, "run.algorithm=custom", *needed, overrides]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overrides", RUNS_THAT_FAIL)
 def test_mistakes_of_custom_code_end_the_run_with_a_message(overrides, inside, tmp_path, capfd):
     """In one process vectors are passed by reference, so that most of these mistakes would have no
@@ -766,7 +756,6 @@ RAISES = {
 CHURN = ["faults.churn_fraction=0.3", "faults.churn_first_cycle=2", "faults.churn_last_cycle=2"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overrides", RAISES)
 def test_an_error_in_custom_code_ends_only_this_run(overrides, inside, tmp_path, capfd):
     with pytest.raises(RunFailed) as failed:
@@ -811,7 +800,6 @@ def test_custom_message_kinds_have_names_over_mpi(workshop, tmp_path):
     assert healmpi_mpi("openmpi", 2, *run, "-o", tmp_path / "out.h5", cwd=workshop).code == 0
 
 
-@pytest.mark.slow
 def test_a_rule_without_a_record_in_every_cycle_is_not_audited(inside, tmp_path):
     path = execute(
         [*doing("rule.factory=failing:KeepsRecordsAtTimes"), "results.audit=on"],
@@ -878,7 +866,6 @@ def test_a_state_that_cannot_be_saved_ends_the_run_at_the_checkpoint(workshop, t
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", ["smoothed:Smoothed", "wrong:RestoresNothing"])
 def test_a_run_resumes_with_the_state_of_a_custom_class(rule, inside):
     overrides = [*SMALL, *OWN_DATA, "topology.name=newscast", f"rule.factory={rule}", *HARD]

@@ -120,7 +120,6 @@ def test_a_cell_that_runs_again_may_change_its_kind_of_messages():
         assert named("pull_of_a_cell") is space["PULL"]
 
 
-@pytest.mark.slow
 def test_a_run_resumes_with_the_same_class_but_not_with_an_edited_one(tmp_path):
     def run(cell: str, name: str, last: int | None) -> Path:
         with naming({"model.factory": session(cell)["Net"]}) as chosen:
@@ -171,7 +170,6 @@ def results(tmp_path_factory):
         return execute(options, tmp_path_factory.mktemp("session") / "run.h5")
 
 
-@pytest.mark.slow
 def test_the_final_network_is_rebuilt_from_the_same_class_only(results):
     with naming({"model.factory": session(NET)["Net"]}) as chosen:
         network = network_of(results, node=2)
@@ -189,7 +187,6 @@ def test_the_final_network_is_rebuilt_from_the_same_class_only(results):
         network_of(results)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code"),
     [

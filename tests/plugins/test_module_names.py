@@ -38,7 +38,6 @@ def test_a_name_that_a_custom_module_lacks_is_reported_for_that_module(folder_of
     assert "test.py must have a function or class g" in done.err, done
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_a_custom_module_has_precedence_under_mpirun(folder_of_namesakes):
     small = sets(
@@ -80,7 +79,6 @@ def test_a_named_file_must_exist(here):
         find("model.factory", "absent.py:f")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["script", "-m healmpi", "-m mpi4py -m healmpi"])
 def test_custom_files_have_precedence_and_replace_no_module_for_other_code(way, tmp_path):
     """Python's path differs between these ways to start, so each needs a new process."""

@@ -27,7 +27,6 @@ def run_small(folder: Path, command: str) -> Done:
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.parametrize(("document", "least"), [("docs/data.md", 5), ("docs/models.md", 6)])
 def test_each_recipe_gives_the_same_bits_on_three_ranks(document, least, tmp_path, monkeypatch):
     monkeypatch.setenv("FORK_SERVER_IMPORTS", HUGGING_FACE)

@@ -87,7 +87,6 @@ def build(kind: str, source: Path, out: Path) -> None:
     subprocess.run([sys.executable, "-c", program], cwd=source, check=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("origin", ["checkout", "sdist"])
 def test_a_wheel_has_the_commit_from_which_it_was_built(source, tmp_path, origin):
     head = committed(source)
@@ -105,7 +104,6 @@ def test_a_wheel_has_the_commit_from_which_it_was_built(source, tmp_path, origin
     assert git(source, "diff") == "", "the source is left as it was"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "name"), [("healmpi", "healmpi"), ("healmpi_analysis", "healmpi-report")]
 )

@@ -71,7 +71,6 @@ def most_spent(steps, sizes):
 # Against a hub.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [
@@ -91,14 +90,12 @@ def test_epsilon_is_that_of_opacus_for_the_steps_that_were_computed(more, comput
     assert recorded == [computed[node] for node in range(len(sizes))]
 
 
-@pytest.mark.slow
 def test_the_pieces_of_a_resumed_run_add_up(computed, tmp_path):
     figures, _, sizes = summary(in_pieces([*SAMPLE, *HEAL, HUBS_DIE], tmp_path, [2, 4]))
     assert max(computed.values()) == 12
     assert figures["epsilon"] == pytest.approx(most_spent(computed, sizes), rel=1e-4)
 
 
-@pytest.mark.slow
 def test_a_newcomer_adds_to_what_its_id_has_spent(tmp_path):
     churn = "faults.plan=[{kind='churn', fraction=0.5, cycle=2, last_cycle=6}]"
     path = execute([*NODE, "run.algorithm=epidemic", "rule.fanout=2", churn], tmp_path / "x.h5")
@@ -117,7 +114,6 @@ def test_a_killed_run_counts_the_cycles_that_may_lack_their_rows(tmp_path):
     assert f"recorded trainings have spent {of_opacus((NOISE, 1.0, 2)):.4g}" in notes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("trainings", [6, 3])
 def test_a_note_says_if_more_was_spent_than_planned(trainings, tmp_path):
     job = [*SMALL, "privacy.unit=node", "privacy.epsilon=2", f"privacy.trainings={trainings}"]
@@ -147,7 +143,6 @@ def test_no_epsilon_is_reported_for_a_sample_of_several_nodes(job, tmp_path):
         execute([*job, *more], tmp_path / "x.h5")
 
 
-@pytest.mark.slow
 def test_real_time_counts_its_trainings(computed, tmp_path):
     job = [*NODE, "run.algorithm=federated", "clock.kind=realtime", "clock.period_s=0.1"]
     figures, _, _ = summary(execute(job, tmp_path / "x.h5"))
@@ -155,7 +150,6 @@ def test_real_time_counts_its_trainings(computed, tmp_path):
     assert 0 < least <= figures["epsilon"] <= of_opacus((NOISE, 1.0, 6))
 
 
-@pytest.mark.slow
 def test_results_are_read_without_opacus(tmp_path):
     path = execute([*NODE, "run.algorithm=federated"], tmp_path / "x.h5")
     code = "import sys, runpy; sys.modules['opacus'] = None; runpy.run_module('healmpi', run_name='__main__')"
@@ -170,7 +164,6 @@ def test_results_are_read_without_opacus(tmp_path):
 # Against somebody who sees only global models.
 
 
-@pytest.mark.slow
 def test_a_server_hides_an_update_among_those_that_it_has_averaged(tmp_path):
     crash = "faults.plan=[{kind='crash', nodes=[1, 2], cycle=5}]"
     figures, notes, _ = summary(
@@ -181,7 +174,6 @@ def test_a_server_hides_an_update_among_those_that_it_has_averaged(tmp_path):
     assert figures["models_averaged_min"] == 3 and not notes
 
 
-@pytest.mark.slow
 def test_a_standby_averages_the_nodes_that_are_left(tmp_path):
     crash = "faults.plan=[{kind='crash', nodes=[0], cycle=3}]"
     path = execute([*NODE, "run.algorithm=federated-standby", crash], tmp_path / "x.h5")
@@ -189,7 +181,6 @@ def test_a_standby_averages_the_nodes_that_are_left(tmp_path):
     assert summary(path)[0]["epsilon_global"] == pytest.approx(expected)
 
 
-@pytest.mark.slow
 def test_updates_that_wait_for_a_server_count_as_one_larger_update(tmp_path):
     crash = "faults.plan=[{kind='crash', nodes=[0], cycle=3, restart_after=2}]"
     path = execute([*NODE, "run.algorithm=federated", crash], tmp_path / "x.h5")
@@ -199,7 +190,6 @@ def test_updates_that_wait_for_a_server_count_as_one_larger_update(tmp_path):
     assert summary(path)[0]["epsilon_global"] == pytest.approx(expected)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "fanout"), [("heal", 1), ("heal", 2), ("heal+", 1)])
 def test_the_weights_of_heal_are_those_that_give_its_global_models(algorithm, fanout, tmp_path):
     """A hub crashes. The weights are found from the vectors alone, by least squares."""
@@ -237,7 +227,6 @@ def test_two_global_models_of_a_round_give_away_the_node_in_which_they_differ():
     assert shares_of([four, three], noisy) == pytest.approx([1 / 3, 1 / 3, 1 / 3, np.inf])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [

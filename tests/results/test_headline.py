@@ -34,7 +34,6 @@ def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]
     return {figure.name: figure.value for figure in figures if figure.name in HEADLINE_FIGURES}
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("flaw", ["stale", "without_hub", "apart"])
 def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
     assert figures_with(tmp_path, **{flaw: (4, 5)}) == {
@@ -52,7 +51,6 @@ def test_a_run_that_does_not_heal_has_no_time_to_heal(tmp_path):
     assert "healing_s" not in figures_with(tmp_path, stale=(5, 6, 7))
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("host", "binding", "expected"),
     [
@@ -103,7 +101,6 @@ def test_a_wrong_entry_of_per_rank_is_refused(entry, tmp_path):
         suite_file.load(str(tmp_path / "a.toml"))
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_class_c_ends_with_its_figures_and_records_the_memory_of_each_rank(tmp_path):
     small = sets("model.hidden=[10]")

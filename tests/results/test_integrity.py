@@ -110,7 +110,6 @@ def empty_heaps(data: bytes) -> list[range]:
     return found
 
 
-@pytest.mark.slow
 def test_a_flipped_bit_is_noticed_unless_it_is_in_unused_space(made, tmp_path):
     data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
     places = [*range(0, 64, 4), *(draw.randrange(len(data)) for _ in range(FLIPS))]
@@ -164,7 +163,6 @@ def stored_tables(path: Path) -> dict[str, range]:
     }
 
 
-@pytest.mark.slow
 def test_a_damaged_block_at_any_place_never_gives_other_values(made, tmp_path):
     """The block may lie in unused space. `noticed` then compares the values."""
     data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
@@ -175,7 +173,6 @@ def test_a_damaged_block_at_any_place_never_gives_other_values(made, tmp_path):
         assert {"cut off", "lost"} <= seen, places
 
 
-@pytest.mark.slow
 def test_removed_zeroed_random_swapped_and_inserted_blocks_are_noticed(made, tmp_path):
     """The block is the largest table of each group, so HDF5's own structures stay intact."""
     data, original, draw = made.read_bytes(), read(made), random.Random(SEED)
@@ -189,7 +186,6 @@ def test_removed_zeroed_random_swapped_and_inserted_blocks_are_noticed(made, tmp
         assert noticed(tmp_path / "changed.h5", data[:cut], original), cut
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["flipped", "other bytes"])
 def test_damage_in_a_file_without_digests_causes_no_traceback(made, tmp_path, how):
     data, draw, path = (
@@ -209,7 +205,6 @@ def test_damage_in_a_file_without_digests_causes_no_traceback(made, tmp_path, ho
                 info.describe(path, verify=looks)
 
 
-@pytest.mark.slow
 def test_a_changed_number_is_reported_with_its_table(made, tmp_path):
     with h5py.File(made) as file:
         names = [
@@ -230,7 +225,6 @@ def test_a_changed_number_is_reported_with_its_table(made, tmp_path):
         assert f"is damaged: {name} does not match its stored SHA-256" in rejection_of(path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "table", ["/", "config", "summary", "provenance", "cycles/bytes_out", "summary/wall_s"]
 )
@@ -457,7 +451,6 @@ PREPARED: dict[str, Callable[[h5py.File], object]] = {
 PLAIN = list(PREPARED)[list(PREPARED).index("no nodes") :: 8]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "version"),
     [*((what, "sealed") for what in PREPARED), *((what, "old") for what in PLAIN)],
@@ -516,7 +509,6 @@ def compact_texts(file: h5py.File) -> None:
     h5py.h5d.create(file["provenance"].id, b"texts", kind, h5py.h5s.create_simple((4,)), creation)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prepare", [bomb, many_of_the_longest, compact_texts])
 def test_a_file_that_would_need_gigabytes_is_rejected_before_it_is_read(copy, prepare):
     with h5py.File(copy, "r+") as file:
@@ -595,7 +587,6 @@ RANGES: dict[str, tuple[str, object]] = {
 }  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("table", RANGES)
 def test_invalid_numbers_in_a_file_without_digests_are_noticed(copy, table):
     why, value = RANGES[table]
@@ -610,7 +601,6 @@ def test_invalid_numbers_in_a_file_without_digests_are_noticed(copy, table):
 # Valid files.
 
 
-@pytest.mark.slow
 def test_a_file_of_an_older_version_gives_the_same_output(made, copy, capsys):
     old(copy)
     assert info.describe(copy) == info.describe(made) == info.describe(copy, verify=False)

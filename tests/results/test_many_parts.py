@@ -25,7 +25,6 @@ def few_files():
     resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
-@pytest.mark.slow
 def test_fifty_parts_are_merged_with_forty_open_files(tmp_path, few_files):
     out = tmp_path / "x.h5"
     rows = random_run(out, counts=(1,) * 50, cycles=2)
@@ -38,7 +37,6 @@ def test_fifty_parts_are_merged_with_forty_open_files(tmp_path, few_files):
     assert os.listdir(tmp_path) == ["x.h5"]
 
 
-@pytest.mark.slow
 def test_more_blocks_open_no_part_more_often_and_give_the_same_file(tmp_path, monkeypatch):
     out = write_run(tmp_path / "x.h5", random_run(tmp_path, counts=(2, 1, 2, 1, 2), cycles=23))
     PartsFolder(out).part(1).unlink()

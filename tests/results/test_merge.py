@@ -45,7 +45,6 @@ from healmpi.transport.interface import blocks
 # Reading what was written.
 
 
-@pytest.mark.slow
 @settings(max_examples=5, deadline=None)
 @given(
     # as many nodes on each rank as in a run, where some ranks host one more than others
@@ -160,7 +159,6 @@ def test_rows_of_all_ranks_are_merged_in_order(
         assert info.conclusion(out) == (reasons, verdict.conclude(file).figures)
 
 
-@pytest.mark.slow
 def test_small_blocks_and_chunks_give_the_same_file(tmp_path, monkeypatch):
     rows = random_run(tmp_path, counts=(40, 30), cycles=40)
     write_run(tmp_path / "a.h5", rows, [group_row(c, c, tuple(range(9))) for c in range(1, 41)])
@@ -252,7 +250,6 @@ def run_script(text: str, *arguments: object) -> subprocess.CompletedProcess:
     return subprocess.run(command, capture_output=True, text=True, timeout=280)
 
 
-@pytest.mark.slow
 def test_a_killed_run_keeps_what_all_ranks_have_flushed(tmp_path):
     out = tmp_path / "out.h5"
     script = """
@@ -322,7 +319,6 @@ def test_a_run_killed_before_its_first_flush_gives_a_file_without_cycles(tmp_pat
     assert "0 cycles" in info.describe(out)
 
 
-@pytest.mark.slow
 def test_a_resumed_part_equals_an_uninterrupted_one(tmp_path):
     rows = [make_rows(np.random.default_rng(cycle), cycle, 2) for cycle in range(1, 8)]
     models = np.random.default_rng(0).random((2, 5), np.float32)
@@ -369,7 +365,6 @@ LIMITED = """
 """
 
 
-@pytest.mark.slow
 def test_a_full_disk_is_reported_and_flushed_rows_are_kept(tmp_path):
     out = tmp_path / "out.h5"
     script = (
@@ -400,7 +395,6 @@ def test_a_full_disk_is_reported_and_flushed_rows_are_kept(tmp_path):
         )
 
 
-@pytest.mark.slow
 def test_a_full_disk_while_merging_keeps_the_parts(tmp_path):
     out = write_run(tmp_path / "out.h5", random_run(tmp_path, counts=(60,), cycles=60))
     script = (
@@ -422,7 +416,6 @@ def test_a_full_disk_while_merging_keeps_the_parts(tmp_path):
     assert info.conclusion(merge.merge(out, remove_parts=True))[0] == []
 
 
-@pytest.mark.slow
 def test_merge_rejects_parts_of_different_runs(tmp_path):
     out = tmp_path / "out.h5"
     with pytest.raises(ResultsError, match="there are no parts of"):
@@ -495,7 +488,6 @@ def test_parts_of_a_later_version_are_neither_merged_nor_removed(tmp_path, monke
     assert len(PartsFolder(out).parts()) == 2
 
 
-@pytest.mark.slow
 def test_more_parts_than_can_be_open_are_merged_correctly(tmp_path, monkeypatch):
     out = write_run(tmp_path / "a.h5", random_run(tmp_path, counts=(2, 1, 1, 2, 1)))
     whole = merge.merge(out, remove_parts=False).read_bytes()

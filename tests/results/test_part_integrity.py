@@ -253,7 +253,6 @@ def resident_mb() -> float:
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
-@pytest.mark.slow
 def test_the_memory_of_a_writer_does_not_grow_with_its_part(tmp_path, monkeypatch):
     """The part has 40 tables of up to 4 MB, which HDF5's cache would all keep."""
     monkeypatch.setattr(sys.modules[__name__], "COUNT", 2000)
@@ -289,7 +288,6 @@ for cycle in range(1, 100_000):
 """A run on two ranks that continues until it is killed."""
 
 
-@pytest.mark.slow
 def test_parts_can_be_verified_while_a_run_writes_them(
     tmp_path,
 ):
@@ -404,7 +402,6 @@ def as_schema_1_0(part: Path) -> None:
         del file.attrs["run_id"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("convert", [as_schema_1_0, as_schema_1_1])
 def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
     out, part = copied(good, tmp_path)
@@ -445,7 +442,6 @@ def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
         assert file["ranks/state"][:].tolist() == [0, 2]  # finished, missing
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [False, True], ids=["this version", "an earlier version"])
 def test_parts_are_removed_only_if_the_merged_file_is_complete(good, tmp_path, earlier):
     def is_removed(spoil: Callable[[PartsFolder], object]) -> bool:
@@ -474,7 +470,6 @@ def test_parts_are_removed_only_if_the_merged_file_is_complete(good, tmp_path, e
     )
 
 
-@pytest.mark.slow
 def test_parts_of_a_killed_run_are_kept_since_it_can_be_resumed(tmp_path):
     out = tmp_path / "out.h5"
     stopped_at(out, 3)
@@ -726,7 +721,6 @@ WRONG = {
 }  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("what", WRONG)
 def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_path, what):
     change, expected = WRONG[what]
@@ -781,7 +775,6 @@ def changed(content: bytes, rng: random.Random) -> bytes:
     return content[:other]
 
 
-@pytest.mark.slow
 def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
@@ -799,7 +792,6 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     assert found["cut"] and found["unreadable"], found
 
 
-@pytest.mark.slow
 def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(12)
@@ -855,7 +847,6 @@ def three_ranks(tmp_path_factory) -> Path:
     return out
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "words"),
     [
@@ -888,7 +879,6 @@ def test_a_part_that_contradicts_the_others_is_left_out(three_ranks, tmp_path, c
         assert file["ranks/state"][:].tolist() == [0, 0, 3]
 
 
-@pytest.mark.slow
 def test_a_part_without_digests_may_have_a_title_that_is_not_utf8(tmp_path):
     part = write_part(tmp_path / "out.h5", 0, ranks=1)
     with h5py.File(part, "r+") as file:
@@ -906,7 +896,6 @@ def test_an_extra_file_with_the_name_of_a_part_is_reported(good, tmp_path):
     assert merged(out) == [f"{stranger} is not an HDF5 file"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fifo", "folder", "link"])
 def test_links_pipes_and_folders_in_place_of_a_part_are_not_read(good, tmp_path, kind):
     out, part = copied(good, tmp_path)
@@ -955,7 +944,6 @@ def test_a_flush_that_is_not_committed_is_ignored(tmp_path):
         check_part(part)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("row", "cycle"), [(1, None), (2, 2), (3, 4)])
 def test_cycles_from_a_damaged_flush_on_are_ignored(good, tmp_path, row, cycle):
     out, part = copied(good, tmp_path)
@@ -989,7 +977,6 @@ def test_cycles_from_a_damaged_flush_on_are_ignored(good, tmp_path, row, cycle):
     )
 
 
-@pytest.mark.slow
 def test_a_part_with_a_damaged_end_keeps_its_cycles(good, tmp_path):
     out, part = copied(good, tmp_path)
     with h5py.File(part, "r+") as file:
@@ -1006,7 +993,6 @@ def test_a_part_with_a_damaged_end_keeps_its_cycles(good, tmp_path):
     assert merge.state_of_parts(out).finished is False
 
 
-@pytest.mark.slow
 def test_a_resumed_part_removes_the_cycles_after_the_checkpoint(tmp_path):
     out = tmp_path / "out.h5"
     writer = open_part(out, 0)
@@ -1031,7 +1017,6 @@ def test_a_resumed_part_removes_the_cycles_after_the_checkpoint(tmp_path):
         PartWriter.reopen(part, range(COUNT), FLUSH_EVERY, dict.fromkeys(done, 5), 5)
 
 
-@pytest.mark.slow
 def test_a_writer_killed_at_any_time_leaves_a_part_that_is_valid_up_to_its_last_flush(tmp_path):
     script = """
 import sys
@@ -1067,7 +1052,6 @@ for cycle in range(1, 100_000):
             )
 
 
-@pytest.mark.slow
 def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, monkeypatch):
     def claimed(**sizes: int) -> Path:
         out, _ = copied(good, tmp_path)
@@ -1190,7 +1174,6 @@ def test_a_part_removed_under_mpirun_ends_the_run_on_all_ranks(tmp_path):
     ), done.err
 
 
-@pytest.mark.slow
 def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypatch, capsys):
     out, real = tmp_path / "out.h5", merge.merge
 
@@ -1214,7 +1197,6 @@ def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypat
     assert not PartsFolder(out).path.exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "spoil",
     [
@@ -1234,7 +1216,6 @@ def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
     assert execute(out, resume=True, force=True) == out and info.conclusion(out)[0] == []
 
 
-@pytest.mark.slow
 def test_damage_after_the_checkpoint_is_overwritten(tmp_path):
     out = tmp_path / "out.h5"
     stopped_at(out, 3)
@@ -1261,7 +1242,6 @@ algorithm = ["ring"]
 """
 
 
-@pytest.mark.slow
 def test_a_suite_continues_despite_damaged_parts(tmp_path):
     (tmp_path / "tiny.toml").write_text(SUITE)
     out = tmp_path / "out" / "ring.h5"

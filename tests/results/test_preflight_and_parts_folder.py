@@ -45,7 +45,6 @@ def test_unwritable_output_paths_are_rejected(tmp_path):
     assert os.listdir(PartsFolder(out).path) == ["mine.txt"]
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("cycles", [82, 100, 164])  # the last chunks are differently full
 def test_the_estimated_size_is_sufficient(tmp_path, cycles):
     rows = random_run(tmp_path, counts=(50,), cycles=cycles)
@@ -107,7 +106,6 @@ def test_errors_of_the_file_system_are_reported_before_the_run(tmp_path, monkeyp
         preflight.check_output(tmp_path / "out.h5", False, 0)
 
 
-@pytest.mark.slow
 def test_parts_that_another_process_writes_are_not_touched(tmp_path):
     out = write_run(tmp_path / "out.h5", random_run(tmp_path))
     script = (

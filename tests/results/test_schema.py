@@ -39,7 +39,6 @@ from healmpi.results.writer import FaultRow
 FORMAT = (ROOT / "docs" / "results.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.slow
 def test_xarray_opens_every_group(tmp_path):
     xarray = pytest.importorskip("xarray")
     pytest.importorskip("h5netcdf")
@@ -81,7 +80,6 @@ def test_xarray_opens_every_group(tmp_path):
         ].values.tolist() == ["model", "test_total"]
 
 
-@pytest.mark.slow
 def test_files_of_other_programs_are_rejected_by_name(tmp_path):
     def refused(path: Path, text: str) -> None:
         for read in (info.describe, info.conclusion):
@@ -259,7 +257,6 @@ def test_every_dataset_of_a_part_is_declared(tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_title_scenario_and_message_kinds_are_in_the_file(tmp_path):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
     with h5py.File(out) as file:
@@ -275,7 +272,6 @@ def test_title_scenario_and_message_kinds_are_in_the_file(tmp_path):
     assert info.describe(out).startswith("a ring: 3 nodes on 2 ranks, 3 cycles")
 
 
-@pytest.mark.slow
 def test_a_file_of_the_previous_minor_version_gives_the_same_summary(tmp_path):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
     new = info.identity(out), info.conclusion(out), info.describe(out)
@@ -287,7 +283,6 @@ def test_a_file_of_the_previous_minor_version_gives_the_same_summary(tmp_path):
     assert {figure.name for figure in new[1][1]} - again == {"own_accuracy_mean"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
 def test_files_of_older_minor_versions_are_read(tmp_path, version):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
@@ -306,7 +301,6 @@ def test_files_of_older_minor_versions_are_read(tmp_path, version):
     }
 
 
-@pytest.mark.slow
 def test_the_documented_examples_run(tmp_path, monkeypatch):
     pytest.importorskip("h5netcdf")
     merge.merge(write_run(tmp_path / "out.h5", random_run(tmp_path)), remove_parts=True)

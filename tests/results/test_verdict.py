@@ -52,7 +52,6 @@ def reasons_with_facts(out: Path, **facts: tuple[int, int]) -> list[str]:
     return info.conclusion(merge.merge(out, remove_parts=True))[0]
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 @pytest.mark.parametrize(
     ("late_us", "who", "least_ms"),
@@ -75,8 +74,6 @@ def test_a_rank_is_too_busy_if_it_is_late_by_over_a_tenth_of_the_timeout(
     assert [reason[: len(expected)] for reason in found] == ([expected] if who else [])
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.parametrize(("late", "said"), [((20, 0), []), ((20, 4), ["6 %"])])
 def test_at_most_a_twentieth_of_all_messages_between_ranks_may_be_late(late, said, tmp_path):
     found = reasons_with_facts(tmp_path / "a.h5", messages_crossed=(100, 300), messages_late=late)
@@ -90,7 +87,6 @@ def test_a_run_without_wrong_numbers_is_valid(tmp_path):
     assert reasons_of(tmp_path / "a.h5", rows) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "where", "value", "expected"),
     [
@@ -122,7 +118,6 @@ def test_a_loss_that_was_not_measured_does_not_count_as_diverged(tmp_path):
     assert reasons_of(tmp_path / "a.h5", rows) == []
 
 
-@pytest.mark.slow
 def test_errors_of_groups_audit_and_ranks_make_a_run_invalid(tmp_path):
     rows = random_run(tmp_path)
     same = [group_row(1, 5), group_row(2, 5, reused=True, node=1)]
@@ -143,8 +138,6 @@ def test_errors_of_groups_audit_and_ranks_make_a_run_invalid(tmp_path):
     assert len(many) == 100 and many[-1] == "audit: and 201 more"
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_figures_of_merit_equal_values_computed_by_hand(tmp_path):
     rows = random_run(tmp_path, counts=(2, 2), cycles=4)
     for rank, mine in enumerate(rows):
@@ -197,7 +190,6 @@ def test_figures_of_merit_equal_values_computed_by_hand(tmp_path):
         assert found[name] == pytest.approx(value, abs=1e-6), name
 
 
-@pytest.mark.slow
 def test_a_run_without_learning_has_no_figures_of_learning(tmp_path):
     rows = random_run(tmp_path)
     for one in (one for mine in rows for one in mine):
@@ -219,7 +211,6 @@ def test_an_incomplete_run_has_only_this_reason_for_invalid(tmp_path):
     ]
 
 
-@pytest.mark.slow
 def test_a_run_without_survivors_has_no_final_accuracy(tmp_path):
     rows = random_run(tmp_path, counts=(2,))
     rows[0][-1].alive[:] = False
@@ -233,7 +224,6 @@ def test_a_run_without_survivors_has_no_final_accuracy(tmp_path):
     } & set(found)
 
 
-@pytest.mark.slow
 def test_a_summary_shows_faults_groups_and_figures(tmp_path):
     rows = random_run(tmp_path)
     faults = [
@@ -268,7 +258,6 @@ def test_a_summary_shows_faults_groups_and_figures(tmp_path):
     assert set(short.splitlines()) < set(text.splitlines())
 
 
-@pytest.mark.slow
 def test_a_configuration_that_is_not_a_table_is_rejected(tmp_path):
     out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
     for wrong in ("[1, 2]", '{"run": 3}', "7", "{"):
@@ -279,7 +268,6 @@ def test_a_configuration_that_is_not_a_table_is_rejected(tmp_path):
             info.describe(out)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chosen", "title"),
     [

@@ -41,7 +41,6 @@ PAIRS = {
 """Correction -> the options of a run that it concerns, and of a like one that it does not."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("correction", PAIRS)
 def test_a_correction_is_named_only_where_it_matters(correction):
     def differences(options, version=OF_0_2):

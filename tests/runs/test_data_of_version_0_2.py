@@ -34,20 +34,17 @@ def run_of_0_2(*options, row_without_dose=0, last=None):
         return until([*RUN, *options], Path("x.h5"), last)
 
 
-@pytest.mark.slow
 def test_an_exported_network_has_the_features_of_its_run(capfd):
     export(run_of_0_2(), Path("x.pt"), None, False)
     assert list(torch.load("x.pt")["metadata"]["features"]) == ["pulse", "dose"]
     assert uncorrected_data.KEY_ORDER in " ".join(capfd.readouterr().err.split())
 
 
-@pytest.mark.slow
 def test_a_replay_has_the_features_of_its_run():
     report = replay(run_of_0_2("clock.kind=realtime"))
     assert report.good, report.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("row", "is_concerned"), [(0, True), (1, False)])
 def test_a_resumed_run_is_told_if_its_features_have_changed(row, is_concerned, capfd):
     until(RUN, run_of_0_2(row_without_dose=row, last=1), None)

@@ -29,7 +29,6 @@ def resolved(*options: str) -> Config:
     return Config.load(None, [*DATA, *options]).resolve()
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     "options",
     [

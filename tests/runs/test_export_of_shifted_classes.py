@@ -1,7 +1,6 @@
 """An exported network keeps the numbers of classes that it was trained with."""
 
 import h5py
-import pytest
 import torch
 from launch import ROOT
 from simulate import until
@@ -23,12 +22,10 @@ def classes_of_export(results):
     return list(torch.load(results.with_suffix(".pt"))["metadata"]["classes"])
 
 
-@pytest.mark.slow
 def test_a_new_run_exports_the_names_of_the_aligned_classes(tmp_path):
     assert classes_of_export(run_in(tmp_path)) == ["cat", "dog", "fox"]
 
 
-@pytest.mark.slow
 def test_a_run_of_version_0_2_exports_its_two_numbers_with_a_note(tmp_path, capfd):
     with uncorrected_data.reading(False, [uncorrected_data.CLASS_NUMBERS]):
         results = run_in(tmp_path)

@@ -49,7 +49,6 @@ def run_here(given: list[str], capsys) -> tuple[int, str, str]:
     return code, shown.out, shown.err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("variables", LEFT_BEHIND, ids=lambda one: " ".join(one))
 def test_commands_without_mpi_ignore_variables_of_launchers(
     variables, tmp_path, monkeypatch, capsys
@@ -95,7 +94,6 @@ def test_a_jump_of_the_system_clock_does_not_end_a_run(monkeypatch):
 # Signals.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
 def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
     """The message mentions a checkpoint only if there is one."""
@@ -128,7 +126,6 @@ def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
     assert ("--resume continues the run" if saving else "no checkpoint was saved") in done.err
 
 
-@pytest.mark.slow
 def test_ignored_signals_remain_ignored(tmp_path):
     """As with nohup."""
     endless = sets("run.algorithm=elevator", "run.nodes=20", "run.cycles=1000000")
@@ -163,7 +160,6 @@ sys.exit(dispatch.main(["run", "--set", "learner.device=cuda", "--set", "data.da
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
 def test_each_rank_gets_its_own_gpu_without_variables_of_the_launcher(flavour, tmp_path):
     (tmp_path / "gpus.py").write_text(GPUS)

@@ -58,7 +58,6 @@ def config_of(*more: str) -> Config:
     return Config.load(None, [*RUN, *more]).resolve()
 
 
-@pytest.mark.slow
 def test_a_resumed_run_examines_the_parts_and_the_checkpoint_once(tmp_path, capfd):
     out = until(RUN, tmp_path / "x.h5", 3)
     folder = PartsFolder(out)
@@ -75,7 +74,6 @@ def test_a_resumed_run_examines_the_parts_and_the_checkpoint_once(tmp_path, capf
     assert found[folder.index.name] == found[state.path.name] == 1
 
 
-@pytest.mark.slow
 def test_one_function_starts_stops_resumes_skips_and_refuses(tmp_path):
     path = tmp_path / "new" / "x.h5"
     with pytest.raises(Stopped):

@@ -32,7 +32,6 @@ def test_dp_sgd_trains_in_real_time():
     assert run.column("trained").any()
 
 
-@pytest.mark.slow
 def test_dp_sgd_has_the_same_bits_if_each_batch_is_read_from_the_file(tmp_path, monkeypatch):
     rng = np.random.default_rng(1)
     np.savez(tmp_path / "own.npz", x=rng.random((60, 5), np.float32), y=np.arange(60) % 2)

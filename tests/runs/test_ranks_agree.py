@@ -64,7 +64,6 @@ DIFFERENT = {
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "flavour, names",
     [("mpich", list(DIFFERENT)), ("openmpi", ["resume alone", "an option that is none"])],
@@ -79,7 +78,6 @@ def test_ranks_with_different_inputs_are_rejected_with_one_message(flavour, name
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
 def test_errors_and_output_of_several_ranks_are_printed_once(flavour, tmp_path):
     done = healmpi_mpi(flavour, 3, *RUN, "--nonsense", cwd=tmp_path)
@@ -101,7 +99,6 @@ LEARNS = [
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_ranks_whose_processors_give_different_bits_are_rejected(tmp_path):
     launch, own = mpirun("mpich", 1), ["-m", "mpi4py", "-m", "healmpi", *LEARNS]
     parts = [

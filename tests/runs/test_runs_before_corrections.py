@@ -77,7 +77,6 @@ def of_first_version(overrides: list[str], out: Path) -> Path:
     return out
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "doubt"),
     [
@@ -104,7 +103,6 @@ def test_an_exported_network_has_the_score_of_its_run_and_a_note(data, doubt, tm
         assert len(trained) == 256, "nine tenths of 284 windows"
 
 
-@pytest.mark.slow
 def test_an_exported_classifier_keeps_the_pad_token_that_it_was_trained_with(tmp_path):
     transformers = pytest.importorskip("transformers")
     sizes = {"n_embd": 8, "n_layer": 1, "n_head": 1, "bos_token_id": 19, "eos_token_id": 19}
@@ -118,13 +116,11 @@ def test_an_exported_classifier_keeps_the_pad_token_that_it_was_trained_with(tmp
     assert transformers.AutoConfig.from_pretrained(tmp_path / "new").pad_token_id == 19
 
 
-@pytest.mark.slow
 def test_a_replay_reads_the_data_as_the_run_did(tmp_path):
     out = of_first_version([*windows(tmp_path), "clock.kind=realtime"], tmp_path / "x.h5")
     assert (report := replay(out)).good, report.text
 
 
-@pytest.mark.slow
 def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
     out = until([*RUN, *padded(tmp_path), "clock.kind=realtime"], tmp_path / "x.h5", None)
     with h5py.File(out, "r+") as file:
@@ -138,7 +134,6 @@ def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
         replay(out)
 
 
-@pytest.mark.slow
 def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, capfd):
     def notes(seeds: list[int]) -> str:
         base = '[base.run]\nnodes = 4\ncycles = 1\nalgorithm = "federated"'
@@ -168,7 +163,6 @@ def test_a_stopped_run_that_loses_a_column_is_refused(tmp_path):
         until(overrides, out, None)
 
 
-@pytest.mark.slow
 def test_a_damaged_journal_is_named_and_the_run_continues_without_it(tmp_path):
     real = "clock.kind=realtime", "clock.period_s=0.1", "run.cycles=12"
     overrides = [*RUN, *windows(tmp_path), *real]

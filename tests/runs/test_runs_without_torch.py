@@ -17,7 +17,6 @@ def assert_light(done: Done, processes: int) -> None:
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_the_overlay_its_checkpoints_its_merge_and_its_pattern_import_no_torch(tmp_path):
     run = "run", *sets("run.algorithm=elevator", "run.nodes=12"), "-o", "x.h5", "--keep-state"
     here = {"cwd": tmp_path} | LOGGED

@@ -256,7 +256,6 @@ def test_in_the_contest_a_miss_counts_alike_for_all_entrants():
         assert [one.config.run.seconds for one in entrants] == 5 * [limit_s]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", suites.shipped())
 def test_every_shipped_suite_is_valid(name):
     first_seed = 302 if name == "contest" else 1  # the others have the same configurations
@@ -267,7 +266,6 @@ def test_every_shipped_suite_is_valid(name):
     ) == len(names), "two experiments are the same run"
 
 
-@pytest.mark.slow
 def test_suite_a_has_the_published_parameters():
     configs = {one.name: one.config for one in suites.load("A").experiments}
     spambase, mnist = configs["spambase-heal-common-s1"], configs["mnist-heal-independent-s5"]
@@ -317,7 +315,6 @@ def suite_of_this_name(name: str) -> suites.Suite:
     return suites.load(str(ROOT / name) if "/" in name else name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["S", "jobs/pitch.toml"])
 def test_in_crashes_of_hubs_all_algorithms_lose_equally_many_nodes_in_the_same_cycle(
     name,
@@ -379,7 +376,6 @@ def test_suite_s_has_every_published_algorithm_and_fits_the_job_array():
     assert len(suite.experiments) <= 100, "jobs/slurm/array.sh"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "low", "high"),
     [("federated", 0.1, 0.3), ("heal", 0.5, 0.7), ("heal+", 0.7, 0.9)],
@@ -407,7 +403,6 @@ def test_the_option_list_shows_experiments_and_their_states(tmp_path):
     assert not list(tmp_path.glob("*.h5"))
 
 
-@pytest.mark.slow
 def test_the_memory_of_a_run_is_freed_before_the_next_one(tmp_path):
     def alive():
         gc.unfreeze()  # get_objects leaves out what the suite has frozen
@@ -445,7 +440,6 @@ def test_the_median_of_some_runs_is_shown_with_their_number():
     assert "brackets" not in table(rows)
 
 
-@pytest.mark.slow
 def test_two_processes_share_a_suite_and_a_repetition_runs_nothing_again(tmp_path):
     command = [python(), "-m", "healmpi", "suite", written(tmp_path), "-o", "out/tiny"]
     processes = [start_forked(command, tmp_path) for _ in range(2)]
@@ -491,7 +485,6 @@ def test_two_processes_share_a_suite_and_a_repetition_runs_nothing_again(tmp_pat
     assert forced.code == 0 and forced.out.splitlines()[-1].startswith("1 experiments: 1 valid")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments, words",
     [
@@ -515,7 +508,6 @@ def test_usage_errors_end_with_code_2(tmp_path, arguments, words):
     assert not (tmp_path / "x").exists()
 
 
-@pytest.mark.slow
 def test_a_data_file_that_cannot_be_used_is_reported_once(tmp_path):
     (tmp_path / "bad.csv").write_text("a,b,label\n1,2,0\n1,2\n")
     bad = '[axes.file.bad.data]\nfile = "bad.csv"\ndataset = "csv"\n'
@@ -571,7 +563,6 @@ def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path, uninterrup
         assert digests(tmp_path / f"killed/{name}.h5") == digests(uninterrupted / f"{name}.h5")
 
 
-@pytest.mark.slow
 def test_a_suite_keeps_the_parts_of_a_longer_run_that_was_killed(tmp_path):
     suite = ["suite", written(tmp_path), "--only", "ring-none-s1", "-o", "out"]
     assert healmpi(*suite, cwd=tmp_path).code == 0
@@ -636,7 +627,6 @@ def test_an_experiment_that_fails_on_one_rank_does_not_stop_the_rest(flavour, tm
     )
 
 
-@pytest.mark.slow
 def test_a_single_run_that_fails_in_the_model_returns_exit_code_1(tmp_path):
     (tmp_path / "sometimes.py").write_text(BROKEN.replace("== BAD", "> 1.5"))
     done = healmpi(
@@ -661,7 +651,6 @@ PAIR = (
 )
 
 
-@pytest.mark.slow
 def test_an_experiment_running_elsewhere_is_skipped_and_resumed_later(tmp_path):
     (tmp_path / "s.toml").write_text(PAIR)
     command, parts = (
@@ -682,7 +671,6 @@ def test_an_experiment_running_elsewhere_is_skipped_and_resumed_later(tmp_path):
     assert again.code == 0 and "2 experiments: 2 valid, 0 invalid, 0 failed\n" in again.out
 
 
-@pytest.mark.slow
 def test_a_suite_reports_a_changed_configuration_of_a_finished_run(tmp_path):
     (tmp_path / "s.toml").write_text(PAIR)
     command = ["suite", "s.toml", "-o", "out", "--only", "ring-s1"]

@@ -131,7 +131,6 @@ def drawn_less_stored(trace, results, ranks):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.new_processes  # a forked one has imported the real clock
 def test_each_phase_of_each_cycle_lasts_as_long_as_in_the_results(tmp_path):
     """The trace has its own stopwatch. On the wall clock, a rank that is preempted between reading
@@ -156,7 +155,6 @@ def test_each_phase_of_each_cycle_lasts_as_long_as_in_the_results(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
     done = healmpi_mpi("openmpi", 2, *MAIN_JOB, cwd=tmp_path)
     assert done.code == 0, done.err
@@ -203,7 +201,6 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
         assert trace.around(end)["args"]["tick"] == trace.around(start)["args"]["tick"] + 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("clock", "time_name"),
     [("lockstep", "tick"), ("virtual", "simulated_s"), ("realtime", "run_s")],
@@ -231,7 +228,6 @@ def test_each_clock_is_traced_in_one_process(tmp_path, clock, time_name):
             np.testing.assert_array_equal(traced["cycles"][name], plain["cycles"][name])
 
 
-@pytest.mark.slow
 def test_a_rank_that_is_preempted_in_a_group_has_that_time_in_trace_and_results(
     tmp_path, monkeypatch
 ):
@@ -251,7 +247,6 @@ def test_a_rank_that_is_preempted_in_a_group_has_that_time_in_trace_and_results(
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_simulated_time_is_traced_under_mpi(tmp_path):
     settings = sets(*SMALL, *CLOCKS["virtual"], "learner.kind=serial")
     done = healmpi_mpi("mpich", 2, "run", *settings, "-o", "x.h5", "--trace", "t", cwd=tmp_path)
@@ -261,7 +256,6 @@ def test_simulated_time_is_traced_under_mpi(tmp_path):
     assert all(trace.names(phase) for phase in PHASES)
 
 
-@pytest.mark.slow
 def test_ranks_of_hosts_are_traced(tmp_path):
     command = ["run", *sets(*OVERLAY, *CLOCKS["realtime"]), "-o", "x.h5", "--trace", "t.json"]
     for done in [finish(one, 280) for one in realtime_runs.on_loopback(command, 2, tmp_path)]:
@@ -271,7 +265,6 @@ def test_ranks_of_hosts_are_traced(tmp_path):
     assert trace.about["clock_error_us"] == 0
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("cycles", "expected"),
     [("2", ["cycle 2"]), ("2-3", ["cycle 2", "cycle 3"]), ("5-", ["cycle 5", "end of the run"])],
@@ -297,7 +290,6 @@ def test_the_limit_of_arrows_is_said_and_long_cycles_are_written_in_batches(
     assert "cycle 5" in trace.names("cycle")
 
 
-@pytest.mark.slow
 def test_a_resumed_run_continues_its_trace(tmp_path):
     with pytest.raises(Stopped):
         run(tmp_path, OVERLAY, limits=Limits(deadline=time.monotonic() - 1))

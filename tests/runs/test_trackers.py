@@ -102,7 +102,6 @@ def test_a_tracker_that_fails_is_reported_once(tmp_path, wandb, capfd):
     assert errors.count(reason) == errors.count("note") == 1
 
 
-@pytest.mark.slow
 def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, monkeypatch):
     wandb(hangs=True)
     monkeypatch.setattr(trackers, "END_S", 3.0)
@@ -111,7 +110,6 @@ def test_a_tracker_that_hangs_does_not_hold_up_the_run(tmp_path, wandb, capfd, m
     assert "the trackers were killed because they did not finish" in capfd.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_tracker_gets_the_score_of_the_report_beside_that_of_the_held_models(tmp_path, wandb):
     read = wandb()
     job = sets("run.algorithm=federated", "data.partition=shards", "learner.local_steps=3")
@@ -157,7 +155,6 @@ sys.exit(dispatch.main())
 """The command line, which waits for its trackers however slowly they start on a busy machine."""
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # of the two packages
 def test_wandb_and_mlflow_store_the_scores_in_the_folder_and_contact_nobody(tmp_path):
     for name in ("wandb", "mlflow"):
@@ -229,7 +226,6 @@ def query(folder, text: str) -> list[tuple]:
         return base.execute(text).fetchall()
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # of the trackers' packages
 @pytest.mark.usefixtures("offline")
 def test_repeated_cycles_are_skipped_and_lost_ones_are_made_up_for(tmp_path, monkeypatch):
@@ -262,7 +258,6 @@ def test_repeated_cycles_are_skipped_and_lost_ones_are_made_up_for(tmp_path, mon
     assert sorted(query(tmp_path, by_run)) == [(1, 8), (9, 2)]
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # of the trackers' packages
 @pytest.mark.usefixtures("offline")
 def test_the_steps_in_a_long_file_of_wandb_are_read_wherever_it_is_cut_off(tmp_path):
@@ -276,7 +271,6 @@ def test_the_steps_in_a_long_file_of_wandb_are_read_wherever_it_is_cut_off(tmp_p
         assert steps == [*range(1, len(steps) + 1)] and bool(steps) == bool(end)
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # of the trackers' packages
 @pytest.mark.usefixtures("offline")
 def test_a_run_with_more_cycles_continues_its_curve_and_leaves_no_parts(tmp_path):

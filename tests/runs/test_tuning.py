@@ -82,12 +82,10 @@ def tuned(tmp_path_factory):
     return folder
 
 
-@pytest.mark.slow
 def test_the_values_that_learn_fastest_are_chosen(tuned):
     assert choices(tuned) == {"fedavg": BEST | OUTER, "ring": BEST}
 
 
-@pytest.mark.slow
 def test_all_methods_get_the_same_trials_on_validation_data_and_another_seed(tuned):
     tried = {"fedavg": set(), "ring": set()}
     for config in map(config_of, (tuned / "out/tuning").glob("*.h5")):
@@ -99,7 +97,6 @@ def test_all_methods_get_the_same_trials_on_validation_data_and_another_seed(tun
     assert tried == {"fedavg": expected, "ring": expected}
 
 
-@pytest.mark.slow
 def test_the_suite_then_runs_with_the_choice_on_the_test_samples(tuned):
     done = healmpi("suite", "s.toml", "-o", "out", "--only", "ring-half-s2", cwd=tuned)
     assert done.code == 0, done.err
@@ -108,7 +105,6 @@ def test_the_suite_then_runs_with_the_choice_on_the_test_samples(tuned):
     assert (config["run"]["seed"], config["data"]["validation_fraction"]) == (2, 0)
 
 
-@pytest.mark.slow
 def test_the_table_of_runs_that_end_after_a_time_has_seconds_and_averaged_models(tuned):
     done = healmpi("suite", "s.toml", "-o", "out", "--only", "fedavg-none-s1", cwd=tuned)
     figures = {one.name: one.value for one in info.conclusion(tuned / "out/fedavg-none-s1.h5")[1]}
@@ -118,7 +114,6 @@ def test_the_table_of_runs_that_end_after_a_time_has_seconds_and_averaged_models
     assert "seconds of the clock until" in done.out
 
 
-@pytest.mark.slow
 def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_path):
     file = written(tmp_path, SUITE + '[tuned]\nring = {"clock.period_s" = 3.0}')
 
@@ -132,7 +127,6 @@ def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_p
         suites.load(file)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("task", ["classification", "regression"])
 def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task):
     features = np.random.default_rng(0).normal(size=(300, 3))
@@ -148,7 +142,6 @@ def test_without_a_goal_the_final_score_decides_in_its_direction(tmp_path, task)
     }
 
 
-@pytest.mark.slow
 def test_two_ranks_and_two_processes_choose_the_same(tmp_path):
     for name in ("ranks", "processes"):
         (tmp_path / name).mkdir()
@@ -256,14 +249,12 @@ def walked(tmp_path_factory):
     return folder
 
 
-@pytest.mark.slow
 def test_a_ladder_is_walked_only_while_the_trials_improve(walked):
     rates = {(1e-5, 1.0), (0.003, 1.0), (0.005, 1.0), (0.01, 1.0)}
     assert set(trials_in(walked)) == rates | {(0.01, 0.5), (0.01, 2.0), (0.005, 0.5)}
     assert choices(walked)["fedavg"] == {"learner.learning_rate": 0.01, "clock.period_s": 0.5}
 
 
-@pytest.mark.slow
 def test_a_trial_ends_after_the_best_time_as_the_analysis_measures_it(walked):
     trials = trials_in(walked)
     best = read_record(trials[0.01, 0.5])
@@ -275,7 +266,6 @@ def test_a_trial_ends_after_the_best_time_as_the_analysis_measures_it(walked):
     assert np.isnan(metrics.cycles_to(loser, 0.87))
 
 
-@pytest.mark.slow
 def test_two_processes_make_the_same_trials_and_a_third_only_the_missing_one(walked, tmp_path):
     def files(folder):
         return {path.name: path.stat().st_mtime_ns for path in folder.glob("out/tuning/*.h5")}
@@ -293,7 +283,6 @@ def test_two_processes_make_the_same_trials_and_a_third_only_the_missing_one(wal
     assert [name for name, _ in files(tmp_path).items() - before.items()] == [missing.name]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("head", "period_s"), [(HEAD, 1), (BY_READY, 2)], ids=["end", "ready"])
 def test_the_idle_rest_of_a_period_counts_unless_ranked_by_ready(tmp_path, head, period_s):
     step = "run.until_goal = true\n[[tuning.steps]]\n'clock.period_s' = [2, 1]"
@@ -301,7 +290,6 @@ def test_the_idle_rest_of_a_period_counts_unless_ranked_by_ready(tmp_path, head,
     assert choices(tmp_path)["fedavg"] == {"clock.period_s": period_s}
 
 
-@pytest.mark.slow
 def test_a_choice_at_the_end_of_its_list_gets_a_note_unless_it_is_the_limit(tmp_path):
     # The last two options change nothing, so they keep their first value.
     steps = """
@@ -324,7 +312,6 @@ def test_trials_run_on_the_named_value_of_another_axis(tmp_path):
     assert trial.config.faults.crash_fraction == 0.5
 
 
-@pytest.mark.slow
 def test_in_the_contest_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
     trials = suites.Trials("contest", (), 1, (), tmp_path)
     assert len(trials.steps) == 25

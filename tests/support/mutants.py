@@ -51,12 +51,11 @@ from mutmut.mutation.file_mutation import Mutation, create_mutations
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / "build" / "mutants"
 
-SHORT = "smoke or not (mpi or slurm or hosts or slow)"
 TESTS = (
     *("algorithms", "overlay", "node", "faults", "clocks", "config", "engine", "peer", "bench"),
     *("learning/privacy", "learning/learners/test_private.py", "results/test_epsilon.py"),
     *("analysis/test_*paired*.py", "analysis/test_*seeds.py", "analysis/test_*statistics.py"),
-    "runs/test_tiny_runs.py",
+    *("runs/test_tiny_runs.py", "cli/test_team_command.py"),
 )
 """The parts of tests/ that concern the mutated code."""
 
@@ -429,7 +428,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as scratch:
         enter_copy(Path(scratch))
         paths = [str(path) for pattern in TESTS for path in sorted(Path("tests").glob(pattern))]
-        arguments = ["-qq", "--assert=plain", "--tb=native", "--timeout=0", "-m", SHORT]
+        arguments = ["-qq", "--assert=plain", "--tb=native", "--timeout=0", "--tier=short"]
         return pytest.main([*arguments, *paths], plugins=[Trials(options)])
 
 

@@ -111,7 +111,6 @@ def test_the_same_bits_on_any_number_of_ranks(flavour, ranks, chosen, local, tmp
         assert_same(expected, found, f"{overrides} on {ranks} ranks")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("exchange", "kind"), [("group", GROUP_REDUCTION), ("p2p", HUB_AVERAGE)])
 def test_without_faults_the_number_of_models_is_as_published(exchange, kind):
     """HEAL sends 2 (n - h) s + h (h - 1) models in a cycle, as published. This holds from cycle 12
@@ -126,7 +125,6 @@ def test_without_faults_the_number_of_models_is_as_published(exchange, kind):
         assert models.tolist() == [2 * 55 * fanout + 5 * 4] * 9 and not run.complaints
 
 
-@pytest.mark.slow
 def test_with_confirmed_hubs_nodes_miss_fewer_global_models_while_views_differ():
     """Views differ at the start, and after the crash of all hubs in cycle 9."""
     options = ["data.samples=300", "run.nodes=60", "run.cycles=16", "elevator.hub_count=5"]

@@ -42,7 +42,6 @@ def test_the_main_job_spreads_its_hubs_unless_that_decides_which_nodes_are_kille
     assert not preparation._is_cyclic(Config.load(MAIN_JOB, real).resolve(4), 4)
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_spread_hubs_average_over_mpi_with_the_same_tables_and_messages(tmp_path):
     run_many("openmpi", 2, [SMALL, [*SMALL, CYCLIC]], tmp_path)
@@ -56,7 +55,6 @@ def test_spread_hubs_average_over_mpi_with_the_same_tables_and_messages(tmp_path
     assert done.code == 0, done.err
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_runs_that_change_their_placement_at_each_stop_give_the_same_tables(tmp_path):
     runs = [RUNS[name] for name in ("heal-busy", "heal-omniscient", "heal+-ledger", "overlay")]
@@ -73,7 +71,6 @@ def test_runs_that_change_their_placement_at_each_stop_give_the_same_tables(tmp_
             assert "up to cycle 5" in file["provenance"].attrs["earlier_jobs"]
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_a_checkpoint_that_is_converted_to_blocks_forgets_its_placement(tmp_path, monkeypatch):
     def killed(*arguments):

@@ -97,7 +97,6 @@ def test_damaged_and_invented_bytes_are_read_or_refused(value, tree, drawn):
             pack(found)  # raises Misuse for all but plain data and records
 
 
-@pytest.mark.slow
 def test_a_rank_without_files_knows_all_records_that_the_others_send():
     """A record is known once its module is imported."""
     program = """

@@ -59,7 +59,6 @@ def test_any_flipped_bit_of_a_slice_is_noticed(values, data):
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
 def test_checks_do_not_change_results_and_a_corrupt_link_is_reported(flavour, tmp_path):
     plain = healmpi("run", *RUN[1:], "-o", "plain.h5", "--world", "local", cwd=tmp_path)

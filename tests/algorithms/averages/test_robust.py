@@ -268,7 +268,6 @@ def test_slices_with_exchanged_sums_give_the_same_bits_as_whole_models(name, bef
 # Complete runs.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ROBUST + CENTRED)
 def test_runs_with_robust_averages_are_valid_and_audited(name):
     for algorithm in ("heal", "gossip") if name in ROBUST else ("gossip", "epidemic"):
@@ -315,7 +314,6 @@ def broken(folder, *more: str) -> list[str]:
     ]
 
 
-@pytest.mark.slow
 def test_invalid_models_of_hubs_are_rejected_by_their_group_and_counted(tmp_path):
     overrides = broken(tmp_path, "rule.hub_average=median", "rule.hub_average_options.tolerated=2")
     run = simulate(*overrides)
@@ -381,7 +379,6 @@ def test_a_custom_rule_can_use_the_earlier_names_of_its_methods():
     assert (median.feared(10), median.borne(10)) == (2, 4), "callers can use them, too"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "notes"), [("nna", 1), ("cs_plus", 1), ("median", 0)])
 def test_a_note_says_if_the_step_before_an_average_has_no_effect(name, notes, tmp_path):
     options = "run.algorithm=epidemic", "run.cycles=1", "data.dataset=synthetic", "rule.before=nnm"

@@ -290,7 +290,6 @@ def build(kind: str, source: Path, **environment: str) -> Path:
     return archive
 
 
-@pytest.mark.slow
 @needs_compiler
 @pytest.mark.parametrize("features", [(), ("avx2", "fma")], ids=["any processor", "avx2"])
 def test_a_source_distribution_compiles_to_the_same_bits(source, tmp_path, features):
@@ -306,14 +305,12 @@ def test_a_source_distribution_compiles_to_the_same_bits(source, tmp_path, featu
     assert_bits_of_numpy(load_kernel(library))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["wheel", "editable"])
 def test_a_build_needs_no_compiler(source, kind):
     assert build(kind, source, CC=str(source / "absent")).suffix == ".whl"
     assert not list(source.rglob("*.so"))
 
 
-@pytest.mark.slow
 def test_numpy_takes_over_without_the_kernel():
     program = """
 import sys, numpy

@@ -229,7 +229,6 @@ def test_buffers_follow_the_changes_exactly(codec, words):
     assert np.array_equal(star.deliver(message)[-10:], vector(9000, 5)[-10:])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["int8", "topk"])
 def test_a_network_with_large_running_variances_learns_with_packed_models(codec, tmp_path):
     (tmp_path / f"normed_{codec}.py").write_text(
@@ -246,7 +245,6 @@ def test_a_network_with_large_running_variances_learns_with_packed_models(codec,
 # Runs.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("codec", "most"),
     [("none", 1.0), ("bf16", 0.51), ("int8", 0.27), ("int4", 0.13), ("int2", 0.07), ("topk", 0.03)],

@@ -57,7 +57,6 @@ def updated(run: Simulated) -> np.ndarray:
     ).sum(axis=1)
 
 
-@pytest.mark.slow
 def test_the_published_run_reaches_85_percent_and_stays_near_90():
     """Published: 0.9001 after 1000 cycles, 0.85 in cycle 4."""
     finals = []
@@ -78,7 +77,6 @@ def test_the_published_run_reaches_85_percent_and_stays_near_90():
     assert mean(finals) == pytest.approx(0.90, abs=0.03)
 
 
-@pytest.mark.slow
 def test_the_published_weight_decay_makes_no_difference():
     """One version of the publication uses a weight decay of 0.01."""
     without, with_it = (float(fault_free(1, decay).accuracy()[-1]) for decay in (0.0, 0.01))
@@ -86,7 +84,6 @@ def test_the_published_weight_decay_makes_no_difference():
     assert with_it == pytest.approx(without, abs=0.01)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("what", CRASHES)
 def test_a_crash_costs_at_most_two_percent_of_the_accuracy(what):
     for seed in SEEDS:
@@ -111,7 +108,6 @@ def pause(run: Simulated) -> tuple[int, int]:
     return int(np.argmax(share >= 0.5)), int(np.flatnonzero(share < 1)[-1]) + 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_learning_resumes_after_the_crash_of_all_hubs(seed):
     run = crashed(seed, "all hubs")
@@ -139,7 +135,6 @@ def test_learning_resumes_after_the_crash_of_all_hubs(seed):
     )
 
 
-@pytest.mark.slow
 def test_after_the_crash_of_all_hubs_aggregation_resumes_within_the_published_cycles():
     """Published: aggregation pauses for one or two cycles, and new hubs emerge within one or two.
 

@@ -50,7 +50,6 @@ def test_without_faults_all_nodes_hold_the_mean_of_the_trained_models(more):
     assert_close(run.host.result(True).models, model, first_model(run))
 
 
-@pytest.mark.slow
 def test_the_outer_step_is_nesterovs_of_torch():
     """DiLoCo, algorithm 1."""
     run = simulate(*RUN, "rule.outer=nesterov")

@@ -58,7 +58,6 @@ def plan(*events: dict) -> str:
     return f"faults.plan={drawn.toml_list(list(events))}"
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("wait", [0, 100], ids=["eager", "waiting"])
 def test_with_uneven_speeds_and_losses_each_training_has_the_weight_one_nth(
@@ -70,7 +69,6 @@ def test_with_uneven_speeds_and_losses_each_training_has_the_weight_one_nth(
     np.testing.assert_allclose(weights, 1 / NODES, atol=1e-5)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", [1, 2, 3, 6])
 def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, monkeypatch):
     """A change keeps the share that its node had when it was first sent."""
@@ -84,7 +82,6 @@ def test_if_all_hubs_crash_each_training_of_the_others_still_counts_once(seed, m
     assert (has_share.any(axis=3) | is_lost)[~alive].all(), weights[~alive]
 
 
-@pytest.mark.slow
 def test_with_more_than_64_nodes_each_training_counts_once_although_slices_move(monkeypatch):
     nodes = 71
     large = "data.samples=1000", "data.features=400", "run.cycles=40", "evaluation.every=40"
@@ -99,7 +96,6 @@ def test_with_more_than_64_nodes_each_training_counts_once_although_slices_move(
     assert counts[~alive].max() == 1
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", [1, 3])
 def test_weighted_by_samples_even_the_first_training_has_its_nodes_share(seed, monkeypatch):
     skewed = "data.partition=dirichlet", "data.alpha=0.5", "rule.weighting=samples"

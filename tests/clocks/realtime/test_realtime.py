@@ -51,7 +51,6 @@ SHORT = [
 ]
 
 
-@pytest.mark.slow
 def test_random_runs_end_and_can_be_replayed(tmp_path):
     """Any algorithm, network and faults."""
     numbers = range(7)
@@ -89,7 +88,6 @@ def test_large_models_are_sent_as_separate_messages(tmp_path):
     assert [realtime_runs.complaints(tmp_path / f"{place}.h5") for place in range(2)] == [[], []]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("slack", "code", "verdict"),
     [([], 0, "VALID"), (["clock.slack_ms=0.001"], 3, "INVALID: rank 0 was too busy to measure")],
@@ -192,7 +190,6 @@ def test_a_single_rank_stops_at_once_even_if_it_is_far_behind(tmp_path, monkeypa
     assert checkpoint.find(PartsFolder(out)).cycle == 1
 
 
-@pytest.mark.slow
 def test_a_run_that_another_program_resumes_can_be_replayed(tmp_path):
     command = ["run", *sets(*SHORT, "run.cycles=20"), "-o", "x.h5"]
     (tmp_path / "x.h5.stop").touch()
@@ -205,7 +202,6 @@ def test_a_run_that_another_program_resumes_can_be_replayed(tmp_path):
     assert len(replay(tmp_path / "x.h5").text.splitlines()) == 2
 
 
-@pytest.mark.slow
 def test_a_new_run_does_not_delete_the_journal_of_a_results_file_that_was_moved(tmp_path):
     command = ["run", *sets(*SHORT, "run.cycles=2"), "-o", "x.h5"]
     assert healmpi(*command, cwd=tmp_path).code in (0, 3)

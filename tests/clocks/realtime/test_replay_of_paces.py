@@ -20,7 +20,6 @@ RELEASED = {
 """The fields that versions 0.1 and 0.2 wrote, in their order."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "written", [RELEASED, RELEASED | {"handover": 88}], ids=["released", "present"]
 )

@@ -50,7 +50,6 @@ def digests(overrides, *more: str, direct: bool = True) -> list[str]:
     ).host.population.digests()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_without_a_network_every_algorithm_learns_what_it_learns_in_lockstep(name):
     """The latency is one tick, training takes no time, and all nodes start their cycles
@@ -62,7 +61,6 @@ def test_without_a_network_every_algorithm_learns_what_it_learns_in_lockstep(nam
     assert digests(overrides, "clock.kind=virtual", direct=False) == expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(6))
 def test_without_a_network_every_algorithm_gives_the_same_results_under_faults(number):
     for overrides in (drawn.overrides(number), drawn.pair(number)):
@@ -71,7 +69,6 @@ def test_without_a_network_every_algorithm_gives_the_same_results_under_faults(n
         )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", drawn.ALGORITHM_NAMES)
 def test_periods_without_durations_give_the_same_tables_when_computed_in_lockstep(name):
     overrides = [
@@ -113,7 +110,6 @@ def test_simulated_time_gives_the_same_bits_on_any_number_of_ranks(flavour, rank
     assert_same_on_ranks(flavour, ranks, RUNS, alone, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(0, len(RUNS), 4))
 def test_a_resumed_run_continues_with_messages_and_trainings_in_progress(number, alone):
     assert_same(alone[number], bits(RUNS[number], stops=[2, 4, 5]), str(RUNS[number]))
@@ -169,7 +165,6 @@ def test_the_age_of_merged_models_is_their_travel_time():
     assert ages[:, 1:] == pytest.approx(0.01) and ages[:, 0] == pytest.approx(0.01, abs=0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(9))
 def test_random_runs_in_simulated_time_are_valid(number, tmp_path):
     rng = random.Random(number)
@@ -190,7 +185,6 @@ def verdict(path) -> str:
         return f"{file['summary'].attrs['verdict']}{' '.join(file['summary'].attrs['reasons'])}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "sentence"),
     [
@@ -229,7 +223,6 @@ def test_a_network_profile_is_rejected_in_lockstep(override, tmp_path):
     assert done.code == 2 and "unless clock.kind is 'simulated'" in " ".join(done.err.split())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("network", ["none", "lan"])
 def test_with_a_slack_a_dead_leader_is_given_up_after_two_longer_round_trips(network):
     def cycles_without_hubs(slack_ms):

@@ -57,7 +57,6 @@ def assert_nodes_have(config, partitioner):
         assert [data.labels[one] for one in data.train_y[part]] == wanted["label"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "name, seed", [("Iid", 42), ("Iid", -1), ("Dirichlet", 42), ("NaturalId", 7)]
 )
@@ -77,7 +76,6 @@ def models_of(**objects):
         return file["models/sha256"][:].tolist()
 
 
-@pytest.mark.slow
 def test_flowers_objects_give_the_run_of_the_list_of_their_partitions():
     flower = federated("Dirichlet")
     partitions = [flower.partitioners["train"].load_partition(at) for at in range(4)]

@@ -63,7 +63,6 @@ def dry_runs(address, *changes):
     return done, [line for line in done.out.splitlines() if line.startswith("# data:")]
 
 
-@pytest.mark.slow
 def test_subset_splits_and_revision_select_the_samples_and_mistakes_are_sentences(hub):
     children = {"subset": "children"}
     good = children, children | {"revision": "old"}, {"subset": "adults", "train_split": "test"}
@@ -81,7 +80,6 @@ def test_subset_splits_and_revision_select_the_samples_and_mistakes_are_sentence
     assert not Path("script has run").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_one_rank_downloads_and_later_runs_ask_nobody(hub):
     address, asked = hub
@@ -97,7 +95,6 @@ def test_one_rank_downloads_and_later_runs_ask_nobody(hub):
     assert "80 samples" in dry_runs(address, {"subset": "adults"})[1][0] and asked == []
 
 
-@pytest.mark.slow
 def test_a_hub_that_cannot_be_reached_is_a_sentence(here):
     with socket.socket() as closed:
         closed.bind((LOOPBACK, 0))

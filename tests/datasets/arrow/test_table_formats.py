@@ -57,7 +57,6 @@ def random_table(seed):
     return columns, options
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_a_random_table_gives_the_same_data_in_all_formats(seed):
     columns, options = random_table(seed)
@@ -68,7 +67,6 @@ def test_a_random_table_gives_the_same_data_in_all_formats(seed):
         assert found.source == wanted.source
 
 
-@pytest.mark.slow
 def test_runs_have_the_same_bits_with_all_formats():
     columns, options = random_table(3)
     runs = [

@@ -107,7 +107,6 @@ def test_the_digest_covers_the_values_and_not_their_layout():
     assert digests[0] == data_of(table).digest and len({*digests}) == 3
 
 
-@pytest.mark.slow
 def test_an_experiment_with_a_dataframe_has_the_bits_of_its_file():
     options = {"run.algorithm": "gossip", "run.cycles": 2, "task.name": "regression"}
     options |= {"data.label": "pulse", "data.drop": ["junk"]}

@@ -213,7 +213,6 @@ BAD_CSV = {
 }
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("name", ["set.csv", "set.csv.gz"])
 @pytest.mark.parametrize(("text", "options", "reason"), BAD_CSV.values(), ids=BAD_CSV)
 def test_an_unusable_csv_file_is_rejected_with_the_reason(tmp_path, text, options, reason, name):
@@ -360,19 +359,16 @@ def test_ambiguous_csv_files_are_rejected_with_the_option_that_decides(tmp_path)
         csv(tmp_path, "0,1,2,3\n1.5,2,0,1\n0,4.5,1,1\n", label=2, drop=("3",)).load(1)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", range(60))
 def test_a_table_is_read_with_any_separator_quotes_and_encoding(tmp_path, seed):
     assert Written(seed).complaint(tmp_path) == ""
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", range(60))
 def test_a_table_is_read_with_units_titles_and_empty_columns(tmp_path, seed):
     assert Written(seed, plain=False).complaint(tmp_path) == ""
 
 
-@pytest.mark.slow
 @given(
     st.lists(
         st.lists(st.sampled_from(CELLS) | st.text(max_size=5), min_size=1, max_size=5), max_size=12
@@ -384,7 +380,6 @@ def test_any_table_gives_finite_samples_or_is_rejected(tmp_path_factory, lines, 
     assert complaint_about(tmp_path_factory.getbasetemp(), content) == ""
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("seed", range(100))
 def test_a_table_of_a_few_arbitrary_cells_gives_finite_samples_or_is_rejected(tmp_path, seed):
     assert complaint_about(tmp_path, arbitrary(random.Random(seed))) == ""

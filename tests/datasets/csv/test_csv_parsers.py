@@ -94,7 +94,6 @@ def parsed(request, monkeypatch) -> Counter:
     return counts
 
 
-@pytest.mark.slow
 def test_odd_files_give_the_same_with_a_library_as_with_python(tmp_path, monkeypatch, parsed):
     refused = 0
     for seed in range(150):

@@ -17,7 +17,6 @@ def learner_of(*options):
     return without_clock(Config.load(None, options).resolve()).learner
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("data", [DIGITS, ROLES])
 @pytest.mark.parametrize("fraction", [0, 0.2])
 def test_only_the_split_seed_chooses_the_scored_samples(data, fraction):
@@ -38,7 +37,6 @@ def test_all_else_follows_the_seed_of_the_run(tmp_path):
     assert_same(bits(job), bits([*job, "data.split_seed=7"]), "a file that is split already")
 
 
-@pytest.mark.slow
 def test_an_exported_model_has_the_score_of_the_run(tmp_path, capsys):
     job = [*DIGITS, "run.cycles=1", "data.split_seed=7"]
     path = execute([*job, "results.save_models=true"], tmp_path / "x.h5")

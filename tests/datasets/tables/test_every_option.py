@@ -234,7 +234,6 @@ def formats_for(shape, case):
     return [first, *others[turn :: len(alike)]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shape_name", SHAPES)
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 def test_an_option_means_the_same_in_all_formats_and_shapes(tmp_path, case, shape_name):

@@ -72,7 +72,6 @@ def alike(tmp_path_factory):
     return read(folder=hospitals(tmp_path_factory.mktemp("alike") / "all"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("habits", HABITS.values(), ids=HABITS)
 def test_habits_change_no_bit_whether_the_files_are_shared_or_local(tmp_path, alike, habits):
     data = read(folder=hospitals(tmp_path / "all", **habits))
@@ -124,7 +123,6 @@ def test_all_ranks_arrive_at_one_immutable_plan(tmp_path):
     assert plan.owners.names == OWNERS
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("owner", OWNERS)
 @pytest.mark.parametrize("save", [as_csv, lambda change: typed(".parquet", change)])
 def test_a_dropped_column_may_be_missing_or_extra(tmp_path, alike, owner, save):
@@ -152,7 +150,6 @@ def test_a_given_separator_is_for_the_files_that_have_it(tmp_path, alike):
     assert_same(read(folder=hospitals(tmp_path / "all", Ulm=as_csv(sep="~")), separator="~"), alike)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("ulm", "note"),
     [
@@ -202,7 +199,6 @@ def test_a_run_that_left_out_other_formats_is_rebuilt_without_them(tmp_path):
         assert read(folder=folder).owner_names == ("Bonn", "Kiel")
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("column", "change"),
     [

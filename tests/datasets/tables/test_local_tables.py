@@ -74,7 +74,6 @@ def random_table(rng, traits, owner):
 TRAITS = "ward smoker stamp dose scanner patient_id pulse blood seen nothing copy fill validation"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_random_tables_on_random_ranks_equal_the_shared_ones(tmp_path, seed):
     rng = np.random.default_rng(seed)
@@ -96,7 +95,6 @@ def test_random_tables_on_random_ranks_equal_the_shared_ones(tmp_path, seed):
     folder.assert_agrees(rng.integers(0, ranks, len(names)).tolist(), ranks)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("bonn", "ulm", "options", "expected"),
     [
@@ -114,7 +112,6 @@ def test_what_only_one_owner_has_is_read_as_in_a_shared_run(tmp_path, bonn, ulm,
     assert {name: getattr(whole, name) for name in expected} == expected
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("bonn", "ulm", "said", "option"),
     [
@@ -139,7 +136,6 @@ def test_a_guess_that_needs_all_samples_is_refused_with_its_cure(tmp_path, bonn,
     hospitals(tmp_path, bonn, ulm, **{option: (column,)}).assert_agrees([0, 1])
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("ulm", "said"),
     [

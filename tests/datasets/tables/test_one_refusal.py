@@ -94,7 +94,6 @@ def test_a_fault_that_no_option_mends_is_in_the_same_refusal(tmp_path):
     assert "--set" not in str(error.value)  # options that are known to fail are not offered
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
 def test_the_options_work_for_any_mix_of_troublesome_columns(tmp_path, seed):
     rng = random.Random(seed)

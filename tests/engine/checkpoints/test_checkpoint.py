@@ -59,19 +59,16 @@ def whole(tmp_path_factory) -> dict:
     return tables(execute(HARD, tmp_path_factory.mktemp("whole") / "whole.h5"))
 
 
-@pytest.mark.slow
 def test_an_interrupted_run_gives_the_same_tables(whole, tmp_path):
     assert_same(whole, tables(in_pieces(HARD, tmp_path, [-1, 1, 6, 7, 13])), "in pieces")
     assert not (tmp_path / "pieces.h5.parts").exists(), "all checkpoints are removed"
 
 
-@pytest.mark.slow
 def test_an_interrupted_run_of_fedlay_gives_the_same_bits():
     overrides = [*HARD, "run.algorithm=fedlay"]
     assert_same(bits(overrides), bits(overrides, stops=[-1, 1, 5, 6, 7, 13]), "fedlay")
 
 
-@pytest.mark.slow
 @settings(max_examples=10)
 @given(st.integers(0, 10**9), st.integers(1, 7))
 def test_any_configuration_can_be_interrupted_in_any_cycle(number, cycle):
@@ -144,7 +141,6 @@ def test_killed_and_resumed_from_the_last_periodic_checkpoint(tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_a_run_stops_before_its_time_limit(tmp_path):
     endless = sets(*drawn.TINY, "run.cycles=1000000", "results.views_every=0", "results.audit=off")
     done = healmpi("run", *endless, "-o", "x.h5", "--time-limit", "6", cwd=tmp_path)
@@ -152,7 +148,6 @@ def test_a_run_stops_before_its_time_limit(tmp_path):
     assert (tmp_path / "x.h5.parts" / "checkpoint.json").exists()
 
 
-@pytest.mark.slow
 def test_a_stopped_suite_resumes_without_an_option(tmp_path):
     (tmp_path / "s.toml").write_text(
         "[base.run]\n"
@@ -188,7 +183,6 @@ def test_a_stopped_suite_resumes_without_an_option(tmp_path):
     assert healmpi(*command, "--force", "--set", "run.cycles=7", cwd=tmp_path).code == 75
 
 
-@pytest.mark.slow
 def test_resume_rejects_a_checkpoint_of_another_run(tmp_path):
     base = sets(*drawn.TINY, "run.cycles=4")
     (tmp_path / "x.h5.stop").touch()
@@ -263,7 +257,6 @@ def tables_of(tmp_path_factory):
     return run
 
 
-@pytest.mark.slow
 def test_a_stopped_run_can_continue_with_more_cycles_and_other_recording_options(
     tables_of, tmp_path
 ):
@@ -314,7 +307,6 @@ def whole_run(out, *overrides, **options) -> list[int]:
     return seen
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "more",
     [
@@ -340,7 +332,6 @@ def test_a_finished_run_can_be_extended_with_the_same_bits(more, tables_of, tmp_
     assert_same(tables_of(*base, "run.cycles=9"), tables(out), "longer")
 
 
-@pytest.mark.slow
 def test_without_a_checkpoint_a_longer_run_is_repeated_and_a_shorter_one_rejected(tmp_path, capfd):
     base, out = [*drawn.TINY, *FAULTY], tmp_path / "x.h5"
     whole_run(out, *base, "run.cycles=6")
@@ -379,7 +370,6 @@ def killed(out, *overrides) -> None:
         )
 
 
-@pytest.mark.slow
 def test_an_extension_replaces_neither_another_run_nor_a_longer_file(tmp_path):
     out, parts = tmp_path / "x.h5", PartsFolder(tmp_path / "x.h5")
     whole_run(out, *drawn.TINY, "run.cycles=3")
@@ -427,7 +417,6 @@ def test_a_run_can_be_extended_on_several_ranks(tables_of, tmp_path):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "which"), [(2, "an earlier"), (99, "a later")])
 def test_a_suite_repeats_a_run_only_if_its_checkpoint_is_too_old(version, which, tmp_path, capfd):
     """A later version can still resume its own checkpoint, so that one must stay."""
@@ -470,7 +459,6 @@ DAMAGES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "damage"),
     # test_part_integrity.py tests single flipped bits in parts.
@@ -500,7 +488,6 @@ def prepared_state(folder: PartsFolder, host: dict) -> None:
     checkpoint.commit(folder, replace(index, states=(digest,)))
 
 
-@pytest.mark.slow
 def test_force_starts_again_if_the_state_does_not_fit_the_nodes(tmp_path):
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     folder = stopped(config, out)
@@ -524,7 +511,6 @@ def test_force_starts_again_if_the_state_does_not_fit_the_nodes(tmp_path):
     assert [one.cycle for one in seen] == [1, 2, 3, 4] and not folder.path.exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "kind"),
     [
@@ -567,7 +553,6 @@ def test_force_replaces_pipes_folders_and_links_in_place_of_its_files(name, kind
     assert precious.read_bytes() == content and out.exists() and not folder.path.exists()
 
 
-@pytest.mark.slow
 def test_a_link_in_place_of_the_folder_is_rejected_and_force_removes_only_the_link(tmp_path):
     config, out = Config.load(None, [*drawn.TINY, "run.cycles=4"]).resolve(), tmp_path / "x.h5"
     other = stopped(config, tmp_path / "y.h5")
@@ -594,7 +579,6 @@ def test_a_link_in_place_of_the_folder_is_rejected_and_force_removes_only_the_li
     )
 
 
-@pytest.mark.slow
 def test_after_a_full_disk_a_run_resumes_from_the_previous_checkpoint(tmp_path):
     wide = [
         "data.dataset=synthetic",
@@ -624,7 +608,6 @@ def test_after_a_full_disk_a_run_resumes_from_the_previous_checkpoint(tmp_path):
     )
 
 
-@pytest.mark.slow
 def test_force_with_resume_replaces_other_runs_and_resumes_this_one(tmp_path):
     base = ["run", *sets(*drawn.TINY, "run.cycles=4"), "-o", "x.h5", "--resume", "--force"]
     (tmp_path / "x.h5.stop").touch()
@@ -635,7 +618,6 @@ def test_force_with_resume_replaces_other_runs_and_resumes_this_one(tmp_path):
     assert other.code == 75 and "continuing after" not in other.out
 
 
-@pytest.mark.slow
 def test_a_run_that_was_merged_before_its_end_can_still_resume(tmp_path):
     base = ["run", *sets(*drawn.TINY, "run.cycles=4"), "-o", "x.h5"]
     (tmp_path / "x.h5.stop").touch()
@@ -651,7 +633,6 @@ def test_a_run_that_was_merged_before_its_end_can_still_resume(tmp_path):
     ), done.err
 
 
-@pytest.mark.slow
 def test_after_a_failed_merge_the_parts_are_merged_without_repeating_the_run(tmp_path, monkeypatch):
     ranks, config, out = (
         Ranks(),
@@ -671,7 +652,6 @@ def test_after_a_failed_merge_the_parts_are_merged_without_repeating_the_run(tmp
     assert out.exists() and seen == [], "no cycle was repeated"
 
 
-@pytest.mark.slow
 def test_an_empty_or_unreadable_folder_of_parts_does_not_prevent_a_run(tmp_path):
     parts = tmp_path / "x.h5.parts"
     parts.mkdir()
@@ -688,7 +668,6 @@ def test_an_empty_or_unreadable_folder_of_parts_does_not_prevent_a_run(tmp_path)
     )
 
 
-@pytest.mark.slow
 def test_resume_starts_from_the_beginning_if_there_is_no_checkpoint(tmp_path):
     overrides = [*drawn.TINY, "run.cycles=4"]
     assert healmpi("run", *sets(*overrides), "-o", "a.h5", "--resume", cwd=tmp_path).code == 0

@@ -71,7 +71,6 @@ def test_the_stored_runs_have_all_messages_that_must_be_converted(stored):
     assert any(message.payload is LOST for message in messages)
 
 
-@pytest.mark.slow
 def test_the_values_of_slices_that_were_under_way_have_no_effect(stored):
     spoilt = stored("fast-eager")
     for queue in queues(spoilt):

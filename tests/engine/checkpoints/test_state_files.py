@@ -121,7 +121,6 @@ def path(tmp_path_factory) -> Path:
     return tmp_path_factory.mktemp("states") / "state"
 
 
-@pytest.mark.slow
 @settings(max_examples=200)
 @given(PLAIN)
 def test_plain_data_are_restored_exactly(path, value):
@@ -221,7 +220,6 @@ def small(path: Path) -> str:
     return state_file.write(path, value)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("known", [True, False], ids=["digest known", "digest unknown"])
 def test_a_change_of_any_byte_is_noticed(known, path):
     digest, content = small(path), path.read_bytes()
@@ -325,7 +323,6 @@ def test_a_checkpoint_is_found_and_replaces_the_previous_one(tmp_path):
     assert [state[:2] for state in PartsFolder(out).states()] == [(5, 0), (5, 1)]
 
 
-@pytest.mark.slow
 def test_a_change_of_any_byte_of_an_index_is_noticed(tmp_path):
     saved(tmp_path / "x.h5", 4)
     path = PartsFolder(tmp_path / "x.h5").index

@@ -73,7 +73,6 @@ def same(one, other) -> bool:
     return np.array_equal(one[0], other[0], equal_nan=True) and one[1:] == other[1:]
 
 
-@pytest.mark.slow
 @settings(max_examples=20, deadline=None)
 @given(st.data())
 def test_a_result_does_not_depend_on_the_other_nodes_of_the_batch(data):
@@ -127,7 +126,6 @@ def test_a_hundred_models_in_a_batch_give_the_same_bits_as_one(widths):
         assert torch.equal(alone.outputs(samples[place : place + 1].clone())[0][0], together[place])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("options", "hidden"), covering(LEARNERS, [(9,), (20, 6), ()]), ids=str)
 def test_the_batched_learner_makes_the_same_steps_as_the_serial_one(options, hidden):
     """Both use the same batches in the same order. Only sums are rounded differently."""
@@ -234,7 +232,6 @@ def test_a_diverged_model_does_not_affect_the_next_one(hidden):
         assert np.isfinite(one.loss) and np.array_equal(one.model, other.model)
 
 
-@pytest.mark.slow
 def test_auto_selects_the_faster_learner_by_shapes_alone():
     samples, sizes = blobs(12, 3), [40, 40]
 

@@ -16,7 +16,6 @@ from healmpi.learning.models.lenet5 import Lenet5
 SIZES = st.integers(3, 8)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [MaxPooled, AveragePooled])
 @given(
     seed=st.integers(0, 2**31), samples=st.integers(1, 33), inside=st.integers(1, 6), channels=st.integers(1, 9), height=SIZES, width=SIZES,

@@ -78,7 +78,6 @@ def test_patterns_that_do_not_fit_the_network_are_refused(patterns, words):
         simulate(*SHARING, f"model.local={json.dumps(patterns)}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("local", "algorithm"), [("head", "allreduce"), ("norm", "allreduce"), ("head", "fedavg")]
 )
@@ -188,13 +187,11 @@ def test_a_restarted_node_keeps_its_values_and_a_newcomer_gets_new_ones():
     assert (learner.whole(1, learner.initial(1)) == plain.initial(1)).all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overrides", RUNS, ids=range(len(RUNS)))
 def test_a_run_that_is_stopped_and_resumed_gives_the_same_bits(overrides):
     assert_same(bits(overrides), bits(overrides, stops=(1, 3, 4)), "resumed")
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_three_ranks_give_the_same_bits(tmp_path):
     for overrides, found in zip(RUNS, bits_on_ranks("openmpi", 3, RUNS, tmp_path), strict=True):
@@ -203,7 +200,6 @@ def test_three_ranks_give_the_same_bits(tmp_path):
         assert_same(alone, found, str(overrides))
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_a_run_resumes_on_another_number_of_ranks(tmp_path):
     for number, overrides in enumerate(RUNS):
@@ -215,7 +211,6 @@ def test_a_run_resumes_on_another_number_of_ranks(tmp_path):
         assert_same(tables(whole), tables(resumed), str(overrides))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clock", ["lockstep", "realtime"])
 def test_results_hold_the_whole_model_of_each_node(tmp_path, clock):
     more = ["run.algorithm=ring", "results.save_models=true", f"clock.kind={clock}"]
@@ -238,7 +233,6 @@ def test_results_hold_the_whole_model_of_each_node(tmp_path, clock):
         assert report[0], report
 
 
-@pytest.mark.slow
 def test_a_node_that_has_never_trained_is_named_and_not_exported(tmp_path):
     out = execute([*BASE, "run.algorithm=federated", "results.save_models=true"], tmp_path / "a.h5")
     assert "1 of the live nodes never trained" in info.ending(out)[0]
@@ -246,7 +240,6 @@ def test_a_node_that_has_never_trained_is_named_and_not_exported(tmp_path):
         model_export.network_of(out, 0)
 
 
-@pytest.mark.slow
 def test_a_private_run_with_batch_norm_at_home_can_be_exported(tmp_path):
     pytest.importorskip("opacus")
     (tmp_path / "net.py").write_text(NETWORK)
@@ -257,7 +250,6 @@ def test_a_private_run_with_batch_norm_at_home_can_be_exported(tmp_path):
     assert (one != other).all()
 
 
-@pytest.mark.slow
 def test_owners_with_opposite_labels_are_scored_on_their_own_test_samples():
     """No common model is right for more than half of these samples."""
     x = torch.randn(4, 100, 2, generator=torch.Generator().manual_seed(0))

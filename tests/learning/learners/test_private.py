@@ -217,7 +217,6 @@ def images(shape):
     return data_of(rng.standard_normal((8, *shape), np.float32), np.arange(8) % 3, 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "model", [chosen(Lenet5), chosen(Lenet5, pooling="average"), chosen(Resnet20, norm="group")]
 )
@@ -339,7 +338,6 @@ def test_only_the_shipped_augmentation_is_allowed():
         make(data=augmented(replace(data, augment=lambda x, y: (x, y)), "flip"))
 
 
-@pytest.mark.slow
 @plain_opacus
 def test_one_node_reaches_the_accuracy_of_a_plain_loop_with_opacus():
     data = blobs(1600, 0.5).load(1)

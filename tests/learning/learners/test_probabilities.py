@@ -72,7 +72,6 @@ def cross_entropy(z):
     return functional.cross_entropy(z, CLASSES)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["serial", "vmap"])
 @pytest.mark.parametrize("ending", ["softmax", "written out", "only in evaluation"])
 def test_a_softmax_is_not_applied_twice(ending, kind, capfd):
@@ -82,7 +81,6 @@ def test_a_softmax_is_not_applied_twice(ending, kind, capfd):
     torch.testing.assert_close(result.model()(X).sum(1), torch.ones(64))
 
 
-@pytest.mark.slow
 def test_a_private_run_with_a_softmax_trains_like_one_without(monkeypatch):
     # Both need the same noise, although their gradients differ in the last bits.
     monkeypatch.setattr("healmpi.learning.privacy.randomness.checksum", lambda values: 0)
@@ -91,21 +89,18 @@ def test_a_private_run_with_a_softmax_trains_like_one_without(monkeypatch):
     torch.testing.assert_close(*weights)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["logits", "log_softmax"])
 def test_logits_and_their_log_softmax_need_no_note(ending, capfd):
     assert_is_one_step_of(cross_entropy, trained(ending, CLASSES))
     assert "ends in" not in capfd.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_sigmoid_inside_the_last_activation_is_no_ending(capfd):
     result = trained("gated", CLASSES)
     assert_is_one_step_of(lambda z: cross_entropy(functional.silu(z)), result)
     assert "ends in" not in capfd.readouterr().err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["sigmoid", "reshaped sigmoid", "softmax"])
 def test_probabilities_of_several_labels_get_bce_and_the_threshold_one_half(ending):
     result = trained(ending, FLAGS, {"task.name": "multi-label"})
@@ -119,7 +114,6 @@ def test_probabilities_of_several_labels_get_bce_and_the_threshold_one_half(endi
     assert result.figures["f1_mean"] == pytest.approx(f1.item(), abs=1e-4)
 
 
-@pytest.mark.slow
 def test_a_softmax_over_next_tokens_gives_the_true_perplexity():
     tokens = np.random.default_rng(0).integers(6, size=(40, 9))
     result = healmpi.Experiment(
@@ -135,7 +129,6 @@ def test_a_softmax_over_next_tokens_gives_the_true_perplexity():
     assert result.figures["perplexity_mean"] == pytest.approx(perplexity, rel=1e-4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("ending", "y"), [("softmax", CLASSES), ("sigmoid", FLAGS)])
 def test_probabilities_that_are_rounded_to_0_or_1_leave_all_finite(ending, y):
     task = "classification" if y is CLASSES else "multi-label"
@@ -149,7 +142,6 @@ class OwnMeasure(Classification):
         return {"accuracy": outputs.amax(1).mean()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ending", "y", "task"),
     [
@@ -169,7 +161,6 @@ class OwnLoss(Classification):
         return functional.nll_loss(outputs.log(), targets)
 
 
-@pytest.mark.slow
 def test_a_custom_loss_gets_what_the_network_returns(capfd):
     assert_is_one_step_of(cross_entropy, trained("softmax", CLASSES, task=OwnLoss))
     assert "ends in" not in capfd.readouterr().err

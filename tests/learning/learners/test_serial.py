@@ -69,7 +69,6 @@ def test_momentum_requires_sgd():
         Serial.check(Serial.Settings(optimizer="adam", momentum=0.5))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("learner", LEARNERS.values(), ids=LEARNERS)
 def test_a_nodes_result_does_not_depend_on_other_nodes_or_the_order_of_jobs(learner):
     task = Task(learner=learner)
@@ -253,7 +252,6 @@ def test_logistic_regression_on_half_of_spambase_exceeds_88_percent():
     assert accuracy > 0.88
 
 
-@pytest.mark.slow
 def test_lenet5_on_half_of_mnist10k_exceeds_90_percent_in_three_epochs():
     accuracy = last_accuracy(Task(chosen(Mnist10k), chosen(Lenet5), nodes=2), 3)
     assert accuracy > 0.9

@@ -370,7 +370,6 @@ def own(here, monkeypatch):
     monkeypatch.setenv("FORK_SERVER_IMPORTS", "torch._dynamo")  # torch's optimizers import it
 
 
-@pytest.mark.slow
 def test_a_task_derived_from_classification_has_its_accuracy(tmp_path, own):
     for task in ("Own", "Smooth"):
         run = run_of(f"task.factory=own:{task}", "model.initial=independent")
@@ -400,7 +399,6 @@ def test_runs_have_the_same_bits_on_any_number_of_ranks(tmp_path, own):
                 assert np.array_equal(alone["cycles"][name][:], on_three[number][name]), (name, run)
 
 
-@pytest.mark.slow
 def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
     run = run_of("learner.schedule=cosine")
     assert healmpi(*run, "-o", "a.h5", "--keep-state", cwd=tmp_path).code == 0
@@ -409,7 +407,6 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
     assert done.code == 2 and why in " ".join(done.err.split())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "allowed"),
     [

@@ -159,7 +159,6 @@ def exactly(results):
 # The same steps as the serial learner.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS)
 def test_each_network_trains_and_is_evaluated_as_with_the_serial_learner(network, device):
     learner, serial = (make(kind, network, device=device, **SGD) for kind in (Vmap, Serial))
@@ -182,7 +181,6 @@ OPTIONS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", OPTIONS, ids=lambda one: ",".join(map(str, one.values())))
 def test_each_optimizer_takes_the_steps_of_the_serial_learner(options, device):
     """The nodes of a chunk differ in their histories, cycles, corrections and poison."""
@@ -201,7 +199,6 @@ def test_each_optimizer_takes_the_steps_of_the_serial_learner(options, device):
     assert_close(trained(learner, NODES, 3, change), trained(serial, NODES, 3, change), serial)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mlp", "gpt", "group norm"])
 def test_bfloat16_is_close_to_that_of_the_serial_learner_and_is_not_float32(name, device):
     options = SGD | {"device": device, "network": NETWORKS[name]}
@@ -237,7 +234,6 @@ def test_dropout_differs_between_nodes_steps_and_cycles():
 # Independence of the other nodes.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mlp", "lenet5", "gpt", "batch norm", *RANDOM])
 def test_the_bits_of_a_node_do_not_depend_on_the_rank_or_on_diverged_nodes(name, device):
     options = {"network": (NETWORKS | RANDOM)[name], "device": device, "clip_norm": 1.0}
@@ -253,7 +249,6 @@ def test_the_bits_of_a_node_do_not_depend_on_the_rank_or_on_diverged_nodes(name,
     assert exactly(found) == {node: expected[node] for node in NODES[1:]}
 
 
-@pytest.mark.slow
 def test_training_pauses_after_each_step_and_leaves_the_generators_alone():
     paused, other = (make(Vmap, RANDOM["dropout"]) for _ in range(2))
     jobs = [TrainJob(node, 0, 1, paused.initial(node)) for node in (0, 1, 6)]
@@ -267,7 +262,6 @@ def test_training_pauses_after_each_step_and_leaves_the_generators_alone():
         assert np.array_equal(one.model, expected.model)
 
 
-@pytest.mark.slow
 def test_chunks_are_full_and_no_wider_than_the_option():
     found = slots(dict.fromkeys(range(100), 90), Vmap.Settings(chunk_size=32), pads=True)
     assert {(one.rows, one.width) for one in found.values()} == {((32, 32, 26), 25)}
@@ -331,7 +325,6 @@ RUN = ["learner.kind=vmap", "learner.chunk_size=3", "data.dataset=synthetic", "m
 RUN += ["model.hidden=[8]", "data.samples=400", "run.nodes=8", "run.cycles=4"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["federated", "heal+"])
 def test_a_run_uploads_one_global_model_per_cycle(algorithm, device):
     run = simulate(*RUN, f"run.algorithm={algorithm}", f"learner.device={device}")
@@ -343,7 +336,6 @@ def test_a_run_uploads_one_global_model_per_cycle(algorithm, device):
 # Whole runs.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("more", ["clock.kind=lockstep", "clock.kind=virtual"])
 def test_a_resumed_run_has_the_same_bits(more, device):
     overrides = [*RUN, more, "data.partition=dirichlet", f"learner.device={device}"]
@@ -419,7 +411,6 @@ def test_what_vmap_cannot_train_is_rejected_before_the_run(network, reason):
 # The benchmark.
 
 
-@pytest.mark.slow
 def test_the_benchmark_compares_both_learners_with_a_torch_loop(device):
     small = ["data.dataset=synthetic", "data.samples=200", "model.name=mlp", "run.nodes=5"]
     found = compared(small, device, 2)

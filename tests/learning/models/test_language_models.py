@@ -181,7 +181,6 @@ def test_texts_must_fit_the_pretrained_model(pretrained):
         learner_of(pretrained / "gpt2")
 
 
-@pytest.mark.slow
 def test_a_model_that_cannot_be_downloaded_ends_the_run_before_it_starts(
     pretrained, here, monkeypatch, capsys
 ):

@@ -93,7 +93,6 @@ def small(tmp_path) -> list[str]:
     return [*data, "run.nodes=3", "run.algorithm=fedavg", "learner.batch_size=20"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS)
 def test_vmap_trains_like_the_serial_learner(small, network):
     run = *small, *network, "run.cycles=1", "learner.optimizer=sgd", "learner.learning_rate=0.001"
@@ -102,7 +101,6 @@ def test_vmap_trains_like_the_serial_learner(small, network):
     np.testing.assert_allclose(together.column("loss"), serial.column("loss"), rtol=1e-3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS)
 def test_the_exported_network_has_the_loss_of_the_run(small, network, tmp_path):
     run, file = str(tmp_path / "run.h5"), str(tmp_path / "net.pt")
@@ -119,7 +117,6 @@ def test_the_exported_network_has_the_loss_of_the_run(small, network, tmp_path):
         assert loss == pytest.approx(results["cycles/loss"][-1, 0], rel=1e-4)
 
 
-@pytest.mark.slow
 def test_cnn_learns_the_direction_of_stripes(small):
     assert simulate(*small, "model.name=cnn", "run.cycles=12").accuracy()[-1] > 0.9
 

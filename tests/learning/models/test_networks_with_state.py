@@ -348,7 +348,6 @@ def history(one: Learner, nodes, evaluated_first: bool = False) -> dict[int, lis
 # State that belongs to a node.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -440,7 +439,6 @@ def test_a_network_with_random_numbers_gives_the_same_bits_on_two_ranks_and_afte
 # Networks that are rejected before the start.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "attribute"),
     [
@@ -604,7 +602,6 @@ def test_the_smallest_batch_of_all_nodes_is_tried(sizes, batch_size, local_steps
 # Parameters without a gradient.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{"optimizer": "adam"}, {"optimizer": "sgd", "momentum": 0.9}, {"optimizer_state": "fresh"}],

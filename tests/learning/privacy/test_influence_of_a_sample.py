@@ -86,7 +86,6 @@ def sum_in_a_run(folder, model, x, y):
     return (weights_of(model) - weights_of(trained)) * len(y)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clipped_sum", [sum_in_a_run, sum_in_a_peer])
 @pytest.mark.parametrize("kind", KINDS)
 def test_one_more_sample_adds_its_own_clipped_gradient(kind, clipped_sum, tmp_path):

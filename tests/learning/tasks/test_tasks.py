@@ -176,7 +176,6 @@ def test_a_custom_task_gives_the_same_bits_on_any_number_of_ranks(tmp_path):
         assert np.isnan(one["cycles/accuracy"][:]).all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "allowed"),
     [
@@ -337,7 +336,6 @@ class WithLogits(Residual):
         return SimpleNamespace(loss=None, logits=super().forward(x))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("network", "task", "x", "y", "classes"),
     [

@@ -73,7 +73,6 @@ class Both:
         assert not differ.size, f"cycle {cycle}: nodes {differ}"
 
 
-@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(st.data())
 def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
@@ -110,7 +109,6 @@ def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
             both.advance(cycle)
 
 
-@pytest.mark.slow
 def test_a_thousand_nodes_agree_with_arrays_after_the_crash_of_all_hubs():
     both = Both(1, 1000, ElevatorSettings(view_size=20, hub_count=10))
     for cycle in range(1, 16):
@@ -162,7 +160,6 @@ EXTINCT = ["run.nodes=20", "faults.crash_fraction=1.0", "faults.crash_cycle=4"]
 COMMON = ["run.algorithm=elevator", "run.cycles=11", "faults.churn_last_cycle=8"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overrides", [*RUNS, EXTINCT], ids=lambda one: one[0])
 def test_results_files_are_equal(overrides, tmp_path, monkeypatch):
     found = tables(execute([*COMMON, *overrides], tmp_path / "arrays.h5"))
@@ -173,7 +170,6 @@ def test_results_files_are_equal(overrides, tmp_path, monkeypatch):
     assert (found["cycles/common_hubs"][-1] > 0) == (overrides is not EXTINCT)
 
 
-@pytest.mark.slow
 def test_the_cycle_in_which_hubs_emerge_is_known_without_stored_views(tmp_path):
     path = execute([*COMMON, "run.nodes=200", "results.views_every=0"], tmp_path / "out.h5")
     figures = {one.name: one.value for one in info.conclusion(path)[1]}

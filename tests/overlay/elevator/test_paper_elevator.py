@@ -39,7 +39,6 @@ def in_lockstep(n: int, c: int, h: int, seed: int) -> int:
     return MOST + 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("n", "c", "h", "published"), PUBLISHED)
 def test_hubs_emerge_within_the_published_number_of_cycles(n, c, h, published):
     lockstep, in_turns = sorted(in_lockstep(n, c, h, seed) for seed in range(10)), []
@@ -54,7 +53,6 @@ def test_hubs_emerge_within_the_published_number_of_cycles(n, c, h, published):
     assert lockstep[7 if h == 1 else 9] <= 14
 
 
-@pytest.mark.slow
 def test_the_number_of_cycles_varies_little_over_twenty_runs():
     cycles = []
     for seed in range(20):
@@ -77,7 +75,6 @@ def settled() -> Fleet:
     return pickle.loads(_after_ten_cycles())
 
 
-@pytest.mark.slow
 def test_degrees_diameter_path_length_and_clustering_are_as_published():
     fleet = settled()
     for _ in range(5):
@@ -98,7 +95,6 @@ def test_degrees_diameter_path_length_and_clustering_are_as_published():
     assert graph_measures.clustering(views) == pytest.approx(0.6, abs=0.05)
 
 
-@pytest.mark.slow
 def test_hubs_do_not_change_without_faults():
     fleet = Fleet(300, 20, 10, 3)
     fleet.until_hubs(fleet.lockstep, 10, 20)
@@ -123,7 +119,6 @@ def half_crashed(step: str, cycles: int) -> tuple[int, dict[int, tuple]]:
     return taken, fleet.views()
 
 
-@pytest.mark.slow
 def test_hubs_emerge_again_after_half_of_the_nodes_crash():
     taken, views = half_crashed("in_turns", 12)
     degree = graph_measures.in_degree(views)
@@ -137,7 +132,6 @@ def test_hubs_emerge_again_after_half_of_the_nodes_crash():
     ) == pytest.approx(0.6, abs=0.06)
 
 
-@pytest.mark.slow
 def test_in_lockstep_hubs_emerge_again_after_half_of_the_nodes_crash():
     """Dead hubs must not return: nodes that had removed one of them used to find the other in each
     other's views.
@@ -149,7 +143,6 @@ def test_in_lockstep_hubs_emerge_again_after_half_of_the_nodes_crash():
     assert graph_measures.clustering(views) == pytest.approx(0.6, abs=0.1)
 
 
-@pytest.mark.slow
 def test_new_hubs_emerge_after_all_hubs_crash():
     """Published: h new hubs with in-degree 990 within one or two cycles. Nodes that act one after
     another need 3 or 4 cycles, in lockstep 5 to 9.
@@ -166,7 +159,6 @@ def test_new_hubs_emerge_after_all_hubs_crash():
         assert cycles <= most and [degree[hub] for hub in fleet.hubs()] == [990] * 10
 
 
-@pytest.mark.slow
 def test_hubs_survive_churn_of_a_tenth_in_every_cycle():
     """n=1000: h hubs remain in all views but those of newcomers. The diameter is at most 4
     (published mean: 3.25) and returns to 2.

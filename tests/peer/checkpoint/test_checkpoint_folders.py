@@ -171,7 +171,6 @@ def test_a_file_is_refused_as_a_folder(tmp_path):
 # Faults.
 
 
-@pytest.mark.slow
 def test_a_hundred_kills_while_saving_lose_no_finished_save(tmp_path):
     seed = random.randrange(2**32)
     print("seed", seed)
@@ -210,7 +209,6 @@ def test_a_reader_looks_again_if_its_files_were_replaced(folder, monkeypatch, ca
     assert not caplog.records
 
 
-@pytest.mark.slow
 def test_a_flipped_bit_or_a_cut_at_any_byte_falls_back_with_a_warning(folder, caplog):
     newest = saved_files(folder.path)[-1]
     data = newest.read_bytes()
@@ -281,7 +279,6 @@ def test_a_snapshot_that_could_not_be_loaded_is_not_saved(folder):
     assert contents(folder) == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_random_damage_leaves_the_newest_whole_checkpoint(seed):
     checkpoint_fuzz.folders(random.Random(seed))
@@ -380,7 +377,6 @@ def save_model(folder: Folder, model: BorrowedModel, options: dict | None = None
     model.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["weights.pt", "weights.safetensors"])
 def test_an_exported_model_with_batch_norm_and_tied_weights_loads_strictly(folder, name, capsys):
     if name.endswith("safetensors"):

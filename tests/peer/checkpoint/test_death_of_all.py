@@ -49,7 +49,6 @@ def test_a_restart_and_an_export_have_the_last_model_bit_for_bit(team, tmp_path)
         torch.testing.assert_close(dict(state), dict(model.state_dict()), rtol=0, atol=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["heal-fast", "gossip"])
 def test_a_checkpoint_that_comes_after_an_empty_peer_wins(team, tmp_path, algorithm, caplog):
     team.options = QUICK | {"run.algorithm": algorithm}
@@ -66,7 +65,6 @@ def test_a_checkpoint_that_comes_after_an_empty_peer_wins(team, tmp_path, algori
     assert caplog.text.count("your trained model was replaced") == 1
 
 
-@pytest.mark.slow
 def test_a_peer_with_a_checkpoint_need_not_wait_for_those_in_join(team, caplog):
     assert team.add(1, [0], progress=7, timeout=12).progress == 7
     assert "no team has answered" in caplog.text
@@ -79,7 +77,6 @@ def test_of_the_users_model_and_the_folder_the_further_one_counts(team, tmp_path
         assert model.counts[0] == read_latest(tmp_path / "state", "").progress == expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "progress", "warns"), [(0, None, False), (30, None, True), (30, 0, False)]
 )
@@ -102,8 +99,6 @@ def test_the_folder_of_another_model_is_refused_and_stays(team, tmp_path):
     assert team.add(0, checkpoint=folder).progress == 9
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_a_full_disk_does_not_stop_the_training(team, tmp_path, monkeypatch, caplog):
     def fail(*_):
         raise OSError(28, "No space left on device")
@@ -159,7 +154,6 @@ def names(monkeypatch):
     return known
 
 
-@pytest.mark.slow
 def test_a_name_may_become_known_late_and_move(team, names):
     team.add(0)
     port = team.addresses[0].rpartition(":")[2]
@@ -177,7 +171,6 @@ def test_a_name_that_stays_unknown_is_named(team, names):
         team.add(0, join="alpha", timeout=0.2)
 
 
-@pytest.mark.slow
 def test_others_call_a_peer_by_the_name_that_it_advertises(team, names):
     names["beta"] = 0, "127.0.0.1"
     team.add(0)
@@ -186,7 +179,6 @@ def test_others_call_a_peer_by_the_name_that_it_advertises(team, names):
     assert team.addresses[1].replace("127.0.0.1", "beta") in team.peers[0].members
 
 
-@pytest.mark.slow
 def test_a_seed_is_called_where_the_user_has_said_as_through_a_tunnel(team, names):
     team.add(0, advertise="unknown-here")
     team.add(1, [0], listen=None)

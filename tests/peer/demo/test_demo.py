@@ -43,8 +43,6 @@ def trainers(demo, folder):
     return found
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_the_team_keeps_what_it_has_learnt_through_both_kills(start_demo, tmp_path):
     demo = start_demo("--seconds", "10")
     done = finish(demo, 280)
@@ -64,7 +62,6 @@ def test_the_team_keeps_what_it_has_learnt_through_both_kills(start_demo, tmp_pa
     assert processes(demo, tmp_path) == {} and list(tmp_path.glob("healmpi-demo-*")) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_signal_leaves_no_process_and_no_file(number, start_demo, tmp_path):
     demo = start_demo("--seconds", "3600")
@@ -76,7 +73,6 @@ def test_a_signal_leaves_no_process_and_no_file(number, start_demo, tmp_path):
     assert processes(demo, tmp_path) == {} and list(tmp_path.glob("*demo-*")) == []
 
 
-@pytest.mark.slow
 def test_the_processes_end_if_the_demo_itself_is_killed(start_demo, tmp_path):
     demo = start_demo("--seconds", "3600")
     trainers(demo, tmp_path)
@@ -84,7 +80,6 @@ def test_the_processes_end_if_the_demo_itself_is_killed(start_demo, tmp_path):
     wait_until(lambda: not processes(demo, tmp_path), 120, "the end of all processes")
 
 
-@pytest.mark.slow
 def test_a_death_that_is_not_part_of_the_demo_ends_it(start_demo, tmp_path):
     demo = start_demo("--seconds", "3600")
     os.kill(trainers(demo, tmp_path)[-1], signal.SIGKILL)

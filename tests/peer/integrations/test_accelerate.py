@@ -14,8 +14,6 @@ from torch.utils.data import DataLoader
 
 from healmpi import Peer, UsageError
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def accelerator():

@@ -25,7 +25,6 @@ def shared(digests, but=("home.",)):
     return {name: digest for name, digest in digests.items() if not name.startswith(but)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kinds", "dtype"),
     [
@@ -60,8 +59,6 @@ def test_two_sites_learn_from_each_other_and_their_ranks_stay_equal(sites, kinds
     assert shared(results[0][0]["last"], own) == shared(results[1][0]["last"], own)
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_a_replicated_site_and_then_a_sharded_one_continue_a_plain_peer(sites, tmp_path):
     """Each site makes three steps, and a step adds 1."""
     folder = tmp_path / "saved"
@@ -74,8 +71,6 @@ def test_a_replicated_site_and_then_a_sharded_one_continue_a_plain_peer(sites, t
     assert read_latest(folder, "").fragments[0].tolist() == [13, 13]
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_weights_in_the_state_of_a_sharded_optimizer_move_with_the_model(sites):
     for _ in range(2):
         sites.start(programs.count, 2, kind="fsdp", processes=4, has_slow_weights=True)
@@ -87,13 +82,11 @@ def test_weights_in_the_state_of_a_sharded_optimizer_move_with_the_model(sites):
     assert second["seen"][-1][0] > 0
 
 
-@pytest.mark.slow
 def test_a_step_in_which_nothing_is_due_costs_one_broadcast(sites):
     sites.start(programs.count_broadcasts, 2)
     assert max(sites.results(0)) <= 10 + 2  # the site may become a hub meanwhile
 
 
-@pytest.mark.slow
 def test_a_site_that_dials_out_continues_where_the_team_is_and_adds_its_steps(sites, tmp_path):
     model = Tally(size=2, start=7.0)
     key = tmp_path / "team.key"
@@ -104,7 +97,6 @@ def test_a_site_that_dials_out_continues_where_the_team_is_and_adds_its_steps(si
         assert peer.global_model().counts.min() > 7
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "last_steps_s", "is_late"), [("ddp", 0.2, True), ("fsdp", 1.5, False)]
 )
@@ -128,7 +120,6 @@ def test_after_sigterm_a_site_saves_each_step_runs_all_handlers_and_resumes(
     assert sites.results(1) == [state, state]
 
 
-@pytest.mark.slow
 def test_only_the_first_rank_writes_the_log(sites, tmp_path):
     sites.start(programs.count, 2, kind="ddp", processes=3, log="site.h5")
     sites.start(programs.count, 1, kind="alone", processes=3)
@@ -137,7 +128,6 @@ def test_only_the_first_rank_writes_the_log(sites, tmp_path):
     assert peer_log.read(tmp_path / "site.h5").figures["value"].tolist() == [0] * steps
 
 
-@pytest.mark.slow
 def test_the_samples_of_all_ranks_are_added_and_a_bad_number_stops_all(sites):
     sites.start(programs.report_samples, 3)
     ranks = sites.results(0)
@@ -147,7 +137,6 @@ def test_the_samples_of_all_ranks_are_added_and_a_bad_number_stops_all(sites):
     assert all(f"samples = {3 * 2**21} is not allowed" in rank["errors"][1] for rank in ranks)
 
 
-@pytest.mark.slow
 def test_a_private_site_gives_all_ranks_the_same_noise_and_budget(sites):
     sites.start(programs.use_up_budget, 2)
     first, second = sites.results(0)
@@ -157,20 +146,16 @@ def test_a_private_site_gives_all_ranks_the_same_noise_and_budget(sites):
     assert first["error"].startswith("UsageError: the privacy budget is used up")
 
 
-@pytest.mark.slow
 def test_each_replica_gets_the_global_model_and_after_closing_needs_no_other_rank(sites):
     sites.start(programs.copy_global_model, 2, kind="ddp")
     assert sites.results(0) == [[[3, 3]], [[3, 3], [4, 3]]]
 
 
-@pytest.mark.slow
 def test_a_sharded_model_is_not_copied(sites):
     sites.start(programs.copy_global_model, 2, kind="fsdp")
     assert all("cannot copy a sharded model" in error for error in sites.results(0))
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_bad_arguments_are_refused_on_all_ranks(sites):
     sites.start(programs.be_refused, 2)
     expected = {
@@ -197,7 +182,6 @@ def test_bad_arguments_are_refused_on_all_ranks(sites):
 GROUP_TIMEOUT_S = 5
 
 
-@pytest.mark.slow
 def test_joining_may_take_longer_than_the_timeout_of_the_group(sites):
     sites.start(programs.wait_for_nobody, 2, GROUP_TIMEOUT_S, address=free_address())
     first, second = sites.results(0)
@@ -205,7 +189,6 @@ def test_joining_may_take_longer_than_the_timeout_of_the_group(sites):
     assert "expected a running peer" in first
 
 
-@pytest.mark.slow
 def test_closing_may_take_longer_than_the_timeout_of_the_group(sites, tmp_path):
     model = Tally(size=2)
     with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key") as peer:
@@ -218,7 +201,6 @@ def test_closing_may_take_longer_than_the_timeout_of_the_group(sites, tmp_path):
     assert sites.results(1) == [model.counts.tolist()] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "errors"),
     [
@@ -239,7 +221,6 @@ def test_a_failure_on_one_rank_ends_all_without_waiting_for_a_timeout(sites, how
         assert error in end.err
 
 
-@pytest.mark.slow
 def test_replicas_without_a_process_group_get_a_warning_that_names_the_cure(sites):
     sites.start(programs.warn, 2, has_own_group=False)
     (warning,) = sites.results(0)[0]
@@ -252,7 +233,6 @@ def test_ddp_with_a_single_rank_gets_no_warning(sites):
     assert sites.results(0) == [[], []]
 
 
-@pytest.mark.slow
 def test_a_sharded_newcomer_gets_a_frozen_parameter_that_has_changed(sites, tmp_path):
     model = programs.with_teacher()
     teacher = torch.arange(15.0).view(5, 3)
@@ -263,7 +243,6 @@ def test_a_sharded_newcomer_gets_a_frozen_parameter_that_has_changed(sites, tmp_
         assert sites.results(1) == [teacher.tolist()] * 3
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("is_sharded", "is_fresh"), [(True, True), (True, False), (False, False)])
 def test_all_ranks_get_the_state_that_cannot_be_averaged(sites, tmp_path, is_sharded, is_fresh):
     arguments = {"key": tmp_path / "team.key", "checkpoint": tmp_path / "state", "linger": 0}
@@ -276,7 +255,6 @@ def test_all_ranks_get_the_state_that_cannot_be_averaged(sites, tmp_path, is_sha
         assert sites.results(1) == [[5, 5, 5]] * 2
 
 
-@pytest.mark.slow
 def test_a_sharded_newcomer_with_other_frozen_values_is_refused(sites, tmp_path):
     model = programs.with_teacher(start=1.0)
     with healmpi.Peer(model, listen=sites.reserve(), key=tmp_path / "team.key", linger=0):
@@ -284,7 +262,6 @@ def test_a_sharded_newcomer_with_other_frozen_values_is_refused(sites, tmp_path)
         assert all("the digest of the frozen teacher" in done.err for done in sites.ends(1))
 
 
-@pytest.mark.slow
 def test_closing_names_a_sharded_frozen_parameter_that_differs(sites):
     for _ in range(2):
         sites.start(programs.change_teacher, 2)

@@ -480,7 +480,6 @@ def test_a_group_must_have_all_ranks_of_the_model():
         Ranks("world")
 
 
-@pytest.mark.slow
 def test_a_site_that_waits_loads_its_averages(tmp_path):
     def count(model, **arguments):
         with Peer(model, key=tmp_path / "key", wait=True, linger=60, **arguments) as peer:

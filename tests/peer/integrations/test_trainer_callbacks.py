@@ -138,7 +138,6 @@ def fit(callback, after_step, folder, checkpoint=None):
     return trainer
 
 
-@pytest.mark.slow
 @foreign_warnings
 @both_recipes
 def test_a_lightning_trainer_mixes_with_another_peer(tmp_path, monkeypatch, recipe):
@@ -156,7 +155,6 @@ def test_a_lightning_trainer_mixes_with_another_peer(tmp_path, monkeypatch, reci
         assert partner.counted == trainer.global_step
 
 
-@pytest.mark.slow
 @foreign_warnings
 @both_recipes
 def test_the_peer_of_a_lightning_trainer_leaves_after_an_exception(tmp_path, monkeypatch, recipe):
@@ -168,7 +166,6 @@ def test_the_peer_of_a_lightning_trainer_leaves_after_an_exception(tmp_path, mon
             callback.peer.step()
 
 
-@pytest.mark.slow
 @foreign_warnings
 @both_recipes
 def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch, recipe):
@@ -243,7 +240,6 @@ def small_trainer(folder, callbacks, **arguments):
     )
 
 
-@pytest.mark.slow
 @foreign_warnings
 def test_lightning_reports_the_samples_of_accumulated_batches(tmp_path, reported):
     callback = lightning_callback("imported")(**alone(tmp_path, **{"rule.weighting": "samples"}))
@@ -251,7 +247,6 @@ def test_lightning_reports_the_samples_of_accumulated_batches(tmp_path, reported
     assert reported == [2, 2, 2]
 
 
-@pytest.mark.slow
 @foreign_warnings
 def test_the_trainer_reports_the_samples_of_accumulated_batches(tmp_path, reported):
     callback = trainer_callback("imported")(**alone(tmp_path, **{"rule.weighting": "samples"}))
@@ -260,8 +255,6 @@ def test_the_trainer_reports_the_samples_of_accumulated_batches(tmp_path, report
     assert reported == [6, 6]
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @foreign_warnings
 @pytest.mark.parametrize(("had_peer", "progress"), [(True, 58), (False, 8)])
 def test_lightning_resumes_with_the_progress_of_its_checkpoint(tmp_path, had_peer, progress):
@@ -276,8 +269,6 @@ def test_lightning_resumes_with_the_progress_of_its_checkpoint(tmp_path, had_pee
     assert later.peer.progress == progress
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @foreign_warnings
 def test_the_trainer_resumes_with_its_global_step_as_the_progress(tmp_path):
     small_trainer(tmp_path, [], max_steps=2).train()
@@ -286,8 +277,6 @@ def test_the_trainer_resumes_with_its_global_step_as_the_progress(tmp_path):
     assert callback.peer.progress == 3
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @foreign_warnings
 def test_on_sigterm_lightning_stops_in_its_own_way_after_the_peer_has_saved(tmp_path):
     arguments = alone(tmp_path, **{"learner.local_steps": 1000})
@@ -307,8 +296,6 @@ def test_on_sigterm_lightning_stops_in_its_own_way_after_the_peer_has_saved(tmp_
     assert signal.getsignal(signal.SIGTERM) == handler
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @foreign_warnings
 def test_an_earlier_best_model_of_the_trainer_does_not_reach_the_team(tmp_path):
     callback = trainer_callback("imported")(**alone(tmp_path))
@@ -329,7 +316,6 @@ def test_an_earlier_best_model_of_the_trainer_does_not_reach_the_team(tmp_path):
     torch.testing.assert_close(teams.state_dict(), last.state_dict(), rtol=0, atol=0)
 
 
-@pytest.mark.slow
 @foreign_warnings
 def test_a_trainer_can_train_again_at_the_same_address_after_an_exception(tmp_path):
     class Failing(pytest.importorskip("transformers").TrainerCallback):
@@ -378,7 +364,6 @@ def fit_twenty_steps(callbacks, has_norm):
 both_orders = pytest.mark.parametrize("order", [1, -1], ids=["peer first", "peer last"])
 
 
-@pytest.mark.slow
 @foreign_warnings
 @both_orders
 @pytest.mark.parametrize(
@@ -403,7 +388,6 @@ def test_the_team_gets_the_trained_weights_and_the_user_lightnings_average(
     assert saved.fragments[0][0] == saved.progress == 20 > module.counts[0]
 
 
-@pytest.mark.slow
 @foreign_warnings
 @both_orders
 @pytest.mark.parametrize("stops_early", [False, True])
@@ -478,7 +462,6 @@ def run_two_sites(folder, example, arguments_of, forks_ranks):
     assert first[-1][1] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_example_for_lightning_runs_under_torchrun(tmp_path):
     pytest.importorskip("lightning")
@@ -494,7 +477,6 @@ def test_the_example_for_lightning_runs_under_torchrun(tmp_path):
     torch.testing.assert_close(pair, single, rtol=0, atol=0)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_example_for_the_trainer_runs_under_torchrun(tmp_path):
     from tiny_models import CAUSAL, load, make, packages

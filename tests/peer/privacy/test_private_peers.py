@@ -92,7 +92,6 @@ class Learner:
 # The node unit.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", [0.0, pytest.param(1e6, marks=pytest.mark.smoke), torch.nan])
 def test_a_newcomer_gets_the_noise_of_a_peer_that_was_alone(change, tmp_path):
     with Team(tmp_path, NODE) as team:
@@ -109,7 +108,6 @@ def test_a_newcomer_gets_the_noise_of_a_peer_that_was_alone(change, tmp_path):
         assert peer.epsilon == by_opacus((2.0, 1, 1))
 
 
-@pytest.mark.slow
 def test_the_average_has_the_noise_of_each_training_and_rounds_without_steps_are_free(tmp_path):
     """The weight of an update depends on timing. Each changes a value of its own, which shows it."""
     options = NODE | {"privacy.noise": 1e-3, "privacy.clip_norm": 1e3, "clock.period_s": 0.1}
@@ -219,7 +217,6 @@ def test_each_step_adds_noise_and_spends_the_epsilon_of_opacus(tmp_path):
     assert learner.peer.epsilon == by_opacus((2.0, 0.25, 4))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", [1e6, torch.nan])
 def test_another_peer_receives_the_noise_of_each_step(first, tmp_path):
     with Team(tmp_path, SAMPLE) as team:
@@ -230,8 +227,6 @@ def test_another_peer_receives_the_noise_of_each_step(first, tmp_path):
         assert learner.peer.epsilon == by_opacus((2.0, 0.25, 9))
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_batches_are_poisson_samples_whose_gradients_are_clipped(tmp_path):
     with Team(tmp_path, SAMPLE | {"privacy.noise": 1e-4}) as team:
         learner = Learner(team, first=100.0, batch_size=2)
@@ -243,7 +238,6 @@ def test_batches_are_poisson_samples_whose_gradients_are_clipped(tmp_path):
         assert many.float().var() == pytest.approx(2 * 0.95, rel=0.15)
 
 
-@pytest.mark.slow
 def test_samples_are_not_read_after_the_budget_even_after_a_restart(tmp_path):
     with Team(tmp_path, planned("sample")) as team:
         learner = Learner(team, batch_size=1, spent=tmp_path / "a")
@@ -381,7 +375,6 @@ def send_signal():
     signal.signal(signal.SIGTERM, previous)
 
 
-@pytest.mark.slow
 def test_a_signal_without_a_further_step_saves_a_clipped_update_with_noise(tmp_path, send_signal):
     options = NODE | NO_ROUNDS | {"privacy.noise": 1e-3, "privacy.clip_norm": 1e3}
     with Team(tmp_path, options) as team:
@@ -401,7 +394,6 @@ def test_a_signal_without_a_further_step_saves_a_clipped_update_with_noise(tmp_p
         assert peer.epsilon == by_opacus((1e-3, 1, 1))
 
 
-@pytest.mark.slow
 def test_a_signal_saves_only_what_the_private_optimizer_has_made(tmp_path, send_signal):
     with Team(tmp_path, SAMPLE | NO_ROUNDS) as team:
         learner = Learner(team, checkpoint=tmp_path / "state")

@@ -27,7 +27,6 @@ def test_damaged_files_and_notes_of_members_are_rejected_or_prove_nothing_new(na
     getattr(peer_fuzz, name)(random.Random(0))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
 def test_members_outlive_well_formed_envelopes_with_odd_contents(seed):
     peer_fuzz.contents(random.Random(seed))

@@ -46,7 +46,6 @@ def dial_out(team, number):
 # What a team learns: docs/peer.md.
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 @pytest.mark.parametrize(
     ("algorithm", "fragments"), [("heal-fast", 1), ("heal-fast", 3), ("allreduce", 1), ("heal", 1)]

@@ -61,7 +61,6 @@ def test_the_folder_of_another_training_is_refused_and_both_go_on(team, caplog, 
     assert live(team, 1, 0, "old") == old_steps
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sign", ["another key", "its age"])
 def test_a_training_that_has_never_restarted_is_protected_by(team, monkeypatch, sign):
     live(team, 1, 5000, "old")
@@ -76,7 +75,6 @@ def test_a_training_that_has_never_restarted_is_protected_by(team, monkeypatch, 
         team.add(1, [0], checkpoint="old")
 
 
-@pytest.mark.slow
 def test_an_empty_peer_that_returns_first_yields_and_its_steps_are_kept(team, caplog):
     live(team, 1, 5000, "saved")
     empty = team.add(0, checkpoint="empty")
@@ -88,7 +86,6 @@ def test_an_empty_peer_that_returns_first_yields_and_its_steps_are_kept(team, ca
     assert kept.fragments[0][-1] == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("own_steps", [0, 30])
 def test_a_checkpoint_is_kept_only_if_the_team_lacks_its_steps(team, caplog, own_steps, version):
@@ -202,7 +199,6 @@ def test_a_model_that_the_user_has_restored_takes_the_training_of_the_hub():
     assert network.saved(0).training.id == network.saved(20).training.id == saved.training.id
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_cut_off", [False, True])
 def test_steps_that_a_member_has_made_while_cut_off_are_not_given_up_in_silence(caplog, is_cut_off):
     network = Network()

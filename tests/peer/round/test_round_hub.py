@@ -1,5 +1,6 @@
 """Member 0 as the hub of trainers 1 and 2."""
 
+import pytest
 from round_parts import GATHERING, Sent, advance, change_of, fragment_of, view_of
 
 from healmpi.peer.failure_times import SUSPICION_TICKS
@@ -47,6 +48,18 @@ def test_a_missing_change_is_awaited_for_the_gathering_time():
     driven.change(1)
     assert driven.move(GATHERING - 1) == []
     assert driven.move(GATHERING) == [1]
+
+
+@pytest.mark.parametrize(("gone", "authors"), [(set(), [1]), ({2}, [])])
+def test_a_finished_member_is_awaited_again_only_after_its_restart(gone, authors):
+    driven = Driven()
+    driven.change(1)
+    driven.change(2, is_last=True)
+    assert driven.move() == [1, 2]
+    driven.hub.take_view(VIEW, gone, 0)
+    driven.poll(2)
+    driven.change(1)
+    assert driven.move() == authors
 
 
 def test_only_the_next_change_of_an_author_counts():

@@ -57,7 +57,6 @@ def test_a_team_keeps_the_invariants(seed):
     life(seed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", HARD_SEEDS)
 def test_a_team_keeps_the_invariants_in_hard_cases(seed):
     life(seed)
@@ -68,7 +67,6 @@ def test_odd_messages_do_no_harm():
         odd_messages(seed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("invariant", "method", "right", "wrong"), DEFECTS)
 def test_the_simulation_finds_a_defect(monkeypatch, invariant, method, right, wrong):
     source = textwrap.dedent(inspect.getsource(method))

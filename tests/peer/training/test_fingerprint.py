@@ -80,7 +80,6 @@ def test_a_private_peer_has_none(tmp_path, monkeypatch):
         assert not peer._part._member.shared.fingerprint
 
 
-@pytest.mark.slow
 def test_of_three_peers_the_two_with_one_seed_are_told_the_cure_once(tmp_path, caplog):
     learners = [Learner(seed) for seed in (42, 7, 42)]
 

@@ -62,7 +62,6 @@ def train(team, batches):
     team.until(trains_and_has_mixed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "batches"),
     [(Words, 1), (frozen, 1), (tied, 1), (lora, 1), (lambda: Words().bfloat16(), 1), (Words, 3)],
@@ -93,7 +92,6 @@ def test_two_peers_mix_and_end_with_their_global_model(make, batches, tmp_path):
     assert common.eval()(torch.arange(8)).isfinite().all()
 
 
-@pytest.mark.slow
 def test_only_adapters_travel_and_another_base_is_named(tmp_path):
     with Team(tmp_path) as team:
         peer = team.add(0, model=lora())

@@ -48,7 +48,6 @@ def test_an_exception_saves_each_step(team, tmp_path, caplog, size):
     assert not caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -167,7 +166,6 @@ def hub(team, tmp_path):
         process.kill()
 
 
-@pytest.mark.slow
 def test_the_full_disk_of_a_hub_shows_in_status_warning_and_exit_code(team, hub, tmp_path, caplog):
     peer = team.add(0, [9], listen=None)
 
@@ -187,7 +185,6 @@ def test_the_full_disk_of_a_hub_shows_in_status_warning_and_exit_code(team, hub,
     assert "the last save has failed" in said
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", [None, LookupError])
 def test_a_peer_without_a_folder_counts_the_steps_that_its_dead_hub_lacks(
     team, hub, caplog, ending
@@ -201,7 +198,6 @@ def test_a_peer_without_a_folder_counts_the_steps_that_its_dead_hub_lacks(
     assert "up to 12 steps of this peer may not have reached the others" in caplog.text
 
 
-@pytest.mark.slow
 def test_after_an_exception_a_hub_has_the_state_that_is_not_averaged(team, hub):
     model = Odd()
     with contextlib.suppress(LookupError), team.add(0, [9], model, listen=None) as peer:
@@ -213,7 +209,6 @@ def test_after_an_exception_a_hub_has_the_state_that_is_not_averaged(team, hub):
     assert_has_seen(team.models[1].state_dict(), 3.0)
 
 
-@pytest.mark.slow
 def test_a_peer_on_its_own_join_list_tells_of_a_wrong_key(team, tmp_path, caplog):
     write_key(tmp_path / "other.key")
     team.add(0)
@@ -221,7 +216,6 @@ def test_a_peer_on_its_own_join_list_tells_of_a_wrong_key(team, tmp_path, caplog
     team.until(lambda: "in `join` refuses this member: it has another key" in caplog.text)
 
 
-@pytest.mark.slow
 def test_a_peer_goes_on_from_its_checkpoint_if_its_seed_dies_in_the_handshake(
     team, tmp_path, caplog
 ):
@@ -240,8 +234,6 @@ def test_a_peer_goes_on_from_its_checkpoint_if_its_seed_dies_in_the_handshake(
     assert "another key" not in caplog.text
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_even_a_short_loop_tells_that_nobody_has_answered(team, caplog):
     absent = free_address()
     team.add(0, join=[team.addresses[0], absent]).close()

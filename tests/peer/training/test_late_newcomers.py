@@ -7,8 +7,6 @@ from sites import Counter, Sites, step_with_adam
 
 
 # With a constant gradient, a step of Adam is as long as its learning rate.
-@pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.parametrize(("progress", "length"), [(0, 1), (5000, 1 / 20)])
 def test_only_a_late_newcomer_begins_with_a_short_step(tmp_path, progress, length):
     model = Counter()
@@ -22,7 +20,6 @@ def test_only_a_late_newcomer_begins_with_a_short_step(tmp_path, progress, lengt
         assert optimizer.param_groups[0]["lr"] == 1.0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["ddp", "fsdp"])
 def test_all_ranks_of_a_site_ease_in_alike(tmp_path, kind):
     with Sites(tmp_path) as sites:

@@ -10,8 +10,6 @@ import torch
 from peers import Team
 from torch import nn
 
-pytestmark = pytest.mark.slow
-
 STEPS, WORDS, WIDTH, CLASSES = 150, 128, 24, 4
 
 

@@ -58,7 +58,6 @@ KINDS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "dtype"), [*KINDS, (own_loops.HiddenMasters, torch.float32)])
 def test_a_newcomer_with_its_own_weights_does_not_spoil_a_trained_team(kind, dtype, team):
     """Nothing but weight decay moves the model, so nothing would repair it."""
@@ -89,7 +88,6 @@ class Climb(nn.Module):
         return -0.1 * self.weight[self.row].float().sum()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "dtype"), KINDS)
 def test_each_step_on_own_weights_counts_once(kind, dtype, team, caplog, monkeypatch):
     """Each of two peers has the share 1/2, so the team goes half as far as each would alone."""
@@ -124,7 +122,6 @@ def test_each_step_on_own_weights_counts_once(kind, dtype, team, caplog, monkeyp
     assert not warnings_of(caplog)
 
 
-@pytest.mark.slow
 def test_peers_that_pull_apart_with_plain_steps_meet_between_their_optima(team, caplog):
     loops = [own_loops.ByHand(linear(0), pulled_to(target)) for target in (1, 3)]
     for number, loop in enumerate(loops):
@@ -181,7 +178,6 @@ def with_average():
     return model
 
 
-@pytest.mark.slow
 def test_a_peer_restarts_from_its_checkpoint_and_gets_the_moving_average_of_the_team(team):
     founder = with_average()
     team.add(0, model=founder)

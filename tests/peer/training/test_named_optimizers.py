@@ -110,9 +110,9 @@ def of_opacus(inner):
         lambda inner: [optim.SGD([torch.ones(1)]), inner, inner],
         own_loops.LookaheadWrapper,
         Facade,
-        pytest.param(of_accelerate, marks=pytest.mark.slow),
-        pytest.param(of_lightning, marks=pytest.mark.slow),
-        pytest.param(of_opacus, marks=pytest.mark.slow),
+        of_accelerate,
+        of_lightning,
+        of_opacus,
     ],
 )
 def test_the_adam_inside_a_wrapper_begins_with_a_twentieth_of_its_rate(wrap, common):
@@ -129,7 +129,6 @@ def test_the_adam_inside_a_wrapper_begins_with_a_twentieth_of_its_rate(wrap, com
         peer.step()
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Full backward hook")
 def test_a_private_loop_names_the_optimizer_that_it_makes_private(common, intrusions):
     x = torch.eye(6)

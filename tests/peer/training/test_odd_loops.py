@@ -26,7 +26,6 @@ def one_that(team, is_hub):
     return found[0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_hub", [False, True])
 def test_a_peer_that_pauses_or_is_ten_times_slower_holds_up_nobody_and_counts(team, is_hub):
     number = one_that(team, is_hub)
@@ -43,7 +42,6 @@ def test_a_peer_that_pauses_or_is_ten_times_slower_holds_up_nobody_and_counts(te
     team.until(lambda: slow.step() or all(one[100] > 0.1 for one in others))
 
 
-@pytest.mark.slow
 def test_a_peer_whose_model_is_not_finite_harms_nobody_and_recovers(team, caplog):
     number = one_that(team, is_hub=True)
     others = [team.models[one].counts for one in team.peers if one != number]
@@ -58,7 +56,6 @@ def test_a_peer_whose_model_is_not_finite_harms_nobody_and_recovers(team, caplog
     assert "not finite" in caplog.text
 
 
-@pytest.mark.slow
 def test_peers_die_hang_and_leave_down_to_the_last_which_can_be_joined(tmp_path):
     with Processes(tmp_path) as team:
         for place in range(4):

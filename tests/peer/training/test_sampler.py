@@ -48,6 +48,14 @@ def test_a_part_of_alternating_classes_has_both():
     assert 120 < sum(index % 2 for index in sampler_at(Place(0, 2))) < 180
 
 
+def test_a_newcomer_and_a_peer_that_has_made_an_epoch_divide_the_data():
+    place = Place(0, 1)
+    sampler = TeamSampler(DATA, 0, lambda: place, Place())
+    assert sorted(sampler) == [*DATA]
+    place = Place(0, 2)
+    assert sorted([*sampler, *sampler_at(Place(1, 2))]) == [*DATA]
+
+
 def test_an_epoch_follows_an_arrival_and_a_loss_without_repeating_itself():
     place = Place(0, 1)
     epoch = iter(TeamSampler(DATA, 0, lambda: place, Place()))
@@ -90,7 +98,6 @@ def test_hubs_watchers_and_finished_peers_get_no_part():
     assert shared.place == (1, 4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 1])
 def test_loaders_of_real_peers_follow_the_team(tmp_path, workers):
     def loader_of(peer):

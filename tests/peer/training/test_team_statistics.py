@@ -30,7 +30,6 @@ def norm(momentum=0.5):
     return nn.BatchNorm1d(1, momentum=momentum)
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("momentum", "fragments", "period", "batches"),
     [(0.5, 1, 1, 1), (0.5, 4, 7, 1), (0.1, 2, 2, 4), (1.0, 1, 1, 1), (None, 1, 3, 1)],
@@ -128,7 +127,6 @@ def test_a_peer_that_was_always_alone_has_the_bits_of_plain_torch():
         assert statistics_of(team.nets[0]) == statistics_of(plain)
 
 
-@pytest.mark.slow
 def test_a_trained_network_serves_the_first_site_as_if_calibrated_on_both():
     torch.manual_seed(0)
     teacher = torch.randn(8, 4)

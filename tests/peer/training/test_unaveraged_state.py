@@ -57,8 +57,6 @@ def exported(folder):
     return torch.load(out)[STATE]
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 def test_a_restart_a_newcomer_and_an_export_have_it(team, tmp_path, capsys):
     folder = tmp_path / "state"
     team.add(0, model=Odd(), checkpoint=folder)
@@ -82,7 +80,6 @@ def test_a_fresh_model_joins_a_team_that_began_with_a_trained_one(team):
     assert team.models[1].channels.tolist() == team.models[1].scale.tolist() == [3, 3, 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("listening", [{}, {"listen": None}], ids=["reachable", "dialling out"])
 def test_all_end_with_the_values_of_the_peer_that_trained_most(team, tmp_path, listening, caplog):
     hub = start_hub(team, tmp_path / "state")
@@ -101,7 +98,6 @@ def test_all_end_with_the_values_of_the_peer_that_trained_most(team, tmp_path, l
     assert "the peers differ in steps, since" in caplog.text
 
 
-@pytest.mark.slow
 def test_what_is_too_large_to_agree_on_is_named(team, monkeypatch, caplog):
     monkeypatch.setattr(proposals, "MOST_BYTES", 0)
     for number in range(2):
@@ -113,8 +109,6 @@ def test_what_is_too_large_to_agree_on_is_named(team, monkeypatch, caplog):
     assert "the peers differ in highest, since" in caplog.text
 
 
-@pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.filterwarnings("ignore")  # torch has deprecated its own defaults
 def test_peers_with_observers_for_each_channel_end_with_the_same_state(team, caplog):
     quantization = pytest.importorskip("torch.ao.quantization")
@@ -133,7 +127,6 @@ def test_peers_with_observers_for_each_channel_end_with_the_same_state(team, cap
     assert "differ" not in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_hub", [False, True], ids=["peer", "hub"])
 @pytest.mark.parametrize("highest", [-torch.inf, 0.0])
 @pytest.mark.parametrize("stored", ["ranged-fresh", "ranged-calibrated"])
@@ -153,7 +146,6 @@ def test_a_checkpoint_of_release_0_3_goes_on(team, tmp_path, stored, highest, ha
     assert state == {"weight": [6] * 4, "highest": 8, "steps": 6}
 
 
-@pytest.mark.slow
 def test_a_private_peer_keeps_it_and_says_so(team, tmp_path, caplog):
     pytest.importorskip("opacus")
     team.options = {"privacy.unit": "node", "privacy.noise": 1.0}

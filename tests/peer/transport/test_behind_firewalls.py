@@ -18,7 +18,6 @@ with socket.create_server({address}):
 """
 
 
-@pytest.mark.slow
 def test_a_firewall_drops_calls_to_an_open_port_and_lets_calls_out(tmp_path):
     def start(host, script):
         return launch.start([*hosts.on(host), launch.python(), "-c", script], tmp_path)
@@ -42,7 +41,6 @@ def test_a_firewall_drops_calls_to_an_open_port_and_lets_calls_out(tmp_path):
         launch.finish(listener, DEADLINE_S)
 
 
-@pytest.mark.slow
 def test_a_team_outlives_both_hubs_and_all_members_although_an_empty_peer_returns_first(tmp_path):
     calm, faulty = both_runs(tmp_path, SEED)
     print(calm, faulty, sep="\n")

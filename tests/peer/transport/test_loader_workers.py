@@ -10,7 +10,6 @@ from peers import Team, free_address
 from torch.utils.data import DataLoader
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "life"), [("fork", "persistent"), ("fork", "renewed"), ("spawn", "persistent")]
 )
@@ -40,7 +39,6 @@ def test_a_peer_with_workers_mixes_and_returns_to_its_address_after_a_kill(metho
             finish(process, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork.*:DeprecationWarning")
 def test_persistent_workers_do_not_keep_the_address_of_a_closed_peer(tmp_path):
     loader = DataLoader(

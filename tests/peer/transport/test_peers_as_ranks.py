@@ -20,7 +20,6 @@ def found_by_ranks(flavour, ranks, scene, folder):
     return json.loads(done.out)
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", [pytest.param("openmpi", marks=pytest.mark.smoke), "mpich"])
 def test_ranks_that_finish_at_different_times_end_with_the_same_bits(flavour, tmp_path):
@@ -30,7 +29,6 @@ def test_ranks_that_finish_at_different_times_end_with_the_same_bits(flavour, tm
     assert min(first["counts"]) > 1
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 @on_each_mpi
 def test_the_others_go_on_if_one_rank_raises_and_one_is_refused(flavour, tmp_path):
@@ -41,7 +39,6 @@ def test_the_others_go_on_if_one_rank_raises_and_one_is_refused(flavour, tmp_pat
     assert min(one["counts"][1:3]) > 1
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_ranks_save_on_sigterm_and_resume_even_if_the_last_has_lost_its_folder(tmp_path):
     earlier = found_by_ranks("openmpi", 3, "terminated", tmp_path)
@@ -54,13 +51,11 @@ def test_ranks_save_on_sigterm_and_resume_even_if_the_last_has_lost_its_folder(t
         assert outcome["start"]["counts"] == pytest.approx(earlier[0]["end"]["counts"])
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_ranks_end_with_the_mean_of_their_finite_models(tmp_path):
     assert found_by_ranks("mpich", 4, "unequal", tmp_path) == [[2, 5]] * 3 + [[7, 7, 7]]
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 @on_each_mpi
 def test_the_last_mean_is_made_in_place_in_little_memory(flavour, tmp_path):
@@ -69,13 +64,11 @@ def test_the_last_mean_is_made_in_place_in_little_memory(flavour, tmp_path):
         assert outcome["further_models"] < 0.2
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_parts_arrive_as_one_message(tmp_path):
     assert found_by_ranks("openmpi", 2, "parts", tmp_path) == [True, True]
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.parametrize(
     ("scene", "text"), [("absent", "All ranks must do so"), ("funneled", "MPI_THREAD_MULTIPLE")]
@@ -111,7 +104,6 @@ def test_without_mpi4py_a_rank_gets_a_sentence(launched, monkeypatch):
         healmpi.Peer(Tally())
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_the_steps_of_a_diverged_rank_are_left_out(tmp_path):
     first, last = found_by_ranks("openmpi", 2, "diverged", tmp_path)

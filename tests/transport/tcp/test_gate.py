@@ -106,7 +106,6 @@ def keep_calling(address, must_stop):
         connection.close()
 
 
-@pytest.mark.slow
 def test_a_hub_admits_members_and_saves_while_strangers_keep_coming(stack, tmp_path):
     team = stack.enter_context(Team(tmp_path))
     folder = tmp_path / "state"

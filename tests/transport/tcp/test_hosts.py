@@ -71,6 +71,7 @@ def alone(tmp_path_factory):
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
+@pytest.mark.gate
 def test_lockstep_on_three_hosts_has_the_bits_of_one_process(hosts, flavour, alone, tmp_path):
     command = [*hosts.mpirun(flavour, 3), *HEALMPI, "run", *sets(*IN_LOCKSTEP), "-o", "x.h5"]
     done = run_command(command, tmp_path)
@@ -162,6 +163,7 @@ def test_timeouts_follow_the_network_only_as_far_as_the_period_allows(hosts, tmp
 # Hosts that die or are cut off.
 
 
+@pytest.mark.gate
 def test_learning_continues_when_the_host_with_all_hubs_dies(hosts, tmp_path):
     """It also has rank 0, which would have written the results.
 

@@ -74,7 +74,6 @@ def run(tmp_path):
         one.kill()
 
 
-@pytest.mark.slow
 def test_a_frozen_rank_is_dropped_and_named_and_ends_when_it_wakes_up(run, tmp_path):
     """It is rank 0, which holds the lock. Nothing waits for it before the end of the run."""
     (frozen, first, other), _ = run(*TINY, "run.cycles=16", timeout="4")
@@ -87,7 +86,6 @@ def test_a_frozen_rank_is_dropped_and_named_and_ends_when_it_wakes_up(run, tmp_p
     assert frozen.code() == 1 and (tmp_path / "x.h5").read_bytes() == results, frozen.text
 
 
-@pytest.mark.slow
 def test_one_of_two_dead_ranks_returns_alone(run, tmp_path):
     (zero, one, two), another = run(*TINY, "run.cycles=40")
     zero.kill()
@@ -105,7 +103,6 @@ def test_one_of_two_dead_ranks_returns_alone(run, tmp_path):
     assert " died " in incidents[1] and "back" not in incidents[1]
 
 
-@pytest.mark.slow
 def test_a_restart_that_differs_is_refused_alone_and_told_why(run, tmp_path):
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()

@@ -129,7 +129,6 @@ def test_strangers_are_ignored_and_the_key_is_private_and_removed(tmp_path):
             list(pool.map(lambda job: job.leave(0), both))
 
 
-@pytest.mark.slow
 def test_a_rank_without_the_key_is_not_admitted(tmp_path):
     notes.write(tmp_path / "old", {"key": "0" * 64, "absent": []})
     for error in connect([listed(2)] * 2, [tmp_path / "key", tmp_path / "old"], wait_s=2):
@@ -175,7 +174,6 @@ def pipe_in_place(key):
         ),
     ],
 )
-@pytest.mark.slow
 def test_a_key_that_others_could_know_is_refused_although_it_is_right(spoil, words, tmp_path):
     key = tmp_path / "key"
 
@@ -188,7 +186,6 @@ def test_a_key_that_others_could_know_is_refused_although_it_is_right(spoil, wor
     assert isinstance(first, UsageError) and "rank 1 on 127.0.0.1" in str(first)
 
 
-@pytest.mark.slow
 def test_ranks_name_the_one_that_is_missing(tmp_path):
     first, second = connect([listed(3)] * 2, [tmp_path / "key"] * 2, wait_s=1.5)
     for error in first, second:
@@ -233,7 +230,6 @@ def test_the_last_rank_continues_if_all_others_have_certainly_ended(ranks):
     assert list(last.arrived[1, 1]) == [(1, b"last words")]
 
 
-@pytest.mark.slow
 def test_a_rank_that_reads_nothing_for_longer_than_the_timeout_stays_and_misses_nothing(ranks):
     one, busy = ranks(2, silent_s=2.0)
     for number in range(3000):
@@ -283,7 +279,6 @@ def test_ranks_that_fall_silent_together_count_together(ranks):
         first._drop(4, SILENT)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("rank", "continues"), [(0, True), (1, False)])
 def test_of_two_equal_sides_only_that_of_the_lowest_rank_continues(ranks, rank, continues):
     """While its port is open, a lost connection does not prove that the other rank has ended."""
@@ -307,13 +302,11 @@ def test_after_its_own_freeze_a_rank_does_not_take_a_closed_port_for_a_death(ran
 # Whole commands.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [2, 3, 5])
 def test_random_runs_end_and_can_be_replayed(number, tmp_path):
     assert realtime_runs.run_over_tcp(number, tmp_path) == []
 
 
-@pytest.mark.slow
 def test_a_run_with_large_models_stops_and_resumes(tmp_path):
     large = ["model.name=mlp", "model.hidden=[200, 200]", "learner.local_steps=1", "run.cycles=16"]
     command = ["run", *sets(*SHORT, *large), "-o", "x.h5", "--exit-file", "code"]
@@ -362,14 +355,12 @@ def stopped(tmp_path_factory):
     return folder
 
 
-@pytest.mark.slow
 def test_newcomers_replace_the_nodes_of_a_dead_rank_that_rejoins(tmp_path):
     victim, others = kill_rank_1(tmp_path)
     again = start([*victim.args, "--resume"], tmp_path)
     assert_ends_with_newcomers([*others, again], tmp_path / "x.h5")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 2])
 def test_newcomers_replace_the_nodes_of_a_dead_rank_when_the_run_resumes(count, stopped, tmp_path):
     shutil.copytree(stopped, tmp_path, dirs_exist_ok=True)
@@ -391,7 +382,6 @@ def assert_ends_with_newcomers(started, path):
         assert file["cycles/staleness"][-1, 3] >= 0, "a newcomer has received a global model"
 
 
-@pytest.mark.slow
 def test_in_a_suite_the_first_rank_runs_the_other_clocks_alone(tmp_path):
     (tmp_path / "s.toml").write_text(
         '[base.run]\nnodes = 4\ncycles = 3\n[axes.clock.steps]\n[axes.clock.real.clock]\nkind = "realtime"\n'
@@ -416,7 +406,6 @@ def test_in_a_suite_the_first_rank_runs_the_other_clocks_alone(tmp_path):
         (["-o", "x.h5", "--host-timeout", "nan"], "expected 2 to 86400 seconds"),
     ],
 )
-@pytest.mark.slow
 def test_wrong_usage_is_rejected(more, words, tmp_path):
     done = healmpi("run", "--hosts", listed(1), *more, cwd=tmp_path)
     assert done.code == 2 and words in done.err and not list(tmp_path.iterdir())

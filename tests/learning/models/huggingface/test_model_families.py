@@ -15,7 +15,6 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "kind", "rank"),
     [
@@ -37,7 +36,6 @@ def test_the_loss_is_that_of_transformers_before_and_after_training(family, kind
     assert reported == pytest.approx(after, rel=1e-5, abs=1e-6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "limit", "offset"),
     [
@@ -56,7 +54,6 @@ def test_texts_may_be_as_long_as_the_model_reads_and_no_longer(family, limit, of
         tiny.prepare(*tiny.options_for("short", CLASSIFIER))
 
 
-@pytest.mark.slow
 def test_the_vocabulary_of_a_nested_configuration_counts(tmp_path):
     text = tiny.LLAMA | tiny.COMMON | {"vocab_size": 12}
     tiny.make("gemma3", CLASSIFIER, tmp_path / "model", text_config=text)

@@ -33,7 +33,6 @@ def options(tmp_path, monkeypatch) -> list[str]:
     return tiny.options_for("model", CLASSIFIER)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("chosen", [[], ["learner.weight_decay=0.01"]])
 def test_unseen_tokens_keep_their_embeddings_or_a_note_says_so(options, chosen, capsys):
     learner = tiny.prepare(*options, "learner.local_steps=10", *chosen).learner
@@ -44,7 +43,6 @@ def test_unseen_tokens_keep_their_embeddings_or_a_note_says_so(options, chosen, 
     assert ("soon erases" in " ".join(capsys.readouterr().err.split())) == bool(chosen)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("more", "decay"),
     [
@@ -64,7 +62,6 @@ def test_the_default_is_0_only_where_adam_trains_pretrained_weights(options, mor
     assert Config.load(None, [*options, *more]).resolve().learner.weight_decay == decay
 
 
-@pytest.mark.slow
 def test_a_run_that_started_with_the_earlier_default_continues_with_it(options, tmp_path):
     run, earlier = ["run", *sets(*options)], sets("learner.weight_decay=0.01")
     longer = sets("run.cycles=3")
@@ -77,7 +74,6 @@ def test_a_run_that_started_with_the_earlier_default_continues_with_it(options, 
     assert digests(tmp_path / "a.h5") == digests(tmp_path / "whole.h5")
 
 
-@pytest.mark.slow
 def test_a_suite_that_was_finished_with_the_earlier_default_stays_finished(options, tmp_path):
     suite = """title = "texts"
 axes = { seed = [1] }

@@ -68,7 +68,6 @@ def exports_its_loss(prepared, kind) -> bool:
 # Weights.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "old", "new"),
     [
@@ -91,7 +90,6 @@ def test_weights_with_the_names_of_a_wrapper_are_loaded(form, old, new, notes):
     assert exports_its_loss(prepared, CAUSAL)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "config", "text"),
     [
@@ -132,7 +130,6 @@ def test_constants_that_old_folders_contain_are_no_fault():
     assert starts_as(network, prepare(MODEL, CAUSAL), CAUSAL)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "saved", "options", "kind", "text"),
     [
@@ -149,7 +146,6 @@ def test_only_a_new_head_starts_at_random_with_a_note(family, saved, options, ki
     assert all(torch.equal(one, known[name]) for name, one in found.items() if "pooler" not in name)
 
 
-@pytest.mark.slow
 def test_a_trained_head_gets_the_order_of_the_classes_in_the_data(notes):
     network = tiny.make("roberta", CLASSIFIER, MODEL, id2label={0: "LOW", 1: "MID", 2: "HIGH"})
     prepared = prepare(MODEL, CLASSIFIER, names=("low", "mid", "high"))
@@ -159,7 +155,6 @@ def test_a_trained_head_gets_the_order_of_the_classes_in_the_data(notes):
     assert "trained for other classes" in notes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["later/model.safetensors", "later.bin"])
 def test_a_run_starts_from_a_file_that_has_a_tied_weight_once(name):
     tiny.make("gpt2", CAUSAL, MODEL)
@@ -180,7 +175,6 @@ def test_a_file_with_two_values_for_a_tied_weight_is_refused():
 # Code.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "config",
     [
@@ -233,7 +227,6 @@ def adapter(family, kind, config, saved=None, **options):
 HEAD = {"task_type": "SEQ_CLS"}
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::UserWarning")
 @pytest.mark.parametrize(
     ("family", "kind", "config"),
@@ -260,7 +253,6 @@ def test_an_adapter_is_kept_trained_and_exported(family, kind, config, notes):
     assert tiny.loss_of(tiny.load(kind, Path("exported")), kind) < tiny.loss_of(network, kind)
 
 
-@pytest.mark.slow
 def test_the_rank_is_that_of_the_adapter_and_0_trains_everything(notes):
     network = adapter("llama", CAUSAL, lora())
     assert starts_as(network, prepare(ADAPTER, CAUSAL, "model.lora_rank=3"), CAUSAL)
@@ -273,7 +265,6 @@ def test_the_rank_is_that_of_the_adapter_and_0_trains_everything(notes):
         model_export.export(Path("run.h5"), ADAPTER, None, True)
 
 
-@pytest.mark.slow
 def test_the_head_of_an_adapter_for_other_classes_is_new(notes):
     config = lora(target_modules=["key"], **HEAD)
     adapter("bert", CLASSIFIER, config, saved="AutoModel", num_labels=5)
@@ -282,7 +273,6 @@ def test_the_head_of_an_adapter_for_other_classes_is_new(notes):
     assert exports_its_loss(prepared, CLASSIFIER)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["inside", "beside", "cache"])
 def test_the_base_of_an_adapter_is_found_and_checked(place):
     network = adapter("llama", CAUSAL, lora())
@@ -302,7 +292,6 @@ def test_the_base_of_an_adapter_is_found_and_checked(place):
         prepare(folder, CAUSAL)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "config", "text"),
     [
@@ -348,7 +337,6 @@ def test_a_run_is_another_one_if_the_adapter_or_its_base_has_changed(file):
 # Exported folders.
 
 
-@pytest.mark.slow
 def test_an_exported_folder_has_the_tokenizer_and_knows_its_task():
     tiny.make("bert", CLASSIFIER, MODEL, problem_type="single_label_classification")
     (MODEL / "vocab.txt").write_text("[UNK]\n[PAD]\nword\n")
@@ -363,7 +351,6 @@ def test_an_exported_folder_has_the_tokenizer_and_knows_its_task():
     assert Path("exported/vocab.txt").read_text() == (MODEL / "vocab.txt").read_text()
 
 
-@pytest.mark.slow
 def test_a_stored_run_with_a_folder_that_is_now_refused_can_be_exported():
     tiny.make("bert", CLASSIFIER, MODEL)
     change_json(MODEL / "config.json", num_hidden_layers=3)
@@ -374,7 +361,6 @@ def test_a_stored_run_with_a_folder_that_is_now_refused_can_be_exported():
     assert exports_its_loss(preparation.prepare(config, Ranks()), CLASSIFIER)
 
 
-@pytest.mark.slow
 def test_a_stored_run_that_did_not_use_its_adapter_is_not_exported_with_it():
     adapter("llama", CAUSAL, lora())
     prepared = prepare(ADAPTER, CAUSAL, "model.lora_rank=3")

@@ -50,7 +50,6 @@ def tokenizer_in(folder: str, like_bert: bool = True):
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "is_pair", "is_regression"),
     [("bert", True, False), ("bert", False, True), ("gpt2", False, False)],
@@ -84,7 +83,6 @@ def test_the_exported_model_and_tokenizer_give_the_loss_of_the_run(family, is_pa
     assert network(**batch, labels=torch.tensor(labels)).loss.item() == pytest.approx(loss, 1e-5)
 
 
-@pytest.mark.slow
 def test_documents_have_the_loss_that_transformers_computes(capfd):
     network = tiny_models.make("gpt2", CAUSAL, Path("model"), pad_token_id=None)
     texts = tokenizer_in("model", like_bert=False)(TEXTS)["input_ids"]
@@ -95,7 +93,6 @@ def test_documents_have_the_loss_that_transformers_computes(capfd):
     assert tiny_models.first_loss(prepared) == pytest.approx(wanted, 1e-5)
 
 
-@pytest.mark.slow
 def test_a_dry_run_refuses_a_missing_tokenizer_too_many_tokens_and_damaged_weights():
     def summary(*options: str) -> str:
         return preparation.data_summary(Config.load(None, [*RUN, *options]).resolve())

@@ -20,7 +20,7 @@ from trainer_runs import Run, Samples, falling, peer_callback
 
 from healmpi import UsageError
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")]
+pytestmark = pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")
 
 FALLING = np.linspace(0.1, 0, 20, endpoint=False)
 

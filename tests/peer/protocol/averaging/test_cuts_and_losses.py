@@ -7,8 +7,6 @@ import pytest
 from marked_teams import random_life
 from peer_network import Network, ticks
 
-pytestmark = pytest.mark.slow
-
 BANDS = 32
 WIDTH = 800
 MODEL_BYTES = 4 * BANDS * WIDTH

@@ -15,8 +15,6 @@ from peer_network import Network
 from peers import Team
 from torch import nn
 
-pytestmark = pytest.mark.slow
-
 waiting_or_not = pytest.mark.parametrize("waits", [False, True])
 
 

@@ -23,19 +23,16 @@ def elevator(algorithm):
     return {"run": {"algorithm": algorithm}, "elevator": {"hub_count": 2}}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_with_random_speeds_delays_losses_pauses_joins_and_deaths(seed):
     random_life(seed, {"learner": {"local_steps": 4}} if seed % 4 == 3 else None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "algorithm"), [(8, "heal"), (9, "heal+")])
 def test_the_same_with_hubs_that_elevator_elects(seed, algorithm):
     random_life(seed, elevator(algorithm))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [None, {"learner": {"local_steps": 20}}, elevator("heal")])
 def test_a_peer_that_is_ten_times_slower_or_pauses_or_has_a_slow_link_keeps_its_share(options):
     team = team_of([0.1, 0.1, 0.1, 1.0], options)
@@ -49,7 +46,6 @@ def test_a_peer_that_is_ten_times_slower_or_pauses_or_has_a_slow_link_keeps_its_
     assert team.weights(5) == pytest.approx(1 / 4, **EXACTLY)
 
 
-@pytest.mark.slow
 def test_peers_that_have_finished_or_only_watch_dilute_nobody():
     team = team_of([0.1, 0.1, 0.1, None, 0.1, 0.1])
     marks = team.learn
@@ -86,7 +82,6 @@ def test_shares_follow_the_samples_in_a_step():
         assert team.weights(3, peer=number) == pytest.approx(samples / 64, **EXACTLY)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [2, 20])
 def test_a_frozen_leader_that_wakes_up_takes_back_no_step(seconds):
     team = team_of([0.1] * 4)
@@ -100,7 +95,6 @@ def test_a_frozen_leader_that_wakes_up_takes_back_no_step(seconds):
     assert 1 / 4 - 1e-5 < team.weights(3).min() <= team.weights(3).max() < 1 / 3 + 1e-5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "cut_off"), [(2, {1}), (4, {3}), (5, {0, 3})])
 def test_after_a_partition_the_steps_of_both_sides_have_about_their_share(count, cut_off):
     team = team_of([0.1] * count)
@@ -117,7 +111,6 @@ def test_after_a_partition_the_steps_of_both_sides_have_about_their_share(count,
 # Outer optimizers.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outer", ["nesterov", "momentum"])
 def test_in_the_end_each_step_has_moved_the_model_as_far_as_in_torch(outer):
     options = {"outer": outer, "outer_rate": 0.7, "outer_momentum": 0.5}
@@ -133,7 +126,6 @@ def test_in_the_end_each_step_has_moved_the_model_as_far_as_in_torch(outer):
     assert team.weights(5, 12) == pytest.approx(weight.item(), rel=0.02)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rate", [0.01, 0.05, 0.3])
 @pytest.mark.parametrize("algorithm", ["heal-fast", "heal-diloco"])
 def test_on_a_parabola_a_team_swings_no_more_than_synchronous_diloco(algorithm, rate):

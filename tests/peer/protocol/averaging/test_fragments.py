@@ -61,13 +61,11 @@ def test_fragments_cover_a_model_of_any_size_and_none_is_large(size):
     assert sum(map(layout.trained_in, range(len(starts)))) == size - 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_each_step_counts_once_whatever_happens_between_fragments(seed):
     random_life(seed, fragments=8)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "algorithm", "codec", "share"),
     [(4, "allreduce", "none", 1), (2, "heal-fast", "bf16", 1 / 2), (2, "heal-fast", "int8", 1 / 4)],
@@ -83,7 +81,6 @@ def test_a_round_sends_what_an_all_reduce_must(count, algorithm, codec, share):
     assert all(np.array_equal(team.models[0], model) for model in team.models.values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step_s", [0.1, None])
 def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(step_s):
     team = Drifting(count=3)
@@ -97,7 +94,6 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
     assert 0.1 < max(waiting) < 0.75  # in models
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["none", "int8"])
 def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec, monkeypatch):
     monkeypatch.setattr(streamed, "HISTORY_BYTES", 0)  # it does not grow with the model
@@ -114,7 +110,6 @@ def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec, monkeypatch):
     assert 1 < (peak / (4 * size) - of_steps) / 2 < 4
 
 
-@pytest.mark.slow
 def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
     team = Network({"rule": {"codec": "none"}}, size=10_000)
     team.add(0)
@@ -130,7 +125,6 @@ def test_requests_that_wait_in_a_router_do_not_each_bring_a_model():
     assert 0.5 < max(waiting) < 7  # in models; a request in each cycle would make it 17
 
 
-@pytest.mark.slow
 def test_no_message_and_no_step_has_more_than_a_window_of_the_model():
     team = Drifting()
     lengths = []
@@ -145,7 +139,6 @@ def test_no_message_and_no_step_has_more_than_a_window_of_the_model():
     assert max(lengths) < 1.05 * MODEL_BYTES / 4
 
 
-@pytest.mark.slow
 def test_peers_whose_rounds_have_drifted_apart_send_the_same_fragments_again():
     team = Drifting({"learner": {"local_steps": 1}})
     usual, _ = team.measure(20)  # its clock has steps of 0.2 s, half a round
@@ -157,7 +150,6 @@ def test_peers_whose_rounds_have_drifted_apart_send_the_same_fragments_again():
         assert team.measure(5)[0] < 1.15 * usual
 
 
-@pytest.mark.slow
 def test_both_sides_of_a_partition_count_in_all_fragments():
     team = MarkedTeam(fragments=8)
     for number in range(4):
@@ -173,7 +165,6 @@ def test_both_sides_of_a_partition_count_in_all_fragments():
     assert team.weights(after_s=17, before_s=27) == pytest.approx(1 / 4, abs=0.13)
 
 
-@pytest.mark.slow
 def test_a_model_that_is_not_finite_is_reset_in_all_fragments_at_once():
     team = Drifting()
 
@@ -186,7 +177,6 @@ def test_a_model_that_is_not_finite_is_reset_in_all_fragments_at_once():
     assert np.isfinite(team.models[1]).all()
 
 
-@pytest.mark.slow
 def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting()
@@ -218,7 +208,6 @@ def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypa
     assert (team.models[1] == 7).all()
 
 
-@pytest.mark.slow
 def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_dies(monkeypatch):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
     team = Drifting(count=3)

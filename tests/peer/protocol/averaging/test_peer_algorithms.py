@@ -13,7 +13,6 @@ from healmpi.overlay.newscast import OpenNewscastNode
 BRISK = QUICK | {"clock.period_s": 0.04, "clock.slack_ms": 40}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "options"),
     [

@@ -41,14 +41,12 @@ def bytes_in_average(codec: str) -> float:
     return sent / (team.members[0].runner.round - first_round)
 
 
-@pytest.mark.slow
 @each_codec
 def test_a_steady_team_sends_a_half_or_a_quarter_of_the_bytes(codec):
     share = {"bf16": 1 / 2, "int8": 1 / 4}[codec]
     assert bytes_in_average(codec) / bytes_in_average("none") == pytest.approx(share, rel=0.1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("codec", "fragments", "loss"),
     [("bf16", 1, 0), ("bf16", 5, 0.03), ("int8", 5, 0), ("int8", 1, 0.03)],
@@ -64,7 +62,6 @@ def test_each_step_has_its_share_and_all_end_with_the_same_bits(codec, fragments
     np.testing.assert_allclose(team.weights(5, 15), 1 / PEERS, atol=ROUNDING if loss else 1e-4)
 
 
-@pytest.mark.slow
 @each_codec_and_cut
 def test_after_the_death_of_a_hub_no_step_of_the_others_is_lost(codec, fragments):
     team = settled_team(codec, fragments)
@@ -79,7 +76,6 @@ def test_after_the_death_of_a_hub_no_step_of_the_others_is_lost(codec, fragments
         assert weights.min() > 1 / 4 - ROUNDING and weights.max() < 1 / 3 + ROUNDING
 
 
-@pytest.mark.slow
 @each_codec_and_cut
 def test_the_sides_of_a_partition_and_a_newcomer_end_with_the_same_bits(codec, fragments):
     team = settled_team(codec, fragments)
@@ -94,7 +90,6 @@ def test_the_sides_of_a_partition_and_a_newcomer_end_with_the_same_bits(codec, f
     assert len(team.ended) == PEERS + 1 and team.weights(15, 20).min() > 0.1
 
 
-@pytest.mark.slow
 @each_codec
 def test_peers_outlive_faulty_payloads_and_end_with_the_same_bits(codec):
     rng = random.Random(1)

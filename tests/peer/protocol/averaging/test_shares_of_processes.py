@@ -55,7 +55,6 @@ def train(place, addresses, key, options, stages, results):
     [({}, [1 / PEERS] * PEERS), ({"rule.weighting": "samples"}, np.divide(SAMPLES, sum(SAMPLES)))],
     ids=["equal", "samples"],
 )
-@pytest.mark.slow
 def test_staggered_peers_of_any_speed_end_with_each_step_once(options, shares, tmp_path):
     write_key(tmp_path / "team.key")
     addresses = [free_address() for _ in range(PEERS)]

@@ -27,7 +27,6 @@ def serving(team):
     return {number for number, member in team.members.items() if member.runner.is_hub}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "fragments"),
     [
@@ -54,7 +53,6 @@ def test_each_step_counts_once_and_all_end_with_the_same_model(options, fragment
     assert not caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("dead", HUBS)
 def test_peers_move_to_the_hub_that_is_left_and_lose_no_step(dead):
     team = team_of(3)
@@ -67,7 +65,6 @@ def test_peers_move_to_the_hub_that_is_left_and_lose_no_step(dead):
     assert team.weights(6) == pytest.approx(1 / 3, **EXACTLY)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remembers", [False, True])
 @pytest.mark.parametrize("outage_s", [0.3, 4, 15])
 def test_the_only_hub_returns_and_takes_back_no_step(outage_s, remembers):
@@ -86,7 +83,6 @@ def test_the_only_hub_returns_and_takes_back_no_step(outage_s, remembers):
     assert team.weights(19 + outage_s) == pytest.approx(1 / 3, **EXACTLY)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["apart", "frozen"])
 def test_hubs_that_were_away_do_not_pull_the_team_back_to_their_old_model(fault):
     team = team_of(1)
@@ -99,7 +95,6 @@ def test_hubs_that_were_away_do_not_pull_the_team_back_to_their_old_model(fault)
     assert team.weights(6) == pytest.approx(1, **EXACTLY)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_after_random_deaths_of_hubs_and_peers_the_team_is_exact_again(seed):
     rng = random.Random(seed)
@@ -129,7 +124,6 @@ def test_after_random_deaths_of_hubs_and_peers_the_team_is_exact_again(seed):
     assert team.weights(calm_s) == pytest.approx(1 / count, **EXACTLY)
 
 
-@pytest.mark.slow
 def test_reachable_peers_are_hubs_beside_a_hub_and_carry_on_without_it():
     team = team_of(2, hubs=HUBS[:1])
     team.lives[5] = 1
@@ -144,7 +138,6 @@ def test_reachable_peers_are_hubs_beside_a_hub_and_carry_on_without_it():
     assert team.weights(11) == pytest.approx(1 / 3, **EXACTLY)
 
 
-@pytest.mark.slow
 def test_a_peer_that_finishes_first_waits_for_one_that_it_cannot_see():
     team = team_of(3)
     team.close(0, linger_s=1)
@@ -157,7 +150,6 @@ def test_a_peer_that_finishes_first_waits_for_one_that_it_cannot_see():
     team.assert_same_models()
 
 
-@pytest.mark.slow
 def test_a_fast_peer_calls_a_slow_one_through_the_hub():
     team = team_of(2, {"learner": {"local_steps": 10}})
     team.step_s[1] = 0.5

@@ -17,7 +17,6 @@ def team_of(count, options=None):
     return team
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("view_size", [0, 2])
 def test_on_a_slow_link_peers_that_finish_within_linger_get_the_steps_of_all(view_size):
     team = team_of(5, {"topology": {"view_size": view_size}})
@@ -34,7 +33,6 @@ def test_on_a_slow_link_peers_that_finish_within_linger_get_the_steps_of_all(vie
     assert team.weights(15).min() > 1 / 5 - 1e-5
 
 
-@pytest.mark.slow
 def test_the_end_survives_lost_messages_and_the_death_of_a_hub():
     team = team_of(5)
     team.loss = 0.05
@@ -123,7 +121,6 @@ def test_a_peer_whose_trained_model_is_replaced_warns(caplog):
 # With threads and sockets.
 
 
-@pytest.mark.slow
 def test_close_warns_if_another_peer_trains_on(tmp_path, caplog):
     with Team(tmp_path) as team:
         early = team.add(0, linger=0.2)

@@ -44,7 +44,6 @@ def test_one_warning_follows_30_seconds_and_3_rounds(caplog, each_second, circum
     assert caplog.text.count("can gain little") == warnings
 
 
-@pytest.mark.slow
 def test_a_private_peer_gets_no_warning(caplog):
     pytest.importorskip("opacus")
     follow([RARE] * 99, {"privacy": {"unit": "node", "noise": 1.0}})
@@ -66,7 +65,6 @@ def test_the_advice_fits_the_limit(caplog, freshness, rule, expected):
     assert [cure for cure in cures if cure in caplog.text] == expected
 
 
-@pytest.mark.slow
 def test_a_member_warns_of_its_figures_and_shows_them_to_others(caplog):
     team = Network({"run": {"algorithm": "gossip"}})  # its round leaves the figures alone
     team.add(0)

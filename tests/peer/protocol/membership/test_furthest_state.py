@@ -21,7 +21,6 @@ def rest(team):
     team.run(5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_progress_is_the_number_of_all_steps_through_losses_restarts_and_a_partition(seed):
     rng = random.Random(seed)
@@ -46,7 +45,6 @@ def test_progress_is_the_number_of_all_steps_through_losses_restarts_and_a_parti
     assert {progress_of(team, number) for number in range(4)} == {len(team.steps)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pause_s", [0, 8])
 @pytest.mark.parametrize("steps", [*itertools.permutations((0, 3000, 5000))])
 def test_the_furthest_model_wins_in_any_order(steps, pause_s):
@@ -95,7 +93,6 @@ def test_a_peer_that_only_watches_gains_no_lead():
     assert team.models[0][-1] == 7
 
 
-@pytest.mark.slow
 def test_a_member_that_restarts_at_once_leaves_the_team_as_it_is():
     team = Network()
     for number in range(3):

@@ -5,7 +5,6 @@ from peers import Team
 
 
 # With 2 steps the first training is usually over before a hub has answered, and with 30 it is not.
-@pytest.mark.slow
 @pytest.mark.parametrize("local_steps", [2, 30])
 def test_the_first_steps_of_a_newcomer_are_kept(tmp_path, local_steps):
     options = {"learner.local_steps": local_steps, "clock.period_s": 0.1}

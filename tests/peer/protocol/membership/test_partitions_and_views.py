@@ -15,7 +15,6 @@ def team_of(count, view_size=0):
     return network
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "view_size", "seconds"), [(2, 0, 200), (5, 0, 5), (8, 2, 30)])
 def test_both_sides_of_a_cut_go_on_averaging_and_become_one_again(count, view_size, seconds):
     network, sides = team_of(count, view_size), (range(0, count, 2), range(1, count, 2))
@@ -26,7 +25,6 @@ def test_both_sides_of_a_cut_go_on_averaging_and_become_one_again(count, view_si
     network.until_mixed()
 
 
-@pytest.mark.slow
 def test_with_a_view_of_4_most_of_16_peers_connect_only_to_some():
     network = team_of(16, view_size=4)
     network.run(12)

@@ -136,7 +136,6 @@ def test_no_message_gets_through_under_another_name(team, role, claimed, caplog)
     assert warning.endswith(f"is refused: it claims to be {claimed}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "reads", "writes"), [("train", 1, 1), ("watch", 1, 0), ("status", 0, 0)]
 )

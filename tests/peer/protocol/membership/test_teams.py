@@ -31,7 +31,6 @@ def test_a_peer_that_is_alone_leaves_its_model_as_the_loop_made_it(team):
         peer.step()
 
 
-@pytest.mark.slow
 def test_a_newcomer_takes_the_model_and_the_round_through_any_peer(team):
     team.add(0, model=Tally(start=5.0))
     team.add(1, [0])
@@ -45,7 +44,6 @@ def test_a_newcomer_takes_the_model_and_the_round_through_any_peer(team):
     assert torch.allclose(team.models[2].counts[2:], torch.tensor(5.0))
 
 
-@pytest.mark.slow
 def test_all_peers_end_with_the_same_model_which_has_the_steps_of_each(team):
     team.add(0, linger=60)
     for number in (1, 2, 3):
@@ -62,7 +60,6 @@ def test_all_peers_end_with_the_same_model_which_has_the_steps_of_each(team):
         assert torch.equal(peer.global_model().counts, first)
 
 
-@pytest.mark.slow
 def test_the_first_peer_restarts_without_join_and_does_not_replace_the_model(team):
     team.add(0, model=Tally(start=5.0))
     team.add(1, [0])
@@ -75,7 +72,6 @@ def test_the_first_peer_restarts_without_join_and_does_not_replace_the_model(tea
         assert torch.allclose(model.counts[2:], torch.tensor(5.0))
 
 
-@pytest.mark.slow
 def test_peers_with_the_same_list_form_one_team(team):
     for number in (0, 1):
         team.add(number, [0, 1], model=Tally(start=float(number)))
@@ -83,7 +79,6 @@ def test_peers_with_the_same_list_form_one_team(team):
     assert not team.models[1].counts[2:].any()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
@@ -112,7 +107,6 @@ def test_a_peer_of_another_version_is_told_to_install_the_same_one(team, monkeyp
         team.add(1, [0])
 
 
-@pytest.mark.slow
 def test_another_key_and_foreign_connections_disturb_nobody(team, tmp_path):
     team.add(0)
     team.add(1, [0])

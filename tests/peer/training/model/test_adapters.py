@@ -17,7 +17,6 @@ def classifier(folder, seed):
     return peft.get_peft_model(model, config).eval()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("family", ["bert", "distilbert", "roberta", "llama"])
 def test_a_new_head_joins_and_resumes_but_another_base_is_refused(tmp_path, caplog, family):
     make(family, "AutoModel", tmp_path / "base")

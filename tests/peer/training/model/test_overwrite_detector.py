@@ -83,7 +83,6 @@ def train_pair(make, period, pull, noise, size=50):
     return pauses
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("period", "pull", "noise"), [(1, 1, 0), (10, 1, 1), (1, 0, 1)])
 @pytest.mark.parametrize("make", [DualAveraging, PrivateCopy, Restoring])
 def test_each_loop_that_overwrites_gets_one_warning(make, period, pull, noise, caplog):
@@ -91,7 +90,6 @@ def test_each_loop_that_overwrites_gets_one_warning(make, period, pull, noise, c
     assert caplog.text.count(WARNING) == len(caplog.records) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("period", "size", "noise"), [(1, 50, 0), (3, 50, 0.1), (1, 1, 1)])
 @pytest.mark.parametrize(
     "make",
@@ -115,7 +113,6 @@ def test_dual_averaging_gets_a_warning_and_plain_sgd_none(caplog):
     assert caplog.text.count(WARNING) == 2
 
 
-@pytest.mark.slow
 def test_a_peer_whose_loop_overwrites_is_told(tmp_path, caplog):
     with Team(tmp_path, options={}) as team:
         for number in range(2):

@@ -37,7 +37,6 @@ def flattened(net):
     return torch.cat([tensor.detach().flatten() for tensor in tensors]).float().cpu()
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("most_values", [5, 1000])
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_each_span_has_its_values_and_a_load_changes_no_others(dtype, most_values, monkeypatch):

@@ -141,7 +141,6 @@ def test_masters_that_no_optimizer_trains_move_too(is_newcomer, caplog):
     assert not caplog.records
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize(
     ("kind", "dtype", "tolerance"),
     [
@@ -297,7 +296,6 @@ def test_masters_that_are_not_finite_recover_with_the_model():
     assert loop.masters[0].flatten().tolist() == good[:48].tolist()
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("is_newcomer", [False, True], ids=["founder", "newcomer"])
 @pytest.mark.parametrize("dtype", [FLOAT32, BFLOAT16])
 @pytest.mark.parametrize("kind", [own_loops.Loop, own_loops.ByHand])
@@ -320,7 +318,6 @@ def by_hand(net, target, pull):
     return lambda: net.weight.data.copy_(net.weight.detach().float().lerp(target, pull))
 
 
-@pytest.mark.slow_but_first
 @pytest.mark.parametrize("is_newcomer", [False, True], ids=["founder", "newcomer"])
 @pytest.mark.parametrize("dtype", [FLOAT32, BFLOAT16])
 @pytest.mark.parametrize("pull", [0.02, 0.5, 0.9, 1.0])
