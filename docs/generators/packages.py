@@ -21,7 +21,8 @@ LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
         ("", "cli: one file for each command", "aliases: names of earlier versions"),
-        ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", "peer: the library, with Peer"),
+        ("", "", "peer: the library, with Peer"),
+        ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", ""),
         ("", "runs: prepare, execute, resume", "option_tables: options from Python"),
     ],
     "What runs the nodes": [
