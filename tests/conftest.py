@@ -12,7 +12,7 @@ from testbed import launching
 
 from healmpi.plugins.finding import PREFIX
 
-pytest_plugins = ["choosing.plugin"]
+pytest_plugins = ["choosing.plugin", "choosing.both_ends"]
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit

@@ -112,6 +112,13 @@ def all_imports() -> list[tuple[str, str]]:
     return [(str(path), name) for path in FILES for name in sorted(imports_of("healmpi" / path))]
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _parsed_files():
+    """Fill the caches, so that their cost counts for every test."""
+    all_imports()
+    declarations()
+
+
 def test_every_kind_of_import_is_found():
     source = """
 import healmpi.node
