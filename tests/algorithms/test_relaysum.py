@@ -126,3 +126,10 @@ def test_a_topology_without_trees_is_rejected():
     given = "run.algorithm=custom", "topology.name=ring", "rule.name=relaysum"
     with pytest.raises(UsageError, match="choose one of double-tree"):
         Config.load(None, given).resolve()
+
+
+def test_a_node_that_has_trained_past_its_deadline_averages_in_the_next_tick():
+    node, _ = nodes_of(2)
+    node.handle(CycleStarted(0, 0))
+    node.handle(Trained(50, np.ones(SIZE, np.float32)))
+    assert node.rule.wake == 51

@@ -41,6 +41,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import FunctionType
 from typing import Any
 
 import coverage
@@ -115,13 +116,18 @@ class Mutant:
         function = module
         code = compile(self.text, module.__file__, "exec", dont_inherit=True)
         for definition in self.statements(self.text):  # a class, if any, then the function
-            function = vars(function)[definition.name]
+            owner = function
+            function = vars(owner)[definition.name]
             parts = {part.co_name: part for part in code.co_consts if inspect.iscode(part)}
             code = parts[definition.name]
             if isinstance(definition, ast.FunctionDef):
                 break
         function = inspect.unwrap(function)
-        function.__code__ = code
+        if code.co_freevars == function.__code__.co_freevars:
+            function.__code__ = code
+        else:  # the fault has removed a method's only super(), and with it its closure
+            function = FunctionType(code, vars(module), argdefs=function.__defaults__)
+            setattr(owner, definition.name, function)
         if self.line < definition.body[0].lineno:  # the fault is in a default value
             names = dict(vars(module))
             exec(ast.unparse(definition), names)

@@ -105,3 +105,15 @@ def last_models(ranks, models):
 def test_ranks_end_with_the_mean_of_the_finite_models_of_one_size(ranks, caplog, models, expected):
     assert last_models(ranks, models) == expected
     assert caplog.text == ""
+
+
+def test_a_rank_that_does_not_answer_is_named_and_left_out(ranks, caplog, monkeypatch):
+    monkeypatch.setattr(mpi, "CLOSE_TIMEOUT_S", 0.01)
+    ranks[2].close()
+    ranks[3].close()
+    ranks[1].finish()
+    assert ranks[0].receive() is None
+    ranks[0].result = np.float32([1, 2, 3])
+    ranks[0].close()
+    assert ranks[0].result.tolist() == [1, 2, 3]
+    assert caplog.messages == ["rank 1 does not answer, so the ranks' last models may differ"]
