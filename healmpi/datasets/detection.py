@@ -108,7 +108,8 @@ def _of_folder(section: Any, by_suffix: Mapping[str, str]) -> str:
     try:
         listing = listing_of(section, folder_of(section), names_in(folder), _ENDINGS)
     except UsageError:
-        return _CSV  # it takes any ending, and reports a missing or empty folder
+        # CSV takes any ending, and reports a missing or empty folder.
+        return _TEXT if any(folder.glob("*/*/*.txt")) and section.text == "" else _CSV
     used, left, _ = in_parts(listing.named, folder, listing.left)
     first = used[0].path
     name = _of_file(str(first), by_suffix)

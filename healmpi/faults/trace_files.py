@@ -39,6 +39,7 @@ _COLUMNS = (
 """Words of which the name of the column of machines, of starts and of ends contains one."""
 
 _NEVER = dialect.MISSING | dialect.NO_NUMBER | {"never", "inf", "none", "nat"}
+_NO_START = dialect.MISSING | {"none", "nat"}
 _NO_NAME = dialect.MISSING | {"total", "sum"}
 _DATE = "date"
 
@@ -163,12 +164,17 @@ def _of_table(path: Path) -> list[Outage]:
     places, has_names = _columns(lines[0], names)
     found = []
     for place, (machine, begins, ends) in _cells(lines[has_names:], places, len(names)):
-        start = times.of(begins, place)
+        start = -math.inf if begins.strip().casefold() in _NO_START else times.of(begins, place)
         end = math.inf if ends.strip().casefold() in _NEVER else times.of(ends, place)
+        if math.isinf(start) and math.isinf(end):
+            raise ValueError(f"{place}: the fault has neither a start nor an end")
         if end < start:
             raise ValueError(f"{place}: the end {ends!r:.40} is before the start {begins!r:.40}")
         found.append(Outage(start, end, _machine(machine, place)))
-    return times.finished(found)
+    # Without a start, the fault has begun before the trace.
+    known = [time for one in found for time in (one.start, one.end) if math.isfinite(time)]
+    first = min(known, default=0.0)
+    return times.finished([one._replace(start=max(one.start, first)) for one in found])
 
 
 def _names_faults(names: Sequence[Sequence[str]]) -> bool:

@@ -90,3 +90,11 @@ def test_a_resumed_plan_skips_earlier_faults_and_gives_the_same_answer_twice(pat
             (FaultEvent(cycle=3, nodes=(1,), restart_after=2, restart_from="ask"), [1]),
             (FaultEvent(cycle=3, nodes=(2,)), [2]),
         ]
+
+
+def test_a_fault_without_a_start_lasts_from_the_first_time_of_the_file(path):
+    path.write_text(HEAD + "a,,5\nb,3,8\n")
+    assert [*trace_files.read(path)] == [(3, 5, "a"), (3, 8, "b")]
+    path.write_text(HEAD + "a,,\nb,3,8\n")
+    with pytest.raises(ValueError, match="line 2: the fault has neither a start nor an end"):
+        trace_files.read(path)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import torch
 
+from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
 from healmpi.runs import preparation
 from healmpi.runs.ranks import Ranks, Refused
@@ -78,3 +79,12 @@ def test_a_dry_run_refuses_a_task_or_model_that_does_not_fit_the_data(tmp_path, 
     with pytest.raises(UsageError, match=reason) as dry:
         preparation.data_summary(Config.load(None, options).resolve())
     assert str(dry.value) == str(run.value)
+
+
+def test_texts_in_folders_of_parts_and_classes_are_refused_with_advice(tmp_path, capsys):
+    for name in "train/spam", "train/ham", "test/spam", "test/ham":
+        (tmp_path / "mails" / name).mkdir(parents=True)
+        (tmp_path / "mails" / name / "1.txt").write_text("some words")
+    options = ["--set=data.folder=mails", "--set=task.name=classification"]
+    assert dispatch.main(["run", "--dry-run", *options]) == 2
+    assert "data.text" in capsys.readouterr().err

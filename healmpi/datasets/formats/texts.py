@@ -96,6 +96,11 @@ class Text(_Texts, UserData):
     endings = (".txt", "")
     reads_locally: ClassVar[bool] = True
 
+    def summary(self) -> str:
+        """Empty. Raises UsageError if the task needs labels, wherever the files are."""
+        self.require(self.wanted in (TOKENS, ""), _NO_LABELS)
+        return ""
+
     def load(self, seed: int) -> Dataset:
         """Read the texts. The seed has no effect."""
         from healmpi.datasets.texts import plain
