@@ -15,7 +15,7 @@ from healmpi.api.inputs import Offering, Table
 from healmpi.api.result import Result, require
 from healmpi.engine.stop_conditions import Limits
 from healmpi.results import ResultsError
-from healmpi.runs import run_suite, suite_file
+from healmpi.runs import run_suite, suite_axes, suite_file
 from healmpi.runs.process import note
 from healmpi.runs.progress import Show
 from healmpi.runs.ranks import Refused, refresh
@@ -80,6 +80,7 @@ class Suite:
         out: File | None = None,
         *,
         only: str | Sequence[str] = (),
+        seeds: Sequence[int] = (),
         force: bool = False,
         progress: bool = True,
         checkpoint_every: int = 0,
@@ -92,6 +93,7 @@ class Suite:
             out: The folder for the results files. With it, a second call continues the first.
                 Without it, nothing is left on disk.
             only: Names of the experiments to run; `*` and `?` are wildcards.
+            seeds: Run each combination with these seeds, instead of those of the suite.
             force: Replace files that are damaged or belong to another configuration.
 
         The other arguments are those of `Experiment.run`.
@@ -116,7 +118,7 @@ class Suite:
             contextlib.ExitStack() as stack,
         ):
             suite = running.loaded_suite(
-                lambda: self._load(offering, ranks.size, names, path), ranks
+                lambda: self._load(offering, ranks.size, names, path, seeds), ranks
             )
             with ranks.refuse_together():
                 if path is None:
@@ -141,7 +143,12 @@ class Suite:
         return _frame(rows, [experiment.name for experiment in suite.experiments])
 
     def _load(
-        self, offering: Offering, ranks: int, only: Sequence[str], out: Path | None
+        self,
+        offering: Offering,
+        ranks: int,
+        only: Sequence[str],
+        out: Path | None,
+        seeds: Sequence[int],
     ) -> suite_file.Suite:
         """Raises UsageError."""
         if isinstance(self._suite, Mapping):
@@ -150,7 +157,7 @@ class Suite:
             folder = None
         elif isinstance(self._suite, str):
             name = self._suite
-            table = suite_file.read(name, only)
+            table = suite_file.read(name, () if seeds else only)
             folder = suite_file.folder_of(name)
         else:
             allowed = "expected the name of a suite, the path of a TOML file, or a dictionary"
@@ -161,7 +168,15 @@ class Suite:
             return offering.with_objects(inputs.merged(options, overrides))
 
         return suite_file.from_table(
-            name, table, folder, overrides=(), ranks=ranks, only=only, out=out, last=completed
+            name,
+            table,
+            folder,
+            overrides=(),
+            ranks=ranks,
+            only=only,
+            out=out,
+            last=completed,
+            seeds=seeds,
         )
 
     def _row(self, outcome: run_suite.Outcome, folder: Path, is_temporary: bool) -> dict[str, Any]:
@@ -227,7 +242,7 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
 
 def _file_label(name: str) -> str:
     """What stands for the name of a value in the names of experiments and their files."""
-    if suite_file.LABEL.fullmatch(name):
+    if suite_axes.LABEL.fullmatch(name):
         return name
     words = re.findall(r"[A-Za-z0-9]+", name[:MOST_LETTERS])
     # The checksum tells names apart that differ only in other characters.
@@ -262,7 +277,7 @@ def _axes(
     values: dict[str, Any] = {}
     names = []
     for axis, label in experiment.labels.items():
-        option, prefix = suite_file.SHORT.get(axis, (axis, axis.rpartition(".")[2]))
+        option, prefix = suite_axes.SHORT.get(axis, (axis, axis.rpartition(".")[2]))
         value = inputs.flat(experiment.config.to_table()).get(option)
         given = label.removeprefix(prefix)
         is_value = given == str(value) or (isinstance(value, float) and given == f"{value:g}")

@@ -15,7 +15,6 @@ from healmpi.cli.arguments import (
     key_file_of,
     limits_of,
 )
-from healmpi.config.effects.notes import notes_on
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.finding import path_of
 from healmpi.runs import process
@@ -33,6 +32,7 @@ fails, the others still run.
   mpirun -n 2 python -m mpi4py -m healmpi suite W -o out/W
   healmpi suite A --list
   healmpi suite A --only 'spambase-heal-*' -o out/A
+  healmpi suite claim --seeds 7 8 9 -o out/claim
 
 exit codes: 0 all valid, 1 an experiment failed, 2 wrong usage, 3 an experiment
 is complete but not valid, 75 stopped: the same command continues the suite
@@ -51,6 +51,8 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     suite.add_argument("--list", action="store_true", help=text)
     text = "run only these experiments; * and ? are wildcards"
     suite.add_argument("--only", nargs="+", action="extend", default=[], metavar="NAME", help=text)
+    text = "run each combination with these seeds, instead of those of the suite"
+    suite.add_argument("--seeds", nargs="+", type=int, default=[], metavar="SEED", help=text)
     text = "run the trials of the suite's table `tuning`, and keep the best values in FOLDER"
     suite.add_argument("--tune", action="store_true", help=text)
     add_overrides(suite, "set an option in all experiments (repeatable)")
@@ -85,6 +87,8 @@ def execute(options: argparse.Namespace) -> int:
 
 def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
     with ranks.refuse_together():
+        if options.seeds:
+            raise UsageError("--seeds", options.seeds, "it cannot be combined with --tune")
         trials = suites.Trials(
             options.file, options.overrides, ranks.size, options.only, options.out
         )
@@ -97,9 +101,14 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
     )
 
 
+def _load(options: argparse.Namespace, ranks: int) -> suites.Suite:
+    return suites.load(
+        options.file, options.overrides, ranks, options.only, options.out, options.seeds
+    )
+
+
 def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
-    given = options.file, options.overrides, ranks.size, options.only, options.out
-    suite = running.loaded_suite(lambda: suites.load(*given), ranks)
+    suite = running.loaded_suite(lambda: _load(options, ranks.size), ranks)
     if options.list:
         return _list(options, ranks.size) if ranks.rank == 0 else VALID
     from healmpi.runs import run_suite
@@ -115,8 +124,8 @@ def _list(options: argparse.Namespace, ranks: int = 1) -> int:
 
     if options.tune:
         raise UsageError("--tune", True, "it cannot be combined with --list")
-    suite = suites.load(options.file, options.overrides, ranks, options.only, options.out)
-    for text in notes_on(experiment.config for experiment in suite.experiments):
+    suite = _load(options, ranks)
+    for text in suite.notes():
         process.note(text)
     print(listing(suite, options.out, options.verify))
     return VALID

@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from healmpi.config.effects.notes import notes_on
 from healmpi.config.sections import REALTIME
 from healmpi.engine.end_of_cycle import Progress, Watch
 from healmpi.engine.guard import RunFailed
@@ -97,7 +96,7 @@ def run(
     Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
     Stopped and StepTimeout.
     """
-    for text in notes_on(experiment.config for experiment in suite.experiments):
+    for text in suite.notes():
         note(text)
     paths = {one.name: OutputPath(result_path(one, folder)) for one in suite.experiments}
     experiments = (

@@ -20,7 +20,8 @@ An algorithm with a fixed number of nodes, such as the central baseline, has tha
 of `base` and `axes`.
 
 An experiment is named after its values on all axes: heal-crash20-s1. Seeds vary slowest, so a suite
-that is stopped early has all algorithms with fewer seeds.
+that is stopped early has all algorithms with fewer seeds. An override of an axis renames its values
+(suite_axes.py).
 
 Options in the table `per_rank` grow with the job, and count as part of `base`. Their value is
 each * ranks + plus, rounded down, or else `least` if that is more:
@@ -39,27 +40,22 @@ import fnmatch
 import hashlib
 import itertools
 import math
-import re
 import tomllib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.config import earlier_names
-from healmpi.config.catalogue import ALGORITHMS
 from healmpi.config.configuration import Config, overridden
+from healmpi.config.effects.notes import notes_on
 from healmpi.plugins.finding import path_of
 from healmpi.runs import tuning_file, unused_options
+from healmpi.runs.suite_axes import Axis, Value, axes_of, labels_under, options_in, replaced_in
 from healmpi.settings import UsageError, read_toml, toml_value
 
 SHIPPED = resources.files("healmpi") / "suites"
-
-SHORT = {"algorithm": ("run.algorithm", ""), "nodes": ("run.nodes", "n"), "seed": ("run.seed", "s")}
-"""Axes with a short name: the option that each sets, and its prefix in names of experiments."""
-
-LABEL = re.compile(r"[A-Za-z0-9._+]+(-[A-Za-z0-9._+]+)*")
 
 KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned", "per_rank")
 
@@ -83,6 +79,12 @@ class Suite:
 
     title: str
     experiments: tuple[Experiment, ...]
+    on_overrides: tuple[str, ...] = ()
+
+    def notes(self) -> list[str]:
+        """What a user must know before the experiments run."""
+        configs = (experiment.config for experiment in self.experiments)
+        return [*self.on_overrides, *notes_on(configs)]
 
 
 def shipped() -> list[str]:
@@ -98,6 +100,7 @@ def load(
     ranks: int = 1,
     only: Sequence[str] = (),
     out: Path | None = None,
+    seeds: Sequence[int] = (),
 ) -> Suite:
     """Load a suite by its name or file, and check all configurations for this number of ranks.
 
@@ -105,10 +108,12 @@ def load(
     - only: names of the experiments to select, with the wildcards `*` and `?`; empty: all.
       Experiments that are not selected are not checked.
     - out: the folder of the results, which may have tuned values
+    - seeds: each combination runs with these, instead of those of the suite
 
     Raises UsageError.
     """
-    return from_table(name, read(name, only), folder_of(name), overrides, ranks, only, out)
+    table = read(name, () if seeds else only)
+    return from_table(name, table, folder_of(name), overrides, ranks, only, out, seeds=seeds)
 
 
 def from_table(
@@ -120,22 +125,113 @@ def from_table(
     only: Sequence[str],
     out: Path | None,
     last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+    seeds: Sequence[int] = (),
 ) -> Suite:
     """Like `load`, for the tables of a suite file.
 
     - folder: where relative paths start
     - last: changes the tables of each experiment, after everything else
     """
+    forced = options_in(last(overridden({}, overrides)))
+    if seeds:
+        _check_seeds(seeds, forced)
+        table = _with_seed_axis(table)
     places, removed = _places(table, ranks), {}
     if only and name in earlier_names.REMOVED_EXPERIMENTS:
         removed = _places(tomllib.loads(earlier_names.REMOVED_EXPERIMENTS[name]))
-    known, tuned, experiments = places | removed, _tuning(table, out), []
-    for found, called in _matching(name, list(places), list(removed), only):
-        place = known[found]
+    axes = axes_of(table["axes"])
+    runs = [*_runs(places, axes, forced, seeds)]
+    runs += [_Run(called, called, place.labels, place) for called, place in removed.items()]
+    runs = _selected(name, runs, list(places), list(removed), only)
+    tuned = _tuning(table, out)
+    experiments = []
+    for _, called, labels, place in runs:
         if tuned is not None:
             place = place.changed(tuning_file.sections_of(tuned.choice_for(place.labels)))
+        place = place._replace(labels=labels)
         experiments.append(_experiment(called, *place, overrides, ranks, folder, last))
-    return Suite(str(table.get("title", name)), tuple(experiments))
+    notes = _on_overrides(axes, forced, runs)
+    return Suite(str(table.get("title", name)), tuple(experiments), tuple(notes))
+
+
+class _Run(NamedTuple):
+    """A combination, with the name and labels that the overrides and the seed give it."""
+
+    name_in_file: str
+    name: str
+    labels: dict[str, str]
+    place: _Place
+
+
+def _check_seeds(seeds: Sequence[int], forced: Mapping[str, Any]) -> None:
+    if "run.seed" in forced:
+        raise UsageError("--seeds", list(seeds), "it cannot be combined with --set run.seed")
+    if any(type(seed) is not int or seed < 0 for seed in seeds) or len(set(seeds)) < len(seeds):
+        raise UsageError("--seeds", list(seeds), "expected whole numbers from 0, each once")
+
+
+def _with_seed_axis(table: dict[str, Any]) -> dict[str, Any]:
+    axes = _table(table, "axes")
+    return table if axes.keys() & {"seed", "run.seed"} else table | {"axes": axes | {"seed": [0]}}
+
+
+def _runs(
+    places: Mapping[str, _Place],
+    axes: Sequence[Axis],
+    forced: dict[str, Any],
+    seeds: Sequence[int],
+) -> Iterator[_Run]:
+    for seeded in [{"run": {"seed": seed}} for seed in seeds] or [{}]:
+        overrides = forced | options_in(seeded)
+        renamed = {axis.name: labels_under(axis, overrides) for axis in axes}
+        for name_in_file, place in places.items():
+            labels = {axis: renamed[axis][label] for axis, label in place.labels.items()}
+            name = "-".join(labels[axis.name] for axis in axes)
+            yield _Run(name_in_file, name, labels, place.changed(seeded))
+
+
+def _selected(
+    suite: str,
+    runs: Sequence[_Run],
+    names: Sequence[str],
+    removed: Sequence[str],
+    patterns: Sequence[str],
+) -> list[_Run]:
+    """The runs that match a pattern, each name once. For the arguments see `_matching`.
+
+    A pattern that matches no run is tried on the names in the file.
+    """
+    current = [run.name for run in runs if run.name not in removed]
+    matches = {pattern: fnmatch.filter(current, pattern) for pattern in patterns or ["*"]}
+    wanted = set(itertools.chain(*matches.values()))
+    others = [pattern for pattern in patterns if not matches[pattern]]
+    in_file = dict(_matching(suite, names, removed, others)) if others else {}
+    selected: dict[str, _Run] = {}
+    for run in runs:
+        is_renamed = run.name != run.name_in_file
+        if run.name not in wanted and run.name_in_file not in in_file:
+            continue
+        if is_renamed:
+            selected.setdefault(run.name, run)
+        else:
+            selected[run.name] = run._replace(name=in_file.get(run.name, run.name))
+    return list(selected.values())
+
+
+def _on_overrides(
+    axes: Sequence[Axis], forced: Mapping[str, Any], runs: Sequence[_Run]
+) -> Iterator[str]:
+    """A note for each axis whose values do not get what the file says."""
+    for axis in axes:
+        used = {run.labels.get(axis.name) for run in runs}
+        labels = labels_under(axis, forced)
+        values = [value for value in axis.values if labels[value.label] in used]
+        options = {option for value in values for option in replaced_in(value, forced)}
+        changed = [value.label for value in values if labels[value.label] != value.label]
+        renamings = ", ".join(f"{label} is now {labels[label]}" for label in changed)
+        what = ", ".join(sorted(options)) or "options"
+        if options or changed:
+            yield f"--set overrides {what} of the axis `{axis.name}`: {renamings or 'its names stay'}"
 
 
 class Trials:
@@ -191,7 +287,7 @@ class Trials:
 
 
 def _tuning(table: dict[str, Any], out: Path | None) -> tuning_file.Tuning | None:
-    axes = (_axis(axis, values) for axis, values in table["axes"].items())
+    axes = axes_of(table["axes"])
     return tuning_file.read(table, {one.name: [v.label for v in one.values] for one in axes}, out)
 
 
@@ -206,8 +302,7 @@ def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, _Place]:
         if key not in KEYS:
             allowed = f"unknown key in a suite; the known keys are {', '.join(KEYS)}"
             raise UsageError(key, table[key], allowed)
-    axes = [_axis(axis, values) for axis, values in _table(table, "axes").items()]
-    axes.sort(key=lambda axis: axis.rank)
+    axes = axes_of(_table(table, "axes"))
     # Seeds vary slowest, then numbers of nodes. Of the other axes, the last in the file is fastest.
     slow_first = sorted(axes, key=lambda axis: -axis.rank)
     if not axes:
@@ -259,33 +354,16 @@ def _matching(
 # Reading.
 
 
-class _Value(NamedTuple):
-    """A value of an axis: its name, and the sections of the configuration that it sets."""
-
-    label: str
-    sections: dict[str, dict[str, Any]]
-
-
 class _Place(NamedTuple):
     """A combination: the common sections, and the name and value on each axis."""
 
     base: dict[str, Any]
     labels: dict[str, str]
-    values: list[_Value]
+    values: list[Value]
 
     def changed(self, sections: dict[str, dict[str, Any]]) -> _Place:
         """The same combination with further options, which take precedence."""
-        return self._replace(values=[*self.values, _Value("", sections)])
-
-
-class _Axis(NamedTuple):
-    name: str
-    values: tuple[_Value, ...]
-
-    @property
-    def rank(self) -> int:
-        """Sort key within an experiment's name: the number of nodes, then the seed, come last."""
-        return {"nodes": 1, "seed": 2}.get(self.name, 0)
+        return self._replace(values=[*self.values, Value("", sections)])
 
 
 def read(name: str, only: Sequence[str] = ()) -> dict[str, Any]:
@@ -338,50 +416,7 @@ def _is_growth(given: Any) -> bool:
     return all(type(number) in (int, float) and abs(number) <= 1e9 for number in given.values())
 
 
-def _axis(name: str, given: Any) -> _Axis:
-    if isinstance(given, dict) and given:
-        values = [
-            _Value(_label(name, label), _sections(name, label, sections))
-            for label, sections in given.items()
-        ]
-    elif isinstance(given, list) and given and (name in SHORT or "." in name):
-        field, before = SHORT.get(name, (name, name.rpartition(".")[2]))
-        section, _, item = field.partition(".")
-        values = [
-            _Value(_label(name, f"{before}{value}"), {section: {item: value}}) for value in given
-        ]
-    else:
-        lists = f"a list is allowed only for {', '.join(SHORT)} or a quoted 'section.option'"
-        allowed = f"expected a table that maps each value's name to its sections; {lists}"
-        raise UsageError(f"axes.{name}", given, allowed)
-    labels = [value.label for value in values]
-    if len(set(labels)) < len(labels):
-        raise UsageError(f"axes.{name}", labels, "expected each value once")
-    return _Axis(name, tuple(values))
-
-
-def _label(axis: str, label: str) -> str:
-    if not LABEL.fullmatch(label):
-        letters = "letters, digits, '.', '_', '+' and single '-'"
-        raise UsageError(
-            f"axes.{axis}", label, f"expected {letters}, since it becomes part of a file name"
-        )
-    return label
-
-
-def _sections(axis: str, label: str, sections: Any) -> dict[str, dict[str, Any]]:
-    inner = sections.values() if isinstance(sections, dict) else [sections]
-    if not all(isinstance(section, dict) for section in inner):
-        allowed = "expected a table of sections, each a table of options"
-        how = "to use an option as an axis, write 'section.option' in quotes"
-        raise UsageError(f"axes.{axis}.{label}", sections, f"{allowed} ({how})")
-    # A value of the axis `algorithm` that names an algorithm selects it.
-    if axis == "algorithm" and label in ALGORITHMS and "algorithm" not in sections.get("run", {}):
-        return {**sections, "run": {**sections.get("run", {}), "algorithm": label}}
-    return sections
-
-
-def _exclusions(table: dict[str, Any], axes: Sequence[_Axis]) -> list[dict[str, list[str]]]:
+def _exclusions(table: dict[str, Any], axes: Sequence[Axis]) -> list[dict[str, list[str]]]:
     given = table.get("exclude", [])
     labels = {axis.name: [value.label for value in axis.values] for axis in axes}
     for rule in given if isinstance(given, list) else [given]:
@@ -409,7 +444,7 @@ def _experiment(
     name: str,
     base: Any,
     labels: dict[str, str],
-    values: Sequence[_Value],
+    values: Sequence[Value],
     overrides: Sequence[str],
     ranks: int,
     folder: Path | None,

@@ -1,0 +1,155 @@
+"""The axes of a suite, and what their values are called if `--set` overrides their options."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from healmpi.config import earlier_names
+from healmpi.config.catalogue import ALGORITHMS
+from healmpi.settings import UsageError
+
+SHORT = {"algorithm": ("run.algorithm", ""), "nodes": ("run.nodes", "n"), "seed": ("run.seed", "s")}
+"""Axes with a short name: the option that each sets, and its prefix in names of experiments."""
+
+LABEL = re.compile(r"[A-Za-z0-9._+]+(-[A-Za-z0-9._+]+)*")
+
+MOST_LETTERS = 60
+"""How much of the values of `--set` goes into a name."""
+
+
+class Value(NamedTuple):
+    """A value of an axis: its name, and the sections of the configuration that it sets."""
+
+    label: str
+    sections: dict[str, dict[str, Any]]
+
+
+class Axis(NamedTuple):
+    name: str
+    values: tuple[Value, ...]
+
+    @property
+    def rank(self) -> int:
+        """Sort key within an experiment's name: the number of nodes, then the seed, come last."""
+        return {"nodes": 1, "seed": 2}.get(self.name, 0)
+
+
+def axes_of(table: Mapping[str, Any]) -> list[Axis]:
+    """Read the table `axes`, in the order of an experiment's name. Raises UsageError."""
+    axes = [_axis(name, values) for name, values in table.items()]
+    return sorted(axes, key=lambda axis: axis.rank)
+
+
+def _axis(name: str, given: Any) -> Axis:
+    if isinstance(given, dict) and given:
+        values = [
+            Value(_label(name, label), _sections(name, label, sections))
+            for label, sections in given.items()
+        ]
+    elif isinstance(given, list) and given and (name in SHORT or "." in name):
+        field, before = SHORT.get(name, (name, name.rpartition(".")[2]))
+        section, _, item = field.partition(".")
+        values = [
+            Value(_label(name, f"{before}{value}"), {section: {item: value}}) for value in given
+        ]
+    else:
+        lists = f"a list is allowed only for {', '.join(SHORT)} or a quoted 'section.option'"
+        allowed = f"expected a table that maps each value's name to its sections; {lists}"
+        raise UsageError(f"axes.{name}", given, allowed)
+    labels = [value.label for value in values]
+    if len(set(labels)) < len(labels):
+        raise UsageError(f"axes.{name}", labels, "expected each value once")
+    return Axis(name, tuple(values))
+
+
+def _label(axis: str, label: str) -> str:
+    if not LABEL.fullmatch(label):
+        letters = "letters, digits, '.', '_', '+' and single '-'"
+        raise UsageError(
+            f"axes.{axis}", label, f"expected {letters}, since it becomes part of a file name"
+        )
+    return label
+
+
+def _sections(axis: str, label: str, sections: Any) -> dict[str, dict[str, Any]]:
+    inner = sections.values() if isinstance(sections, dict) else [sections]
+    if not all(isinstance(section, dict) for section in inner):
+        allowed = "expected a table of sections, each a table of options"
+        how = "to use an option as an axis, write 'section.option' in quotes"
+        raise UsageError(f"axes.{axis}.{label}", sections, f"{allowed} ({how})")
+    # A value of the axis `algorithm` that names an algorithm selects it.
+    if axis == "algorithm" and label in ALGORITHMS and "algorithm" not in sections.get("run", {}):
+        return {**sections, "run": {**sections.get("run", {}), "algorithm": label}}
+    return sections
+
+
+# Overrides.
+
+
+def options_in(sections: Mapping[str, Any]) -> dict[str, Any]:
+    """'section.field' -> value. Each entry of a table, such as `rule.options`, is an option."""
+    return _flat(earlier_names.renamed(sections))
+
+
+def _flat(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    options: dict[str, Any] = {}
+    for name, value in table.items():
+        is_table = isinstance(value, Mapping)
+        options |= _flat(value, f"{prefix}{name}.") if is_table else {prefix + name: value}
+    return options
+
+
+def replaced_in(value: Value, overrides: Mapping[str, Any]) -> list[str]:
+    """The options that a value sets, and to which the overrides give another value."""
+    own = options_in(value.sections)
+    return [option for option in own if own[option] != overrides.get(option, own[option])]
+
+
+def labels_under(axis: Axis, overrides: Mapping[str, Any]) -> dict[str, str]:
+    """For the label of each value, the one that it has with these overrides.
+
+    A value loses its label if the overrides replace the option that the axis is named after, or
+    all that tells it from another value. Values that have become the same get the same label.
+    """
+    options = {value.label: options_in(value.sections) for value in axis.values}
+    remaining = {
+        label: {option: value for option, value in own.items() if option not in overrides}
+        for label, own in options.items()
+    }
+    named_option, _ = _option_and_prefix(axis.name)
+    labels = {}
+    for value in axis.values:
+        label = value.label
+        twins = [other for other in options if remaining[other] == remaining[label]]
+        forced = {
+            option: overrides[option]
+            for option in overrides
+            if any(option in options[twin] for twin in twins)
+        }
+        unchanged = [twin for twin in twins if forced.items() <= options[twin].items()]
+        has_merged = any(options[twin] != options[label] for twin in twins)
+        is_misnamed = named_option in replaced_in(value, overrides)
+        if label in unchanged or not (has_merged or is_misnamed):
+            labels[label] = label
+        elif unchanged:
+            labels[label] = unchanged[0]
+        else:
+            origin = f"-from-{twins[0]}" if remaining[label] else ""
+            labels[label] = _label_of(axis.name, forced) + origin
+    return labels
+
+
+def _label_of(axis: str, options: Mapping[str, Any]) -> str:
+    named_option, prefix = _option_and_prefix(axis)
+    words = [
+        f"{prefix if option == named_option else option.rpartition('.')[2]}{value}"
+        for option, value in options.items()
+    ]
+    return "-".join(re.findall(r"[A-Za-z0-9._+]+", " ".join(words)[:MOST_LETTERS]))
+
+
+def _option_and_prefix(axis: str) -> tuple[str, str]:
+    option, prefix = SHORT.get(axis, (axis, axis.rpartition(".")[2]))
+    return earlier_names.option_name(option), prefix
