@@ -11,7 +11,9 @@ from __future__ import annotations
 import ctypes
 import gc
 
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # mallopt(3)
+_TRIM_THRESHOLD, _MMAP_THRESHOLD, _MMAP_MAX = -1, -3, -4  # mallopt(3)
+_USUAL_MMAP_MAX = 65536
+_NO_LIMIT = -1
 _LARGEST_MMAP_THRESHOLD = 32 * 2**20
 _KEPT_BYTES = 2**30
 
@@ -21,9 +23,22 @@ def keep_freed_memory() -> bool:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is None:
         return False
+    mallopt(_MMAP_MAX, _USUAL_MMAP_MAX)
     return bool(mallopt(_MMAP_THRESHOLD, _LARGEST_MMAP_THRESHOLD)) and bool(
         mallopt(_TRIM_THRESHOLD, _KEPT_BYTES)
     )
+
+
+def keep_large_blocks(block_bytes: int) -> None:
+    """Also keep blocks of this size, until the next `keep_freed_memory`.
+
+    glibc maps each block of more than 32 MiB anew, unless it may map none at all. Call this after
+    the data are read, whose large temporary arrays would leave holes.
+    """
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None and block_bytes >= _LARGEST_MMAP_THRESHOLD:
+        mallopt(_MMAP_MAX, 0)
+        mallopt(_TRIM_THRESHOLD, _NO_LIMIT)
 
 
 def return_once() -> None:
@@ -36,6 +51,7 @@ def return_freed_memory() -> None:
     """Undo `keep_freed_memory`, as far as glibc allows: its limits stay at their usual maximum."""
     library = ctypes.CDLL(None)
     if hasattr(library, "mallopt") and hasattr(library, "malloc_trim"):
+        library.mallopt(_MMAP_MAX, _USUAL_MMAP_MAX)
         library.mallopt(_TRIM_THRESHOLD, 2 * _LARGEST_MMAP_THRESHOLD)
         library.malloc_trim(0)
 

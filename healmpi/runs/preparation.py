@@ -174,6 +174,7 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         prepared, data_mark = _load_all(begun, config, place[0], ranks, gpu)
     prepared = replace(prepared, sources={**sources, **prepared.sources}, code=code)
     allocator.return_once()
+    allocator.keep_large_blocks(4 * max(prepared.model_size, prepared.vector_size))
     learner = prepared.learner
     assert learner is not None
     _check_same_start(config, ranks, learner, data_mark, prepared.parts)

@@ -7,7 +7,10 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.averaging import Average, sum_in_order
+from healmpi.algorithms.averaging import CACHED_VALUES, Average, sum_in_order
+
+MOST_AT_ONCE = 2**20
+"""Longer vectors are averaged in blocks, whose sums stay in the cache. The bits are the same."""
 
 
 class Mean(Average):
@@ -17,8 +20,16 @@ class Mean(Average):
     propagates_nan: ClassVar[bool] = True
 
     def average(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
-        result = sum_in_order(vectors, weights)
-        result /= np.float32(sum(weights))
+        total_weight = np.float32(sum(weights))
+        if len(vectors[0]) <= MOST_AT_ONCE:
+            result = sum_in_order(vectors, weights)
+            result /= total_weight
+            return result
+        result = np.empty_like(vectors[0])
+        for start in range(0, len(result), CACHED_VALUES):
+            block = slice(start, start + CACHED_VALUES)
+            total = sum_in_order([vector[block] for vector in vectors], weights)
+            np.divide(total, total_weight, out=result[block])
         return result
 
     def serial(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray | None:

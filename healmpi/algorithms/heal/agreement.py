@@ -46,7 +46,7 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.algorithms.heal.hub_averaging import HubAveraging, Used
+from healmpi.algorithms.heal.hub_averaging import SPENT, HubAveraging, Used
 from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.messages import Commitment, Message, kind, to_each
 from healmpi.node import (
@@ -235,6 +235,12 @@ class Agreement(HubAveraging):
         offers = self._offers
         self._offers = {}
         return [*actions, *self.receive(tick, list(offers.values()))]
+
+    def release(self) -> None:
+        super().release()
+        self._average = None
+        if self._group is not None:
+            self._group = self._group._replace(vector=SPENT)
 
     # Messages.
 

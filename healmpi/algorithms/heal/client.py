@@ -154,6 +154,7 @@ class Client(Part):
 
     def end_round(self) -> None:
         """Forget the last round, because the node begins another in either role."""
+        self._start = self._rule.model  # a hub would otherwise keep an old model in memory
         self._asked = frozenset()
         self._answers = {}
         # It arrived during a training whose end the node missed, or which it continues as a hub.

@@ -21,7 +21,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.heal.hub_averaging import HubAveraging
+from healmpi.algorithms.heal.hub_averaging import SPENT, HubAveraging
 from healmpi.algorithms.heal.recording import Recorder
 from healmpi.algorithms.heal.roles import BACK, GLOBAL_MODEL, Part, Phase, RuleWithHubs
 from healmpi.algorithms.heal.settings import HEAVIEST, NEXT, HealSettings, sent_weight, trains_on
@@ -164,6 +164,9 @@ class Hub(Part):
         # 0 without models; otherwise 1, or the number of models or samples in the average.
         weight = min(sum(weights), hubs.largest_weight)
         self._recorder.collected(self._cycle, models, weights, average, weight)
+        for model in models:
+            if model.source != rule.node:
+                self._models[model.source] = model._replace(payload=SPENT)
 
         rule.phase = Phase.AGREEING
         if self._trains_on:
@@ -188,6 +191,7 @@ class Hub(Part):
             requests = [message for message in self._models.values() if message.payload is None]
             return [self._empty_answer(tick, request) for request in requests]
         self._keep(tick, result, self._models.pop(rule.node, None))
+        self.agreement.release()
         # An answer has the cycle of the message that it answers.
         return [
             message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, 0))

@@ -15,6 +15,9 @@ from healmpi.state import Stateful
 Used = tuple[int, int, np.ndarray, int]
 """An input of an average: the node, the cycle in which it sent the vector, the vector, its weight."""
 
+SPENT = np.zeros(0, np.float32)
+"""Takes the place of a vector that has been averaged, whose memory the next step can then use."""
+
 
 class HubAveraging(Stateful):
     """How a hub averages with the other hubs of its view.
@@ -90,6 +93,10 @@ class HubAveraging(Stateful):
         average: this hub's average, float32 [size]; None if it has no models, with `weight` 0.
         """
         raise NotImplementedError
+
+    def release(self) -> None:
+        """Let go of the vectors of a round that has ended."""
+        self.result = None
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
         """Handle messages that arrive while this hub is not averaging with others.

@@ -15,6 +15,7 @@ networks are checked first (model_checks.py).
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -26,7 +27,7 @@ import torch
 from healmpi import streams
 from healmpi.datasets import lazy_rows
 from healmpi.datasets.targets import IGNORED
-from healmpi.learning import cross_entropy
+from healmpi.learning import cross_entropy, wide_perceptron
 from healmpi.learning.convolutions import WithoutAutograd
 from healmpi.learning.learners import (
     device,
@@ -50,6 +51,7 @@ from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.learners.text_inputs import Inputs, check_lazy_tokens
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
+from healmpi.learning.models.mlp import Mlp
 from healmpi.learning.poisoning import poisoned
 from healmpi.learning.task import Task, means_of
 from healmpi.learning.trial_samples import trial_samples
@@ -157,6 +159,9 @@ class SerialLearner(Learner):
         is_plain = self._device.type == "cpu" and settings.precision == "float32"
         if isinstance(module, WithoutAutograd) and self.task.is_classification and is_plain:
             self._gradient_of = module.backward
+        is_wide = type(model) is Mlp and self.size >= wide_perceptron.LEAST_PARAMETERS
+        if is_wide and self.task.is_classification and is_plain and not self._has_ignored:
+            self._gradient_of = functools.partial(wide_perceptron.backward, module)
 
     def keep_share(self) -> None:
         super().keep_share()

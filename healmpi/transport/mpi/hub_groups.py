@@ -50,6 +50,7 @@ class _Collectives:
 
     - comm: None if one rank hosts all members
     - slices: the part of the vectors that each rank averages, (from, to)
+    - own: for each member on this rank, the slice that stays here. MPI would copy it
     """
 
     comm: MPI.Intracomm | None
@@ -57,6 +58,7 @@ class _Collectives:
     slices: list[tuple[int, int]]
     requests: list[MPI.Request] = field(default_factory=list)
     buffers: list[np.ndarray] = field(default_factory=list)
+    own: list[np.ndarray] = field(default_factory=list)
     received: np.ndarray | None = None
     result: np.ndarray | None = None
 
@@ -143,6 +145,7 @@ class MpiGroupBackend:
         averaged = self._average_received(reduction)
         # The scatter is complete. Its buffers go before the gather takes as much memory again.
         collectives.received = None
+        collectives.own = []
         collectives.buffers.clear()
         if self._sliced:
             self._start_gather(reduction, averaged)
@@ -154,12 +157,10 @@ class MpiGroupBackend:
         collectives: _Collectives = reduction.handle
         assert collectives.received is not None
         collectives.requests.pop().Wait()  # cannot hang: all ranks of the group have started it
-        rows = self._checked(
-            collectives.received.reshape(len(reduction.members), -1),
-            "the model of node",
-            reduction.by_rank,
-        )
-        row_of = dict(zip(reduction.by_rank, rows, strict=True))
+        senders = [member for member in reduction.by_rank if member not in reduction.hosted]
+        received = collectives.received.reshape(len(senders), -1)
+        rows = self._checked(received, "the model of node", senders)
+        row_of = dict(zip((*senders, *reduction.hosted), (*rows, *collectives.own), strict=True))
         sums = functools.partial(self._gather_sums, collectives) if self._average.measures else None
         return self._average([row_of[one] for one in reduction.members], reduction.counted, sums)
 
@@ -266,9 +267,11 @@ class MpiGroupBackend:
             )
             offsets = _offsets(send_counts)
 
-        own = lengths[reduction.ranks.index(self._rank)]
-        receive_counts = [count * own for count in reduction.members_at]
-        collectives.received = np.empty(len(reduction.members) * own, np.float32)
+        place = reduction.ranks.index(self._rank)
+        collectives.own = [vector[slice(*collectives.slices[place])] for vector in vectors]
+        receive_counts = [count * lengths[place] for count in reduction.members_at]
+        send_counts[place] = receive_counts[place] = 0
+        collectives.received = np.empty(sum(receive_counts), np.float32)
         collectives.buffers += [send, collectives.received]
         collectives.requests.append(
             collectives.comm.Ialltoallv(
