@@ -76,7 +76,7 @@ class Load(NamedTuple):
     - whole: floats that are sent as a model, without a codec; hub groups always average that many
     - usual, largest: the same with the codec of the run
     - samples: samples of an average node in one training
-    - handover: floats in a model, if the rule sends fewer; otherwise 0
+    - handover: floats to wait for when fetching a model, if the rule sends fewer; otherwise 0
     """
 
     whole: int
@@ -139,6 +139,9 @@ def load_of(
     if rehearsed:
         return Load(whole, rehearsed, rehearsed, samples, handover=model_size)
     handover = model_size if whole < model_size else 0
+    if largest < each and chosen.rule.needs != HUBS:  # with hubs, a model hop allows for float32
+        # A model is handed over without the codec, behind the packed ones of a round.
+        handover = model_size + chosen.topology.view_size * vectors * largest
     return Load(whole, vectors * usual, vectors * largest, samples, handover)
 
 

@@ -17,6 +17,8 @@ from typing import NamedTuple
 from healmpi.algorithms.adpsgd import AdPsgd
 from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.asynchronous_server import FedBuff
+from healmpi.algorithms.butterfly.rule import Butterfly
+from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.datasets import uncorrected_data
@@ -30,7 +32,7 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
-VERSION = 7
+VERSION = 8
 
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""
@@ -137,6 +139,19 @@ def _has_long_lists(run: Prepared, learner: Learner) -> bool:
     return is_large and issubclass(run.config.chosen.rule, AllReduce)
 
 
+def _rounds_whole_models(run: Prepared, learner: Learner) -> bool:
+    rule = run.config.chosen.rule
+    return run.config.rule.codec in FEW_BITS and not (rule.common_model or rule.packs_itself)
+
+
+def _restarts_with_codec(run: Prepared, learner: Learner) -> bool:
+    return run.config.rule.codec != NONE and _waits_longer_after_restarts(run, learner)
+
+
+def _waits_for_slices(run: Prepared, learner: Learner) -> bool:
+    return issubclass(run.config.chosen.rule, Butterfly) and not run.clock.pace.in_step
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -158,6 +173,9 @@ CORRECTIONS = (
     Correction(
         7, "heal-fast counts each change once, and weights buffers by shares", _is_heal_fast
     ),
+    Correction(8, "whole models are rounded to few bits at random", _rounds_whole_models),
+    Correction(8, "a restarted node waits for a model in float32", _restarts_with_codec),
+    Correction(8, "butterfly asks again for slices, and waits for packed ones", _waits_for_slices),
 )
 """Changes of how data are read are in `uncorrected_data.REMEDIES`."""
 

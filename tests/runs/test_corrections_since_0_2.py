@@ -52,3 +52,19 @@ def test_a_correction_is_named_only_where_it_matters(correction):
     assert differences(concerned) == [correction]
     assert differences(concerned, computation.VERSION) == []
     assert differences(spared) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        (["run.algorithm=ring", "rule.codec=int4"], ["rounded to few bits at random"]),
+        (["run.algorithm=fedavg", "rule.codec=int4"], []),
+        (["run.algorithm=butterfly", *LINKS], ["asks again"]),
+        (["run.algorithm=butterfly"], []),
+        ([*SPARSE, "run.algorithm=ring", "rule.codec=int8", RESTART.format("ask")], ["in float32"]),
+    ],
+)
+def test_so_is_a_correction_since_version_0_4(options, words):
+    config = Config.load(None, [*SYNTHETIC, "run.nodes=4", "run.cycles=4", *options]).resolve()
+    texts = computation.differences(prepare(config, Ranks()), 7)
+    assert all(part in text for part, text in zip(words, texts, strict=True))

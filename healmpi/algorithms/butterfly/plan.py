@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -43,8 +44,7 @@ def plan_of(group: tuple[int, ...], size: int, links: Capacities, settings: Any)
     members = ids_in(group[:words])
     current = ids_in(group[words : 2 * words])
     holders = frozenset(ids_in(group[2 * words : 3 * words]))
-    up = np.array(links.up or [0.0] * (members[-1] + 1))
-    down = np.array(links.down or [0.0] * (members[-1] + 1))
+    up, down = ticks_of_a_float(links, members)
 
     left_out = int(settings.left_out * len(current))
     slowest_up = sorted(up[list(current)])[-1 - left_out]
@@ -68,6 +68,12 @@ def plan_of(group: tuple[int, ...], size: int, links: Capacities, settings: Any)
     filled = tuple((node, span) for node, span in spans if span[0] < span[1])
     per_float = max(per_float, slowest_up + down[list(members)].max())
     return Plan(members, givers, filled, int(size * per_float), holders)
+
+
+def ticks_of_a_float(links: Capacities, members: Sequence[int]) -> tuple[np.ndarray, np.ndarray]:
+    """On the uplink and on the downlink of each node; 0 if there is no limit."""
+    unlimited = [0.0] * (members[-1] + 1)
+    return np.array(links.up or unlimited), np.array(links.down or unlimited)
 
 
 def _shares(gather: np.ndarray, scatter: np.ndarray, earliest: float) -> tuple[np.ndarray, float]:

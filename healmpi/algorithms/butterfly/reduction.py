@@ -7,13 +7,14 @@ changes, so the next round makes them equal again.
 With a codec both are rounded, and each error is added to what the node sends next in that place.
 With 4 or 2 bits they are differences: see reference.py.
 
-Nothing is sent twice. Attacks alter a slice as if it were an update.
+A member asks again for a slice that is overdue (timing.py). Attacks alter a slice as if it were an update.
 """
 
 from __future__ import annotations
 
 import bisect
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import TypeVar
 
 import numpy as np
@@ -21,11 +22,13 @@ import numpy as np
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.butterfly.plan import Plan
 from healmpi.algorithms.butterfly.reference import Reference
+from healmpi.algorithms.butterfly.timing import timing_of
 from healmpi.algorithms.codecs.codec import FEW_BITS, codec_of_values
 from healmpi.algorithms.heal_fast.piecewise import Span
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, joined, no_error, slice_codec
 from healmpi.messages import CLIENTS, Message, kind, message_of, to_each
 from healmpi.node import NEVER, Setup
+from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 PART = kind("slice_part", carries_model=True)
@@ -33,6 +36,11 @@ PART = kind("slice_part", carries_model=True)
 
 MEAN = kind("slice_mean", carries_model=True, serves=CLIENTS)
 """The average of a slice; no payload if no part was usable. number: the epoch of the group."""
+
+MISSING = kind("slice_missing")
+"""Asks for a slice again. payload: OF_PART or OF_MEAN. number: the epoch of the group."""
+
+OF_PART, OF_MEAN = (0,), (1,)
 
 Item = TypeVar("Item")
 
@@ -47,9 +55,15 @@ class Reduction(Stateful):
 
     reference: Reference | None = None  # without one, a checkpoint has nothing about it
 
+    # A round in a checkpoint of version 0.4 lacks these, and ends without requests.
+    _ask_parts_at = _ask_means_at = _resend_mean_from = NEVER
+    _retry = _own_means = 0
+    _sent_parts: Mapping[int, np.ndarray] = MappingProxyType({})
+
     def __init__(self, setup: Setup):
         self._node = setup.node
         self._average = setup.average
+        self._capacities = setup.capacities
         trained = len(setup.model) - setup.buffers
         codec = setup.settings.codec
         self._codec = slice_codec(codec_of_values(codec), trained)
@@ -64,6 +78,8 @@ class Reduction(Stateful):
         self.epoch = 0
         self.gives = False
         self._early: dict[tuple[int, bool], Message] = {}  # they have overtaken their GROUP
+        self._sent_mean: np.ndarray | None = None  # others may miss it after this node has ended
+        self._resend_mean_from = NEVER
         self._clear()
 
     def _clear(self) -> None:
@@ -74,11 +90,13 @@ class Reduction(Stateful):
         self._averaged: list[Span] = []
         self._awaited_givers: set[int] = set()
         self._awaited_reducers: set[int] = set()
+        self._sent_parts = {}
         self._reduce_at = self._end_at = NEVER
+        self._ask_parts_at = self._ask_means_at = NEVER
 
     @property
     def wake(self) -> int:
-        return min(self._reduce_at, self._end_at)
+        return min(self._reduce_at, self._end_at, self._ask_parts_at, self._ask_means_at)
 
     @property
     def has_ended(self) -> bool:
@@ -90,22 +108,19 @@ class Reduction(Stateful):
         group: Message,
         plan: Plan,
         model: np.ndarray,
-        all_begun: int,
-        patience: int,
+        pace: Pace,
     ) -> list[Message]:
-        """all_begun: when all members have the GROUP. patience: how long either half may take."""
         self.epoch = group.number
         self.gives = self._node in plan.givers
         self._members = plan.members
         self._spans = dict(plan.spans)
         self._values = model.copy()
         self._awaited_reducers = set(self._spans)
-        self._end_at = all_begun + 2 * patience
         if self._node in self._spans:
             self._awaited_givers = set(plan.givers)
-            self._reduce_at = all_begun + patience
         if self.reference:
             self.reference.kinds = _kinds_with_differences(plan)
+        self._set_deadlines(max(tick, group.tick + pace.hop), plan, pace)
         early = self._early
         self._early = {}
         for message in early.values():
@@ -118,7 +133,26 @@ class Reduction(Stateful):
             sent.append(
                 message_of((PART, self._node, reducer, group.cycle, tick, part, self.epoch))
             )
+        self._sent_parts = {message.target: message.payload for message in sent}
         return sent
+
+    def _set_deadlines(self, all_begun: int, plan: Plan, pace: Pace) -> None:
+        """all_begun: when all members have the GROUP."""
+        lengths = self._packed_lengths(PART), self._packed_lengths(MEAN)
+        timing = timing_of(self._node, plan, *lengths, self._capacities, pace)
+        self._retry = timing.retry
+        self._own_means = timing.own_means
+        self._resend_mean_from = NEVER
+        self._ask_means_at = min(NEVER, all_begun + timing.means)
+        self._end_at = all_begun + 2 * timing.patience
+        if self._node in self._spans:
+            self._ask_parts_at = min(NEVER, all_begun + timing.parts)
+            self._reduce_at = all_begun + timing.patience
+
+    def _packed_lengths(self, kind: int) -> list[int]:
+        reference = self._reference_for(kind)
+        codec = reference.codec if reference else self._codec
+        return [codec.words(span) if codec else span[1] - span[0] for span in self._spans.values()]
 
     def _in_turn(self, targets: Sequence[Item]) -> list[Item]:
         """Each member begins at another place, so that all downlinks are in use at once."""
@@ -149,16 +183,44 @@ class Reduction(Stateful):
         self._awaited_reducers.intersection_update((self._node, *present))
 
     def due(self, tick: int, cycle: int) -> list[Message]:
-        """Average the node's slice, and give up waiting, if it is time."""
+        """Average the node's slice, ask for slices again, and give up waiting, if it is time."""
         if self._end_at <= tick:
             self._awaited_reducers = set()
+        return self._means(tick, cycle) + self._requests(tick, cycle)
+
+    def _requests(self, tick: int, cycle: int) -> list[Message]:
+        sent = []
+        if self._ask_parts_at <= tick:
+            self._ask_parts_at = tick + self._retry
+            givers = sorted(self._awaited_givers)
+            sent += to_each(givers, MISSING, self._node, cycle, tick, OF_PART, self.epoch)
+        if self._ask_means_at <= tick:
+            self._ask_means_at = tick + self._retry
+            reducers = sorted(self._awaited_reducers - {self._node})
+            sent += to_each(reducers, MISSING, self._node, cycle, tick, OF_MEAN, self.epoch)
+        return sent
+
+    def resend(self, tick: int, request: Message) -> list[Message]:
+        """Answer a MISSING, unless the slice does not exist yet or can still be under way."""
+        head = self._node, request.source, request.cycle, tick
+        if request.number != self.epoch:
+            return []
+        if request.payload == OF_PART and request.source in self._sent_parts:
+            return [Message(PART, *head, self._sent_parts[request.source], self.epoch)]
+        if request.payload == OF_MEAN and request.tick >= self._resend_mean_from:
+            return [Message(MEAN, *head, self._sent_mean, self.epoch)]
+        return []
+
+    def _means(self, tick: int, cycle: int) -> list[Message]:
         if self._reduce_at == NEVER or (self._awaited_givers and tick < self._reduce_at):
             return []
-        self._reduce_at = NEVER
+        self._reduce_at = self._ask_parts_at = NEVER
         mean, _ = self._average.sift([self._parts[giver] for giver in sorted(self._parts)])
         self._parts = {}
         if mean is not None:
             mean = self._packed(MEAN, mean, self._spans[self._node], self._mean_error)
+        self._sent_mean = mean
+        self._resend_mean_from = tick + self._own_means
         targets = self._in_turn(self._members)
         return to_each(targets, MEAN, self._node, cycle, tick, mean, self.epoch)
 

@@ -37,7 +37,7 @@ from healmpi.algorithms.butterfly.coordinator import (
     Coordinator,
 )
 from healmpi.algorithms.butterfly.plan import plan_of
-from healmpi.algorithms.butterfly.reduction import MEAN, PART, Reduction
+from healmpi.algorithms.butterfly.reduction import MEAN, MISSING, PART, Reduction
 from healmpi.algorithms.codecs.codec import codec_option
 from healmpi.algorithms.eager import Eager, trains_on_option
 from healmpi.algorithms.heal_fast.piecewise import Piecewise
@@ -79,7 +79,7 @@ class Butterfly(Rule):
     name: ClassVar[str] = "butterfly"
     Settings: ClassVar[type[Section]] = ButterflySettings
     needs: ClassVar[str] = HUBS
-    kinds: ClassVar[tuple[Kind, ...]] = (*coordinator.KINDS, PART, MEAN)
+    kinds: ClassVar[tuple[Kind, ...]] = (*coordinator.KINDS, PART, MEAN, MISSING)
     ticks: ClassVar[int] = 6
     asynchronous: ClassVar[bool] = True
     sends_entries: ClassVar[bool] = True
@@ -87,6 +87,10 @@ class Butterfly(Rule):
     packs_itself: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = True
+
+    @classmethod
+    def fetches_model(cls, settings: Any) -> bool:
+        return True
 
     @classmethod
     def resolve(cls, settings: ButterflySettings, topology: Any) -> ButterflySettings:
@@ -161,6 +165,8 @@ class Butterfly(Rule):
         epoch = self._reduction.epoch
         if message.kind in (PART, MEAN):
             self._reduction.receive(message)
+        elif message.kind == MISSING:
+            return self._reduction.resend(tick, message)
         elif message.kind == STATUS:
             self._coordinator.hear(tick, message, self.pace)
         elif message.source not in self.overlay.hubs():
@@ -188,8 +194,8 @@ class Butterfly(Rule):
 
     def _next_step(self, tick: int) -> list[Action]:
         if self._stage == REDUCING:
-            if means := self._reduction.due(tick, self._cycle):
-                return [*means]
+            if due := self._reduction.due(tick, self._cycle):
+                return [*due]
             if self._reduction.has_ended:
                 self._end_round(tick)
         if actions := self._train() + self._report(tick):
@@ -247,9 +253,7 @@ class Butterfly(Rule):
             plan = plan._replace(spans=())
             self._is_outdated = False
         self._stage = REDUCING
-        all_begun = max(tick, group.tick + self.pace.hop)
-        patience = self.pace.model_hop + plan.ticks
-        return self._reduction.begin(tick, group, plan, model, all_begun, patience)
+        return self._reduction.begin(tick, group, plan, model, self.pace)
 
     def _end_round(self, tick: int) -> None:
         self._stage = TRAINING if self._eager.is_training else IDLE

@@ -5,6 +5,7 @@ numpy_kernel.py, except that the codes of the last block fill only the words tha
 its padding, a slice of 30 values would be longer than in float32.
 
 Rounding is biased and coarse, so a caller that sends differences adds each error to later ones.
+A whole model has no later one to take its error, so it is rounded up or down at random.
 """
 
 from __future__ import annotations
@@ -14,8 +15,14 @@ import numpy as np
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs import changes
 from healmpi.algorithms.codecs.codec import FEW_BITS
-from healmpi.algorithms.codecs.numpy_kernel import BLOCK
-from healmpi.algorithms.codecs.packing import words_of_few_bits
+from healmpi.algorithms.codecs.numpy_kernel import (
+    BLOCK,
+    PEAK_LIMIT,
+    SMALLEST_PEAK,
+    UPPER_HALF,
+    join_codes,
+)
+from healmpi.algorithms.codecs.packing import uniform_noise, words_of_few_bits
 
 NAN_SCALES = 0xFFFFFFFF
 """A word that is NaN as float32, and as two bfloat16."""
@@ -29,6 +36,42 @@ def pack(codec: str, differences: np.ndarray) -> np.ndarray:
         return np.full(length, NAN_SCALES, np.uint32).view(np.float32)
     padded = changes.pack(codec, differences.copy()).view(np.uint32)
     return _with_length(padded, length, bits, len(differences)).view(np.float32)
+
+
+def pack_unbiased(codec: str, values: np.ndarray) -> np.ndarray:
+    """Like `pack`, but the expectation of each unpacked value is the value itself."""
+    bits = FEW_BITS[codec]
+    length = words_of_few_bits(bits, len(values))
+    if not np.abs(values).max() < PEAK_LIMIT:
+        return np.full(length, NAN_SCALES, np.uint32).view(np.float32)
+    blocks = np.pad(values, (0, -len(values) % BLOCK)).reshape(-1, BLOCK)
+    peaks = np.maximum(np.abs(blocks).max(axis=1, keepdims=True), SMALLEST_PEAK)
+    noise = uniform_noise(values, blocks.size).reshape(blocks.shape)
+    scales, codes = (_random_steps if bits == 4 else _random_levels)(blocks, peaks, noise)
+    padded = np.concatenate([scales.ravel(), join_codes(bits, codes).ravel()])
+    return _with_length(padded, length, bits, len(values)).view(np.float32)
+
+
+def _random_steps(
+    blocks: np.ndarray, peaks: np.ndarray, noise: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """The scales [blocks, 1] and the codes of 4 bits: -7 to 7 steps."""
+    steps = peaks / np.float32(7)
+    codes = np.floor(blocks / steps + noise).clip(-7, 7).astype(np.int32)
+    return steps.view(np.uint32), codes & 15
+
+
+def _random_levels(
+    blocks: np.ndarray, peaks: np.ndarray, noise: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """The scales [blocks, 1] and the codes of 2 bits: the peak or a third of it, with a sign."""
+    large_bits = (peaks.view(np.uint32) + 0xFFFF) & UPPER_HALF  # rounded up to bfloat16
+    small_bits = (peaks / np.float32(3)).view(np.uint32) & UPPER_HALF
+    large = large_bits.view(np.float32)
+    small = small_bits.view(np.float32)
+    is_large = np.abs(blocks) > small + noise * (large - small)
+    is_negative = blocks < (2 * noise - 1) * small
+    return small_bits >> 16 | large_bits, 2 * is_negative + is_large
 
 
 def unpack(codec: str, packed: np.ndarray, count: int) -> np.ndarray:

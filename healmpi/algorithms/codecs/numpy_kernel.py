@@ -166,7 +166,7 @@ def _pack_chunk(bits: int, packed: np.ndarray, error: np.ndarray, chunk: slice) 
     else:
         scales, words = _scales_and_words(bits, packed, chunk)
         scales[:], codes = _quantize(bits, blocks, peaks, count)
-        words[:] = _join_codes(bits, codes)
+        words[:] = join_codes(bits, codes)
         is_tiny = peaks[:, 0] < SMALLEST_PEAK
         scales[is_tiny] = 0
         words[is_tiny] = 0
@@ -202,7 +202,7 @@ def _from_bfloat16(halves: np.ndarray) -> np.ndarray:
 _SHIFTS = {bits: np.arange(BLOCK, dtype=np.uint32) // (8 * bits) * bits for bits in (8, 4, 2)}
 
 
-def _join_codes(bits: int, codes: np.ndarray) -> np.ndarray:
+def join_codes(bits: int, codes: np.ndarray) -> np.ndarray:
     """Return the words [blocks, 8 * bits] of unsigned codes [blocks, BLOCK]."""
     shifted = codes.astype(np.uint32)
     shifted <<= _SHIFTS[bits]

@@ -44,6 +44,12 @@ def _offset(bits: np.ndarray) -> int:
     return zlib.crc32(bits[:: len(bits) // 1024 + 1].tobytes()) % CHUNK
 
 
+def uniform_noise(vector: np.ndarray, count: int) -> np.ndarray:
+    """Float32 [count] between 0 and 1, with which this vector is rounded."""
+    noise = SHARES[_offset(vector.view(np.uint32)) :][: min(count, CHUNK)]
+    return np.resize(noise - np.float32(128), count)
+
+
 def _packed(floats: int, words: int) -> np.ndarray:
     """Return a new packed vector: the length `floats`, followed by `words` zero words."""
     packed = np.zeros(1 + words, np.float32)

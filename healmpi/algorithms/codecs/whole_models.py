@@ -90,7 +90,7 @@ def _pack_few_bits(name: str, vector: np.ndarray, exact: int) -> np.ndarray:
     """The number of rounded floats, their codes, and then the last `exact` floats as they are."""
     count = len(vector) - exact
     head = np.array([count], np.uint32).view(np.float32)
-    codes = few_bits.pack(name, vector[:count]) if count else vector[:0]
+    codes = few_bits.pack_unbiased(name, vector[:count]) if count else vector[:0]
     return np.concatenate([head, codes, vector[count:]])
 
 

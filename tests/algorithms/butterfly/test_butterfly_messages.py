@@ -18,8 +18,9 @@ from healmpi.algorithms.butterfly.coordinator import (
     Coordinator,
 )
 from healmpi.algorithms.butterfly.plan import plan_of
-from healmpi.algorithms.butterfly.reduction import MEAN, PART
+from healmpi.algorithms.butterfly.reduction import MEAN, MISSING, OF_MEAN, OF_PART, PART
 from healmpi.algorithms.butterfly.rule import Butterfly, ButterflySettings
+from healmpi.algorithms.butterfly.timing import timing_of
 from healmpi.messages import Message
 from healmpi.node import NEVER, Setup, Train, Trained
 from healmpi.node.capacities import Capacities
@@ -149,14 +150,43 @@ def test_a_member_averages_its_slice_and_takes_the_other():
     assert not rule.model.flags.writeable
 
 
-def test_each_half_of_a_round_waits_for_the_time_of_a_model():
+def test_a_member_asks_again_for_overdue_slices_and_then_does_without():
+    """All have begun in tick 106. A model takes 30 ticks, and so does a request with its slice."""
     rule = ready()
     hear(rule, 100, GROUP, (BOTH, BOTH))
-    assert rule.wake == 96 + 10 + 30
-    assert plain(rule.alarm(136)) == [Message(MEAN, ME, 0, 1, 136, [4], 7)]
-    assert rule.wake == 166
-    assert rule.alarm(166) == status(166, IDLE, 7)
+    sent = []
+    while rule.wake != NEVER:
+        sent += map(Message._make, plain(rule.alarm(rule.wake)))
+    assert [(message.tick, message.kind, message.payload) for message in sent[:-3]] == [
+        (136, MISSING, OF_PART),
+        (166, MISSING, OF_PART),
+        (166, MISSING, OF_MEAN),
+        (196, MEAN, [4]),
+        *((tick, MISSING, OF_MEAN) for tick in (196, 226, 256)),
+    ]
+    assert sent[-3:] == status(286, IDLE, 7)
     assert rule.model.tolist() == [3, 4]
+
+
+def test_a_member_repeats_a_slice_of_its_group_unless_it_can_be_under_way():
+    rule = ready()
+    hear(rule, 100, GROUP, (BOTH, BOTH))
+    assert hear(rule, 101, MISSING, OF_PART) == [Message(PART, ME, 0, 1, 101, [3], 7)]
+    assert hear(rule, 102, MISSING, OF_PART, epoch=6) == []
+    assert hear(rule, 103, MISSING, OF_MEAN) == []
+    hear(rule, 105, PART, vector(8))
+    assert hear(rule, 110, MEAN, vector(5)) == status(110, IDLE, 7)
+    assert hear(rule, 138, MISSING, OF_MEAN) == []
+    assert hear(rule, 139, MISSING, OF_MEAN) == [Message(MEAN, ME, 0, 1, 139, [6], 7)]
+
+
+def test_slices_with_an_eighth_of_the_bytes_get_an_eighth_of_the_time():
+    links = Capacities((8, 8), (8, 8))
+    plan = plan_of((0b11, 0b11), 160, links, ButterflySettings())
+    pace = PACE._replace(hop=0, model_hop=2560)
+    whole, packed = (timing_of(0, plan, [size] * 2, [size] * 2, links, pace) for size in (80, 10))
+    assert whole.parts == 8 * (160 + 80)
+    assert whole == pytest.approx([8 * ticks for ticks in packed], abs=4)
 
 
 def test_the_death_of_the_other_member_ends_the_wait():

@@ -57,3 +57,19 @@ def test_values_without_error_feedback_keep_8_bits_and_their_buffers(codec, span
     assert np.abs(arrived - values).max() <= 1 / 127
     assert arrived[1000 - start :].tolist() == values[1000 - start :].tolist()
     assert slices.unpacked(np.append(packed, packed[-1]), span) is None
+
+
+def test_whole_models_are_rounded_without_a_bias(codec):
+    """Each level is at most 2/3 from the next, so the mean of 250 has a deviation below 0.022."""
+    block = np.linspace(-1, 1, 256, dtype=np.float32)
+    values = np.tile(block, 251)[:-100]
+    rounded = few_bits.unpack(codec, few_bits.pack_unbiased(codec, values), len(values))
+    step = {"int4": 1 / 7, "int2": 0.67}[codec]
+    assert np.abs(rounded - values).max() <= step
+    assert np.abs(rounded[: 250 * 256].reshape(250, 256).mean(axis=0) - block).max() < step / 8
+
+
+@pytest.mark.parametrize(("value", "expected"), [(0, 0), (np.inf, np.nan), (np.nan, np.nan)])
+def test_a_whole_model_of_zeros_stays_and_a_broken_one_is_noticed(codec, value, expected):
+    rounded = few_bits.unpack(codec, few_bits.pack_unbiased(codec, np.float32([0, value])), 2)
+    np.testing.assert_allclose(rounded, expected, atol=1e-20)

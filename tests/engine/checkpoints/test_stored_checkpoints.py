@@ -37,7 +37,11 @@ from healmpi.settings import UsageError
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}
 
-CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {"federated-scaffold": 2, "fedbuff-normed": 3}
+CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {
+    "federated-scaffold": 2,
+    "fedbuff-normed": 3,
+    "butterfly": 8,
+}
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
 
