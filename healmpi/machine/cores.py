@@ -6,8 +6,10 @@ query would return that one core only.
 
 from __future__ import annotations
 
+import math
 import os
 import platform
+import time
 
 GIVEN = frozenset(os.sched_getaffinity(0))
 """Numbers of the cores that this process could run on when it started."""
@@ -45,3 +47,24 @@ def lost() -> str:
         or "a library"
     )
     return f"{named} has bound this process to {now} of its {len(GIVEN)} cores"
+
+
+class CoreWait:
+    """Measures for how much of the time this thread is ready to run, but has no core."""
+
+    def __init__(self) -> None:
+        self._begun = time.perf_counter()
+        self._waited_before_s = _waited_s()
+
+    def share(self) -> float:
+        """NaN if the kernel does not count."""
+        return (_waited_s() - self._waited_before_s) / (time.perf_counter() - self._begun)
+
+
+def _waited_s() -> float:
+    try:
+        with open("/proc/thread-self/schedstat", encoding="ascii") as file:
+            _, waited_ns, _ = file.read().split()
+    except (OSError, ValueError):
+        return math.nan
+    return int(waited_ns) / 1e9

@@ -21,6 +21,9 @@ from healmpi.settings import plural
 
 NOT_MEANINGFUL = "so the times are not meaningful"
 
+MOST_CORE_WAIT = 0.1
+"""The share of its time that a rank may wait for a core."""
+
 FIRST_TIMED_CYCLE = 2
 """In cycle 1 the ranks map their memory and open their connections."""
 
@@ -29,10 +32,12 @@ class _Cycles(NamedTuple):
     """Arrays with a value for each cycle.
 
     - seconds: wall time of the slowest rank, without evaluation
+    - training_s: the longest training of a rank. No model travels before it has ended
     - trained: number of nodes that have trained
     """
 
     seconds: np.ndarray
+    training_s: np.ndarray
     trained: np.ndarray
     is_whole: np.ndarray
 
@@ -57,6 +62,8 @@ def figures(file: h5py.File) -> dict[str, float]:
         found["cycle_s"] = np.median(cycles.seconds[is_timed])
         models = np.median(cycles.trained[is_timed])
         found["averaged_gb_per_s"] = models * model_gb / found["cycle_s"]
+        found["averaging_s"] = np.median((cycles.seconds - cycles.training_s)[is_timed])
+        found["averaging_gb_per_s"] = models * model_gb / found["averaging_s"]
     if (whole_again := np.flatnonzero(cycles.is_whole[~is_before])).size:
         found["healing_cycles"] = whole_again[0] + 1
         found["healing_s"] = cycles.seconds[~is_before][: whole_again[0] + 1].sum()
@@ -72,18 +79,36 @@ def _cycles(file: h5py.File) -> _Cycles:
     with_small_group = file["groups/cycle"][:][file["groups/size"][:] < hub_count]
     blocks = []
     for start, stop in row_ranges([group["seconds"]]):
-        of_nodes = group["seconds"][start:stop][:, :, phases].sum(axis=2)
-        seconds = np.max([of_nodes[:, as_index(nodes)].sum(axis=1) for nodes in hosted], axis=0)
+        of_nodes = group["seconds"][start:stop]
+        of_ranks_s = np.array([of_nodes[:, as_index(nodes)].sum(axis=1) for nodes in hosted])
+        seconds = of_ranks_s[:, :, phases].sum(axis=2).max(axis=0)
+        training_s = of_ranks_s[:, :, PHASES.index("train")].max(axis=0)
         alive = group["alive"][start:stop] != 0
         is_stale = alive & (group["staleness"][start:stop] != 0)
         has_hubs = group["is_hub"][start:stop].sum(axis=1) >= hub_count
         are_apart = np.isin(group["cycle"][start:stop], with_small_group)
         is_whole = alive.any(axis=1) & ~is_stale.any(axis=1) & has_hubs & ~are_apart
-        blocks.append(_Cycles(seconds, group["trained"][start:stop].sum(axis=1), is_whole))
+        trained = group["trained"][start:stop].sum(axis=1)
+        blocks.append(_Cycles(seconds, training_s, trained, is_whole))
     return _Cycles(*map(np.concatenate, zip(*blocks, strict=True)))
 
 
 def notes(file: h5py.File) -> list[str]:
+    """A warning if the ranks did not have cores of their own."""
+    return _too_many_threads(file) or _waited_for_core(file)
+
+
+def _waited_for_core(file: h5py.File) -> list[str]:
+    if "core_wait_share" not in file["ranks"]:
+        return []
+    shares = np.nan_to_num(file["ranks/core_wait_share"][:])
+    if shares.max() <= MOST_CORE_WAIT:
+        return []
+    waited = f"rank {shares.argmax()} waited for a core for {100 * shares.max():.0f} % of its time"
+    return [f"{waited}, {NOT_MEANINGFUL}"]
+
+
+def _too_many_threads(file: h5py.File) -> list[str]:
     """A warning about the first host whose ranks had more threads than cores, if there is one."""
     names = "host", "threads", "cores", "binding"
     if not all(name in file["ranks"] for name in names):

@@ -21,7 +21,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.17"
+SCHEMA_VERSION = "1.18"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -373,6 +373,7 @@ _RANKS = (
     Column("peak_memory_bytes", "i8", _RANK, "B", 0, "largest resident memory of the process up to the last cycle, libraries included"),
     Column("model_bytes", "i8", _RANK, "B", 0, "size of a model; only with `results.headline`"),
     Column("allreduce_s", "f8", _RANK, "s", np.nan, "see the figure of merit; it is the same for all ranks"),
+    Column("core_wait_share", "f8", _RANK, "1", np.nan, "share of its time that the rank waited for a core; only with `results.headline`"),
     Column("damage", _TEXT, _RANK, "text", b"", "what is wrong with the rank's part file; empty: nothing"),
     Column("incident", _TEXT, _RANK, "text", b"", "real time: the death or the longest silence of the rank, in a sentence; empty: none"),
 )  # fmt: skip
@@ -468,7 +469,9 @@ HEADLINE_FIGURES = {
     "allreduce_s": ("s", "median wall time of a plain MPI_Allreduce of one model for each rank; only on several ranks"),
     "allreduce_gb_per_s": ("GB/s", "size of one model for each rank, divided by `allreduce_s`"),
     "cycle_s": ("s", "median wall time of a cycle before the first fault in which each node gets an average, without evaluation"),
-    "averaged_gb_per_s": ("GB/s", "the headline figure: size of the models that are trained in such a cycle, divided by `cycle_s`"),
+    "averaged_gb_per_s": ("GB/s", "size of the models that are trained in such a cycle, divided by `cycle_s`"),
+    "averaging_s": ("s", "like `cycle_s`, but without the training of the rank that has trained longest"),
+    "averaging_gb_per_s": ("GB/s", "the headline figure: size of the models that are trained in such a cycle, divided by `averaging_s`"),
 }  # fmt: skip
 
 

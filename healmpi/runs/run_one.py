@@ -32,6 +32,7 @@ from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
 from healmpi.engine.recorder import Sink
 from healmpi.ledger import optional_packages
+from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
@@ -228,6 +229,7 @@ def _run(
     with ranks.fail_together():
         writer = rank_part.opened(prepared, ranks, folder, run_id, saved)
     with _closing(writer):
+        core_wait = CoreWait()
         baseline = _baseline(prepared, ranks) if config.results.headline else {}
         transport = _transport(prepared, ranks)
         real: RealTimeRun | None = None
@@ -258,6 +260,8 @@ def _run(
         host.run()
         host.finish()
         facts: dict[str, Any] = transport.facts.counts | saver.seconds() | baseline
+        if config.results.headline:
+            facts["core_wait_share"] = core_wait.share()
         faults = list(
             itertools.chain(*filter(None, ranks.allgather(transport.facts.faults or None)))
         )

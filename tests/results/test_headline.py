@@ -1,11 +1,15 @@
 """The figures of class C equal those worked out by hand, and the class ends with them."""
 
+import os
+import subprocess
+
 import h5py
 import pytest
 from launch import healmpi_mpi, sets
 from results_sample import config, finish, group_row, open_writer, random_run, write_run
 
 from healmpi.config.configuration import Config
+from healmpi.machine.cores import CoreWait
 from healmpi.results import info, merge
 from healmpi.results.schema import HEADLINE_FIGURES, PHASES
 from healmpi.results.writer import FaultRow
@@ -22,7 +26,8 @@ def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]
     for of_rank in rows:
         for row, seconds in zip(of_rank, SECONDS, strict=True):
             row.seconds[:] = 0
-            row.seconds[:, PHASES.index("train")] = seconds / 2  # rank 0 has two nodes
+            row.seconds[:, PHASES.index("train")] = seconds / 8  # rank 0 has two nodes
+            row.seconds[:, PHASES.index("messaging")] = 3 * seconds / 8
             row.seconds[:, PHASES.index("evaluation")] = 1000
             row.trained[:] = True
             row.staleness[:] = row.cycle in stale
@@ -44,6 +49,8 @@ def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
         "allreduce_gb_per_s": 2 * 2 / 0.5,
         "cycle_s": 3,
         "averaged_gb_per_s": 3 * 2 / 3,
+        "averaging_s": 2.25,
+        "averaging_gb_per_s": 3 * 2 / 2.25,
     }
 
 
@@ -68,6 +75,29 @@ def test_the_file_warns_if_ranks_shared_their_cores(host, binding, expected, tmp
         finish(writer, 1, rank_facts={"threads": 2, "cores": 2} | places[rank])
     with h5py.File(merge.merge(out, remove_parts=True)) as file:
         assert list(file["summary"].attrs.get("notes", ())) == expected
+
+
+@pytest.mark.parametrize(("share", "warns"), [(0.1, False), (0.4, True), (float("nan"), False)])
+def test_the_file_warns_if_another_job_had_the_core(share, warns, tmp_path):
+    out = write_run(
+        tmp_path / "a.h5", random_run(tmp_path), [], [], rank_facts={"core_wait_share": share}
+    )
+    warning = "rank 0 waited for a core for 40 % of its time, so the times are not meaningful"
+    with h5py.File(merge.merge(out, remove_parts=True)) as file:
+        assert (warning in list(file["summary"].attrs.get("notes", ()))) == warns
+
+
+def test_the_kernel_tells_that_another_process_takes_half_of_the_core():
+    given = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, [min(given)])
+    with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as other:
+        try:
+            waiting = CoreWait()
+            sum(range(10**7))
+            assert 0.25 < waiting.share() < 1
+        finally:
+            other.kill()
+            os.sched_setaffinity(0, given)
 
 
 @pytest.mark.parametrize("option", ["clock.kind=realtime", "run.algorithm=elevator"])
@@ -112,4 +142,5 @@ def test_class_c_ends_with_its_figures_and_records_the_memory_of_each_rank(tmp_p
     with h5py.File(tmp_path / "C/heal-s1.h5") as file:
         assert file["ranks/model_bytes"][0] == 4 * (101 * 10 + 11 * 10)
         assert (file["ranks/peak_memory_bytes"][:] > 10**7).all()
+        assert (file["ranks/core_wait_share"][:] < 1).all()
         assert file["ranks/communicators_created"][:].all()

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from healmpi.clocks import timeouts
 from healmpi.clocks.lockstep.direct_rounds import run_rounds
 from healmpi.engine.driver import Driver
-from healmpi.engine.recorder import MESSAGING
+from healmpi.engine.recorder import MESSAGING, WAIT
 from healmpi.learning.learners.learner import TrainJob, TrainResult
 from healmpi.node import CycleStarted, Step, Train
 from healmpi.transport.interface import TickEnd
@@ -24,9 +24,14 @@ from healmpi.transport.interface import TickEnd
 class LockstepDriver(Driver):
     """Runs the nodes of one rank tick by tick."""
 
+    _training_ticks: tuple[int, ...] = ()
+    """With `results.headline`: the first two ticks of the round, in which rules train."""
+
     def run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
         chosen, period = self._config.chosen, self._transport.clock.period
         end = self._end = tick + (period or timeouts.lockstep_cycle(chosen, learns))
+        if self._config.results.headline:
+            self._training_ticks = tick + chosen.overlay_ticks, tick + chosen.overlay_ticks + 1
         if self._is_timed:
             for node in self._population.standing():
                 self._recorder.times.begins(node.id, tick)
@@ -56,6 +61,11 @@ class LockstepDriver(Driver):
 
     def _close(self, tick: int) -> TickEnd:
         """End the tick on all ranks."""
+        if tick in self._training_ticks:
+            # Models that travel while other ranks train would shorten `averaging_s`.
+            started = time.perf_counter()
+            self._transport.allreduce()
+            self._recorder.spread(WAIT, time.perf_counter() - started)
         wake = min((node.wake for node in self._population.standing()), default=self._end)
         return self._advance(tick, min(wake, self._end), self._end)
 
