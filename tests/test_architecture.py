@@ -45,6 +45,7 @@ SHARED = {
         "part_integrity",
         "parts",
         "scores",
+        "caveats",
         "commit",
         "hosting",
         "peer_log",

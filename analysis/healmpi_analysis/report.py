@@ -11,6 +11,7 @@ replaces the old one only when it is complete (folder.py).
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import pandas as pd
 
 from healmpi_analysis import page, sections, terminal
+from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest, contest_of
 from healmpi_analysis.errors import AnalysisError
@@ -58,7 +60,7 @@ class Report:
     - used: number of runs in the figures
     - refused: (path, reason) of unreadable files
     - left_out: one sentence for each file that does not count
-    - answer: for a terminal, who reaches the target first, or else who ends best; it can be empty
+    - answer: for a terminal, who reaches the target first, or else who ends best, and caveats
     - what: 'runs', or 'peers' if their logs were read instead
     """
 
@@ -188,6 +190,8 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
         if contest
         else paired_texts.for_terminal(comparisons)
     )
+    caveats = [textwrap.fill(caveat, 80) for caveat in caveats_on(used)]
+    answer = "\n\n".join(filter(None, [answer, *caveats]))
     counts = len(reading.records), len(used)
     return Report(place, *counts, reading.refused, reading.left_out(), answer)
 

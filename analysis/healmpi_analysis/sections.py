@@ -21,6 +21,7 @@ import numpy as np
 import pandas as pd
 
 from healmpi_analysis import __version__, answers, formatting, page, verdicts
+from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest
 from healmpi_analysis.groups import Group, Task, differences
@@ -76,6 +77,9 @@ class Result:
 
 # The header.
 
+MOST_CAVEATS = 3
+"""Further ones are folded."""
+
 
 def header(
     name: str,
@@ -91,9 +95,11 @@ def header(
     winner = page.answer(answers.first(contest)) if contest and comes_later else ""
     headings = {key: text for key, text in HEADINGS.items() if key in questions} | {"runs": RUNS}
     links = "".join(f'<a href="#{target}">{escape(text)}</a>' for target, text in headings.items())
+    warnings = [f'<p class="warn">{escape(caveat)}</p>' for caveat in caveats_on(used)]
+    caveats = _folded(warnings, MOST_CAVEATS)
     return (
         f'<header><h1>{escape(name)}</h1><p class="ran">{escape(_what_was_run(results, used))}</p>'
-        f"<nav>{links}</nav>{_problems(reading, used)}{winner}</header>"
+        f"<nav>{links}</nav>{_problems(reading, used)}{caveats}{winner}</header>"
     )
 
 

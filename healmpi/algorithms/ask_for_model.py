@@ -1,4 +1,4 @@
-"""A node that has lost its state asks others for a model. This works with every rule.
+"""A node that is new or has lost its state asks others for a model. This works with every rule.
 
 Until the node has one, `Asker` takes the place of its rule. Ticks after the start of a round:
 

@@ -19,7 +19,7 @@ from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
 from healmpi.faults.boundary import FaultBoundary
-from healmpi.faults.kinds import ASK, RANDOM
+from healmpi.faults.kinds import ASK, RANDOM, TRAIN
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
 from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
@@ -151,6 +151,7 @@ class Population:
         samples = self._learner.samples_of(node)
         steps = chosen.learner.steps_of_job(samples)
         rate = LearningRate(chosen.learner.settings, self._config.run.cycles, steps)
+        may_fetch = asks or self._config.faults.newcomer_start != TRAIN
         setup = Setup(
             node_id,
             self._config.run.nodes,
@@ -164,7 +165,7 @@ class Population:
             pace,
             self._draw,
             shared=shared,
-            joins=incarnation > 0,
+            joins=incarnation > 0 and may_fetch,
             buffers=self._learner.buffers,
             seed=seed,
             learning_rate=None if chosen.task.has_optimizer else rate,
@@ -172,6 +173,7 @@ class Population:
             lineage=self.lineages[node],
             capacities=capacities,
             id_limit=self.ids.limit,
+            first_cycle=max(1, cycle),
         )
         if not chosen.restarts_ask:
             return Node(node, overlay, chosen.rule(setup), pace)
@@ -188,8 +190,10 @@ class Population:
         Called on all ranks; returns whether the node is on this one.
 
         known: ids from which its first view is sampled
-        asks: whether it asks for a model; until it has one, it holds the node's initial model
+        asks: whether it asks for a model, even if other newcomers do not. Until it has one, it
+            holds the node's initial model
         """
+        asks = asks or self._config.chosen.churn_asks
         self.incarnation[node] += 1
         self._new.add(node)
         if node not in self.hosted:
@@ -226,7 +230,7 @@ class Population:
                 self.codec.forget(node)
 
     def is_anybody_asking(self) -> bool:
-        """Whether a live node of this rank has restarted and has no model yet."""
+        """Whether a live node of this rank has restarted or joined, and has no model yet."""
         return any(isinstance(node.rule, Asker) for node in self.standing())
 
     def all_finished(self) -> bool:

@@ -355,6 +355,9 @@ RANDOM, INITIAL = "random", "initial"
 REUSED, NEW = "reused", "new"
 """The id of a newcomer, see `faults.churn_ids` and node_ids.py."""
 
+AUTO, TRAIN = "auto", "train"
+"""With ASK, how a newcomer begins, see `faults.newcomer_start`."""
+
 
 class Churn(FaultKind):
     """Nodes leave, and new nodes replace them.
@@ -390,6 +393,12 @@ class Churn(FaultKind):
             "Model of a newcomer: 'random', or 'initial', the initial model of the node "
             "that it replaces.",
             choices=(RANDOM, INITIAL),
+        )
+        newcomer_start: str = option(
+            AUTO,
+            "How a newcomer begins, with any algorithm. 'ask': it first fetches a model from "
+            "others. 'train': it trains its own at once. 'auto': as its algorithm does.",
+            choices=(AUTO, ASK, TRAIN),
         )
 
     @staticmethod

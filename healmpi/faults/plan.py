@@ -21,12 +21,15 @@ from healmpi.faults.behaviours import kinds_of
 from healmpi.faults.kinds import (
     ALL,
     ANY,
+    ASK,
+    AUTO,
     FAULTS,
     NEW,
     NO_END,
     OUTAGES,
     REUSED,
     STATE,
+    TRAIN,
     Byzantine,
     Churn,
     Common,
@@ -143,10 +146,18 @@ def events_of(section: Any) -> tuple[Any, ...]:
     return (*short, *section.plan)
 
 
+def has_churn(section: Any) -> bool:
+    return any(event.kind == Churn.name for event in events_of(section))
+
+
 def wants_new_ids(section: Any) -> bool:
     """Whether the plan has churn whose newcomers are to get new ids."""
-    has_churn = any(event.kind == Churn.name for event in events_of(section))
-    return has_churn and section.churn_ids == NEW
+    return has_churn(section) and section.churn_ids == NEW
+
+
+def wants_asking(section: Any) -> bool:
+    """Whether the plan has churn whose newcomers are to fetch a model."""
+    return has_churn(section) and section.newcomer_start == ASK
 
 
 def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[str] = ()) -> None:
@@ -251,18 +262,22 @@ def when(event: Any) -> str:
     return f"{event.cycle}-{'end' if last == NO_END else last}"
 
 
-def wording(event: Any, churn_ids: str = REUSED) -> str:
+_NEWCOMERS = {NEW: "new ids", ASK: "asking", TRAIN: "not asking"}
+
+
+def wording(event: Any, churn_ids: str = REUSED, start: str = AUTO) -> str:
     """Return an entry in a few words, for example '20% crash at 10, hubs spared'."""
     spared = ", hubs spared" if event.spare_hubs else ""
     where = FAULTS[event.kind].where(event)
-    if event.kind == Churn.name and churn_ids == NEW:
-        where = " (new ids)"
+    newcomers = [_NEWCOMERS[value] for value in (churn_ids, start) if value in _NEWCOMERS]
+    if event.kind == Churn.name and newcomers:
+        where = f" ({'; '.join(newcomers)})"
     return f"{whom(event)} {event.kind} {when(event)}{where}{spared}".lstrip()
 
 
-def scenario(events: Sequence[Any], churn_ids: str = REUSED) -> str:
+def scenario(events: Sequence[Any], churn_ids: str = REUSED, start: str = AUTO) -> str:
     """Return the whole plan in a few words."""
-    return ", ".join(wording(event, churn_ids) for event in events) or FAULT_FREE
+    return ", ".join(wording(event, churn_ids, start) for event in events) or FAULT_FREE
 
 
 # The victims.

@@ -261,7 +261,8 @@ class Setup(NamedTuple):
     - pace: how long messages and trainings take
     - draw: algorithms.participation.Draw, which nodes take part in a round; None: all
     - shared: whether all nodes have begun the run with this model
-    - joins: whether the node joins a run that is already under way
+    - first_cycle: the first cycle in which it can learn
+    - joins: whether the node joins a run that is under way, and may fetch a model before it trains
     - buffers: number of values at the end of a model that are not trained, see
       learning.learner.Learner
     - seed: seed of the run, for random numbers that all nodes share (streams.py)
@@ -295,6 +296,7 @@ class Setup(NamedTuple):
     lineage: Lineage | None = None
     capacities: Capacities = UNLIMITED
     id_limit: int = 0
+    first_cycle: int = 1
 
 
 class Rule(Stateful):
@@ -418,6 +420,11 @@ class Rule(Stateful):
         senders: largest number of nodes that send to the same node.
         """
         return {"average": topology.nodes}
+
+    @classmethod
+    def fetches_model(cls, settings: Any) -> bool:
+        """Whether a node that joins (`Setup.joins`) gets a model from others before it trains."""
+        return False
 
     @classmethod
     def round_ticks(cls, settings: Any) -> int:

@@ -14,7 +14,8 @@
     merged_file     writes the contents of OUT
     blocks          reads the same cycles of all parts
     verdict         decides on VALID or INVALID, computes figures of merit
-    headline        computes the figures of class C, and warns if ranks shared cores
+    headline        computes the figures of class C, and warns if ranks lacked cores
+    caveats         records handicaps, and what newcomers did
     privacy         adds up the epsilon that nodes have spent
     info            `healmpi info`
     verify          `healmpi verify`
@@ -28,8 +29,8 @@
 Only this package imports h5py. It imports neither torch nor MPI.
 
 The analysis loads this folder as `healmpi_analysis.results`, so that it can read results where
-healmpi is not installed. It uses `scores`, `commit`, `peer_log`, `peer_events` and the first five
-modules. These use relative imports and import nothing else from healmpi but `files`.
+healmpi is not installed. It uses `scores`, `caveats`, `commit`, `peer_log`, `peer_events` and the first
+five modules. These use relative imports and import nothing else from healmpi but `files`.
 """
 
 from __future__ import annotations

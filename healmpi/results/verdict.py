@@ -15,7 +15,7 @@ import h5py
 import numpy as np
 
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, Byzantine
-from healmpi.results import custom_rule, headline, privacy
+from healmpi.results import caveats, custom_rule, headline, privacy
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
@@ -73,7 +73,7 @@ def conclude(file: h5py.File) -> Conclusion:
     diverged, notes = _diverged(file, survey)
     spent, remarks = privacy.conclude(file)
     notes += _history(file) + remarks + _untrained(file) + custom_rule.notes(file)
-    notes += headline.notes(file)
+    notes += headline.notes(file) + caveats.handicaps_in(file["provenance"].attrs)
     return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey, **spent))
 
 

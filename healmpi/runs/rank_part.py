@@ -12,13 +12,16 @@ from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.simulated import rehearsal
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.config.catalogue import RULES
-from healmpi.config.configuration import hash_of
+from healmpi.config.configuration import Config, hash_of
+from healmpi.config.effects.handicaps import handicaps_of
 from healmpi.config.identity import text_of
 from healmpi.engine import provenance, spending
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
+from healmpi.faults.kinds import ASK, NEW, REUSED, TRAIN
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.privacy.options import SEED, SYSTEM
+from healmpi.results.caveats import HANDICAPS, NEWCOMER_IDS, NEWCOMER_START
 from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
@@ -39,6 +42,7 @@ def created(
     - history: facts about the cycles that were computed before, for the group `provenance`
     """
     config, texts = prepared.config, _texts(prepared)
+    faults = config.faults
     return PartWriter(
         path,
         rank=ranks.rank,
@@ -50,7 +54,7 @@ def created(
         config_changed=texts["changed"],
         config_hash=hash_of(texts["json"]),
         title=config.title,
-        scenario=plan.scenario(config.fault_events(), config.faults.churn_ids),
+        scenario=plan.scenario(config.fault_events(), faults.churn_ids, faults.newcomer_start),
         kinds=config.chosen.kinds,
         view_size=config.chosen.topology.view_size,
         hub_count=config.hubs_wanted,
@@ -132,7 +136,21 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
     if prepared.clock.links is not None:
         facts["regions"] = prepared.clock.links.placement()
     versions = {"code": prepared.code, "computation": computation.VERSION}
-    return {**facts, **prepared.data, **prepared.sources, **versions}
+    return {**facts, **_caveats(config), **prepared.data, **prepared.sources, **versions}
+
+
+def _caveats(config: Config) -> Facts:
+    """See results/caveats.py."""
+    chosen = config.chosen
+    facts = {}
+    if sentences := handicaps_of(config):
+        facts[HANDICAPS] = json.dumps(sentences)
+    if plan.has_churn(config.faults) and not chosen.topology.spared:
+        facts[NEWCOMER_IDS] = NEW if chosen.renews_ids else REUSED
+        if config.learns:
+            fetches = chosen.fetches_model and config.faults.newcomer_start != TRAIN
+            facts[NEWCOMER_START] = ASK if fetches or chosen.churn_asks else TRAIN
+    return facts
 
 
 def _rule_messages(prepared: Prepared, learner: Learner) -> str:

@@ -4,17 +4,20 @@ Runs with the same seed share their data, test samples and initial model. Their 
 varies much less than their scores, whose intervals can overlap although one algorithm always leads.
 
 A *setting* is what an algorithm cannot choose: task, faults, nodes, clock, network, machines and the
-length of the run. In each setting, the first algorithm of algorithms.toml is compared with the others.
+length of the run. In each setting, the first algorithm of algorithms.toml is compared with the others,
+and each further variant of HEAL with those that are none.
 """
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
 from healmpi_analysis import metrics, statistics
+from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest.races import is_surrounding
 from healmpi_analysis.groups import (
     Group,
@@ -22,6 +25,7 @@ from healmpi_analysis.groups import (
     differences,
     group_records,
     is_central,
+    known_algorithms,
     of_full_length,
 )
 from healmpi_analysis.records import Record, by, options_of
@@ -45,6 +49,7 @@ class Comparison:
     - scale: see StoredScore.scale
     - mean, low, high: the mean over `seeds` pairs and its 95 % interval; nan if a model diverged
     - bytes_sent, opponent_bytes_sent: by all nodes in a run, mean over the pairs
+    - caveat: what was unlike for the two, see caveats.py
     """
 
     task: str
@@ -59,6 +64,7 @@ class Comparison:
     high: float
     bytes_sent: float
     opponent_bytes_sent: float
+    caveat: str = ""
 
     @property
     def lead(self) -> float:
@@ -109,8 +115,7 @@ def _in_setting(task: str, setting: str, groups: Sequence[Group]) -> Iterator[Co
     # Within a setting, names need not repeat what tells it from the others.
     renamed = group_records([run for group in groups for run in group.runs])
     name_of = {group.runs[0].path: group.variant for group in renamed}
-    first, *others = groups
-    for other in others:
+    for first, other in _duels(groups):
         pairs = _pairs(first, other)
         if other.runs[0].algorithm == first.runs[0].algorithm or len(pairs) < FEWEST_PAIRS:
             continue
@@ -133,7 +138,19 @@ def _in_setting(task: str, setting: str, groups: Sequence[Group]) -> Iterator[Co
             high=difference.high,
             bytes_sent=float(sent[:, 0].mean()),
             opponent_bytes_sent=float(sent[:, 1].mean()),
+            caveat=" ".join(caveats_on(pairs[0])),
         )
+
+
+def _duels(groups: Sequence[Group]) -> list[tuple[Group, Group]]:
+    first, *others = groups
+    variants = [group for group in others if _is_heal(group)]
+    baselines = [group for group in others if not _is_heal(group)]
+    return [*itertools.product([first], others), *itertools.product(variants, baselines)]
+
+
+def _is_heal(group: Group) -> bool:
+    return known_algorithms().get(group.runs[0].algorithm, {}).get("is_heal", False)
 
 
 def _pairs(group: Group, other: Group) -> list[tuple[Record, Record]]:

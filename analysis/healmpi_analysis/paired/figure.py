@@ -63,6 +63,8 @@ def paired_picture(comparisons: Sequence[Comparison]) -> Picture:
 
     drawn = [duel for duels in panels for duel in duels]
     caption = f"{texts.METHOD} Each panel has its own scale."
+    if any(duel.caveat for duel in drawn):
+        caption += " A star marks unlike conditions, which the table names."
     if len(drawn) < len(comparisons):
         caption += (
             f" The picture has {len(drawn)} of {len(comparisons)} differences, the table all."
@@ -99,6 +101,8 @@ def _draw_panel(axes: Axes, duels: Sequence[Comparison], rows: Sequence[Row]) ->
     for duel in duels:
         row = rows.index((duel.task, duel.setting))
         text = DIVERGED if duel.verdict == DIVERGED else texts.with_interval(duel)
+        if duel.caveat:
+            text = f"* {text}"
         label = axes.text(1, row - 0.24, text, transform=axes.get_yaxis_transform())
         label.set(ha="right", fontsize=8, bbox={"color": "white", "pad": 0})
         if duel.verdict != DIVERGED:

@@ -25,7 +25,7 @@ from healmpi_analysis.statistics import FEWEST_SEEDS
 TITLE = "Which algorithm ends best?"
 
 MOST_ANSWERS = 4
-"""The answers on further opponents are folded on the page, and left out on a terminal."""
+"""The answers on further opponents are folded on the page, and have no details on a terminal."""
 
 METHOD = (
     "Differences of final scores between runs with the same seed: the mean over seeds, with its 95 % "
@@ -52,8 +52,10 @@ def answers(comparisons: Sequence[Comparison]) -> list[Answer]:
 
 
 def for_terminal(comparisons: Sequence[Comparison]) -> str:
-    shown = answers(comparisons)[:MOST_ANSWERS]
-    return "\n\n".join(textwrap.fill(" ".join(answer), 80) for answer in shown)
+    every = answers(comparisons)
+    paragraphs = [textwrap.fill(" ".join(answer), 80) for answer in every[:MOST_ANSWERS]]
+    paragraphs += [textwrap.fill(answer.sentence, 80) for answer in every[MOST_ANSWERS:]]
+    return "\n\n".join(paragraphs)
 
 
 def _sentence(duels: Sequence[Comparison]) -> str:
@@ -94,6 +96,8 @@ def _details(duels: Sequence[Comparison], names_task: bool) -> str:
         sentences.append(f"More seeds are needed in {counts[UNDECIDED]} of {len(duels)}.")
     if counts[DIVERGED]:
         sentences.append(f"Models diverged in {counts[DIVERGED]} of {len(duels)}.")
+    if unlike := sum(bool(duel.caveat) for duel in duels):
+        sentences.append(f"The conditions are unlike in {unlike} of {len(duels)}.")
     if opponent_bytes := sum(duel.opponent_bytes_sent for duel in duels):
         ratio = sum(duel.bytes_sent for duel in duels) / opponent_bytes
         sentences.append(f"In all, {duels[0].algorithm} sends {short(ratio, 2)} times the bytes.")
@@ -130,6 +134,7 @@ def table(comparisons: Sequence[Comparison]) -> Table:
             "high": comparison.high,
             "difference": with_interval(comparison),
             "verdict": comparison.verdict,
+            "caveat": comparison.caveat,
         }
         for comparison in comparisons
     ]
@@ -139,4 +144,6 @@ def table(comparisons: Sequence[Comparison]) -> Table:
 
     shown = "task", "setting", "algorithm", "opponent", "score", "seeds", "difference", "verdict"
     columns = tuple(map(column, shown))
+    if any(comparison.caveat for comparison in comparisons):
+        columns += (column("caveat"),)
     return Table("paired", "Paired differences", METHOD, pd.DataFrame(rows), columns)

@@ -148,6 +148,10 @@ class AllReduce(Rule):
     _rounding: Rounding | None = None
 
     @classmethod
+    def fetches_model(cls, settings: Any) -> bool:
+        return True
+
+    @classmethod
     def resolve(cls, settings: AllReduceSettings, topology: Any) -> AllReduceSettings:
         return resolved(cls.name, settings, topology)
 
@@ -168,7 +172,8 @@ class AllReduce(Rule):
         self.record: GroupRecord | RoundedRecord = GroupRecord()
         self.phase = Phase.IDLE
         self._outdated = setup.joins
-        self._cycle = self._round = 0  # `_round`: the cycle in which the last round began
+        self._cycle = 0 if setup.joins else setup.first_cycle - 1
+        self._round = 0  # the cycle in which the last round began
         self._begun = self._reported = 0  # ticks: the start of the round, and of the attempt
         self._attempt, self._coordinator = 0, -1
         self._deadline = NEVER

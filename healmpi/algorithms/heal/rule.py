@@ -242,6 +242,10 @@ class Heal(RuleWithHubs):
     check_samples = staticmethod(check_samples)
 
     @classmethod
+    def fetches_model(cls, settings: HealSettings) -> bool:
+        return settings.newcomers_ask
+
+    @classmethod
     def vector_size(cls, settings: HealSettings, model_size: int) -> int:
         return 2 * model_size if settings.control_variates else model_size
 

@@ -84,7 +84,8 @@ class HealSettings(Section):
     newcomers_ask: bool = option(
         False,
         "Whether a node that joins during the run (churn) first requests the global model. "
-        "Otherwise it trains and sends its initial model, which is averaged with the others.",
+        "Otherwise it trains and sends its initial model, which is averaged with the others. "
+        "`faults.newcomer_start` takes precedence.",
     )
     control_variates: bool = option(
         False,

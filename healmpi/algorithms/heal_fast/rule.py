@@ -107,6 +107,10 @@ class HealFast(Rule):
     overlay: RosterNode
 
     @classmethod
+    def fetches_model(cls, settings: Any) -> bool:
+        return True
+
+    @classmethod
     def resolve(cls, settings: FastSettings, topology: Any) -> FastSettings:
         if settings.outer in (ADAM, YOGI):
             allowed = f"expected 'none', 'momentum' or 'nesterov' with rule.name = {cls.name!r}"

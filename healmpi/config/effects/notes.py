@@ -1,4 +1,4 @@
-"""Notes on options that are set but have no effect, for one run and for a suite.
+"""Notes on options that have no effect or a harmful one, for one run and for a suite.
 
 An option counts as set if it differs from its default, or from what `run.algorithm` makes it.
 """
@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from healmpi.config.configuration import Config
 from healmpi.config.effects.conditions import Condition
+from healmpi.config.effects.handicaps import handicaps_of
 from healmpi.config.effects.idle_faults import missing_target, why_idle
 from healmpi.config.effects.needs import NEEDS
 from healmpi.config.effects.run import Run
@@ -27,12 +28,14 @@ def notes_on(configs: Iterable[Config]) -> list[str]:
     """
     unmet: dict[str, Condition | None] = {}
     on_faults: list[str] = []
+    handicaps: list[str] = []
     for config in configs:
         for option, condition in unmet_conditions(config).items():
             if condition is None or option not in unmet:
                 unmet[option] = condition
         on_faults += _on_faults(config)
-    return [*notes_on_options(unmet), *dict.fromkeys(on_faults)]
+        handicaps += handicaps_of(config)
+    return [*notes_on_options(unmet), *dict.fromkeys(on_faults + handicaps)]
 
 
 def unmet_conditions(config: Config) -> dict[str, Condition | None]:

@@ -177,7 +177,8 @@ class ChosenProtocol:
     - choices: what each option names, for the results file
     - given: the sections by title, before anything was filled in
     - has_ledger: whether nodes keep a ledger
-    - restarts_ask: whether nodes that restart can ask others for a model
+    - restarts_ask: whether nodes that restart or join can ask others for a model
+    - churn_asks: whether the newcomers of churn do, since their rule would not fetch one
     - renews_ids: whether the newcomers of churn get new ids
     """
 
@@ -189,6 +190,7 @@ class ChosenProtocol:
     given: Mapping[str, Any]
     has_ledger: bool = False
     restarts_ask: bool = False
+    churn_asks: bool = False
     renews_ids: bool = False
 
     @property
@@ -199,6 +201,11 @@ class ChosenProtocol:
         # Shipped rules without hubs know only the ids of their views.
         follows_view = self.rule.needs in (PEERS, ALONE) and not self.choices["rule"].own
         return "" if self.rule.open_membership or follows_view else "rule"
+
+    @property
+    def fetches_model(self) -> bool:
+        """Whether the rule has its own way to get a model for a newcomer."""
+        return self.rule.fetches_model(self.rule_settings)
 
     @property
     def kinds(self) -> tuple[Kind, ...]:

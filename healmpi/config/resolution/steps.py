@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
+from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.config.catalogue import Chosen
 from healmpi.config.protocol.checks import check_learner
 from healmpi.config.protocol.configuration import DEFAULT_NODES as DEFAULT_NODES
@@ -49,6 +51,11 @@ def resolve(
         draft.set("run", cycles=defaults_of(SECTIONS["run"])["cycles"])
 
     protocol = resolve_protocol(draft, choice)
+    faults = draft.sections["faults"]
+    if plan.wants_asking(faults) and isinstance(protocol.rule_settings, HealSettings):
+        # In the rule's own way, a hub or server goes on serving while it has no model.
+        asking = replace(protocol.rule_settings, newcomers_ask=True)
+        protocol = replace(protocol, rule_settings=asking)
 
     data = resolve_data(draft)
     task = resolve_task(draft, data)
@@ -59,6 +66,7 @@ def resolve(
     model.start = resolve_start(draft)
 
     sends_messages = bool(protocol.rule.kinds)
+    churn_asks = sends_messages and plan.wants_asking(faults) and not protocol.fetches_model
     chosen = Chosen(
         topology=protocol.topology,
         rule=protocol.rule,
@@ -67,8 +75,9 @@ def resolve(
         choices=draft.choices,
         given=draft.given,
         has_ledger=draft.sections["ledger"].kind != NO_LEDGER,
-        restarts_ask=sends_messages and restarts.may_ask(plan.events_of(draft.sections["faults"])),
-        renews_ids=plan.wants_new_ids(draft.sections["faults"]) and not protocol.fixed_membership,
+        restarts_ask=churn_asks or (sends_messages and restarts.may_ask(plan.events_of(faults))),
+        churn_asks=churn_asks,
+        renews_ids=plan.wants_new_ids(faults) and not protocol.fixed_membership,
         data=data,
         partition=partition,
         model=model,
