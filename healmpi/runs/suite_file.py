@@ -287,8 +287,8 @@ class Trials:
 
 
 def _tuning(table: dict[str, Any], out: Path | None) -> tuning_file.Tuning | None:
-    axes = axes_of(table["axes"])
-    return tuning_file.read(table, {one.name: [v.label for v in one.values] for one in axes}, out)
+    labels = {axis.name: [value.label for value in axis.values] for axis in axes_of(table["axes"])}
+    return tuning_file.read(table, {name: labels[name] for name in table["axes"]}, out)
 
 
 def folder_of(name: str) -> Path | None:
