@@ -12,8 +12,8 @@ from healmpi.node import NEVER
 from healmpi.node.capacities import Capacities
 from healmpi.node.pace import Pace
 
-RETRIES = 2
-"""The patience leaves time for at least so many requests."""
+FEWEST_RETRIES, MOST_RETRIES = 2, 16
+"""So many requests fit into the patience. If a giver has died, all members ask all reducers."""
 
 
 class Timing(NamedTuple):
@@ -52,12 +52,12 @@ def timing_of(
         one_slice = model_ticks / len(plan.spans)
         busy = _Busy(model_ticks, model_ticks, 2 * model_ticks, model_ticks, one_slice)
     retry = 2 * pace.hop + round(busy.one_slice)
-    patience = max(model_ticks + packed_share * plan.ticks, busy.all_parts + RETRIES * retry)
+    patience = max(model_ticks + packed_share * plan.ticks, busy.all_parts + FEWEST_RETRIES * retry)
     return Timing(
         patience=pace.hop + round(patience),
         parts=pace.hop + round(busy.own_parts),
         means=2 * pace.hop + round(busy.whole_round),
-        retry=retry,
+        retry=max(retry, round(patience / MOST_RETRIES)),
         own_means=pace.hop + round(busy.own_means),
     )
 

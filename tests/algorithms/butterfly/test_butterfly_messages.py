@@ -189,6 +189,13 @@ def test_slices_with_an_eighth_of_the_bytes_get_an_eighth_of_the_time():
     assert whole == pytest.approx([8 * ticks for ticks in packed], abs=4)
 
 
+def test_many_members_with_short_slices_do_not_flood_each_other_with_requests():
+    links = Capacities((8,) * 30, (8,) * 30)
+    plan = plan_of((2**30 - 1,) * 2, 3000, links, ButterflySettings())
+    timing = timing_of(0, plan, [100] * 30, [100] * 30, links, PACE)
+    assert round(timing.patience / timing.retry) == 16
+
+
 def test_the_death_of_the_other_member_ends_the_wait():
     rule = ready()
     hear(rule, 100, GROUP, (BOTH, BOTH))
