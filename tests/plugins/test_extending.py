@@ -70,7 +70,7 @@ RUNS = {
         *HARD,
     ],
     "all": ALL,
-    "all, with faults": [*ALL, *HARD],
+    "all, with faults": [*ALL, *HARD, "faults.churn_ids=new"],
     "median among hubs": [*HUBS, "run.algorithm=heal", "elevator.hub_count=3", *MEDIAN, *HARD],
     "krum among hubs": [*HUBS, "run.algorithm=heal", "elevator.hub_count=3", *KRUM, *HARD],
     "median among servers": [*HUBS, "run.algorithm=gaia", "topology.servers=4", *MEDIAN],
@@ -508,7 +508,7 @@ factory = "tree:Tree"
 
 def run_all(folder: Path, flavour: str | None):
     """Run or resume with `healmpi run`: in one process, or on two ranks under this MPI."""
-    arguments = ["run", *sets(*ALL, *HARD), "-o", "out.h5", "--resume"]
+    arguments = ["run", *sets(*RUNS["all, with faults"]), "-o", "out.h5", "--resume"]
     return (
         healmpi(*arguments, cwd=folder)
         if flavour is None

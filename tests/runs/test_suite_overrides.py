@@ -80,8 +80,6 @@ def test_each_combination_gets_the_seeds(load, axes, expected):
 @pytest.mark.parametrize("name", suite_file.shipped())
 def test_each_shipped_suite_takes_other_seeds(name):
     first = next(iter(suite_file._places(suite_file.read(name))))
-    if name == "language-lora":
-        pytest.importorskip("peft")
     renamed = f"{first.rpartition('-s')[0]}-s987"
     (experiment,) = suite_file.load(name, only=[renamed], seeds=[987, 988]).experiments
     assert experiment.config.run.seed == 987

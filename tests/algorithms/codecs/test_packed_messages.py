@@ -48,13 +48,9 @@ def test_a_model_is_packed_and_unpacked_once_for_all_receivers(name, vectors, va
 
 
 @pytest.mark.parametrize("vectors", [1, 2])
-@pytest.mark.parametrize(
-    ("name", "bits", "least_error"), [("int4", 4, 0.0095), ("int2", 2, 0.1175)]
-)
-def test_a_whole_model_in_few_bits_has_at_most_twice_the_least_error(
-    name, bits, least_error, vectors
-):
-    """least_error: of any quantizer for single normal values (Max 1960)."""
+@pytest.mark.parametrize(("name", "bits", "steps"), [("int4", 4, 14), ("int2", 2, 3)])
+def test_a_whole_model_in_few_bits_has_the_error_of_random_rounding(name, bits, steps, vectors):
+    """Its variance is a sixth of the squared step. 256 normal values span about -3 to 3."""
     size = 5000
     models = np.random.default_rng(0).normal(size=(vectors, size)).astype(np.float32)
     models[:, -1] = 1_000_001
@@ -64,7 +60,7 @@ def test_a_whole_model_in_few_bits_has_at_most_twice_the_least_error(
     (received,) = codec.decode(1, [packed])
     errors = received.payload.reshape(vectors, size) - models
     assert not errors[:, -1].any()
-    assert 0.9 * least_error < np.mean(errors**2) < 2 * least_error
+    assert np.mean(errors**2) == pytest.approx((6 / steps) ** 2 / 6, rel=0.1)
 
 
 @pytest.mark.parametrize("values", [[], [0.5, 1_000_001]])
