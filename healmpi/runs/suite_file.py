@@ -182,12 +182,19 @@ def _runs(
     seeds: Sequence[int],
 ) -> Iterator[_Run]:
     for seeded in [{"run": {"seed": seed}} for seed in seeds] or [{}]:
-        overrides = forced | options_in(seeded)
-        renamed = {axis.name: labels_under(axis, overrides) for axis in axes}
+        renamed = {
+            axis.name: labels_under(axis, _renaming(axis, forced) | options_in(seeded))
+            for axis in axes
+        }
         for name_in_file, place in places.items():
             labels = {axis: renamed[axis][label] for axis, label in place.labels.items()}
             name = "-".join(labels[axis.name] for axis in axes)
             yield _Run(name_in_file, name, labels, place.changed(seeded))
+
+
+def _renaming(axis: Axis, forced: Mapping[str, Any]) -> dict[str, Any]:
+    """The overrides that can rename values. An only value keeps its name, on which programs rely."""
+    return dict(forced) if len(axis.values) > 1 else {}
 
 
 def _selected(
@@ -224,14 +231,15 @@ def _on_overrides(
     """A note for each axis whose values do not get what the file says."""
     for axis in axes:
         used = {run.labels.get(axis.name) for run in runs}
-        labels = labels_under(axis, forced)
+        labels = labels_under(axis, _renaming(axis, forced))
         values = [value for value in axis.values if labels[value.label] in used]
         options = {option for value in values for option in replaced_in(value, forced)}
         changed = [value.label for value in values if labels[value.label] != value.label]
         renamings = ", ".join(f"{label} is now {labels[label]}" for label in changed)
-        what = ", ".join(sorted(options)) or "options"
+        what = ", ".join(f"{option} with {forced[option]!r}" for option in sorted(options))
+        outcome = renamings or "its names stay, and do not say so"
         if options or changed:
-            yield f"--set overrides {what} of the axis `{axis.name}`: {renamings or 'its names stay'}"
+            yield f"--set overrides {what or 'options'} on the axis `{axis.name}`: {outcome}"
 
 
 class Trials:

@@ -35,7 +35,7 @@ def names(suite):
         (LISTS, "run.seed=77", "heal-s77 gossip-s77"),
         (LISTS, "run.seed=2", "heal-s2 gossip-s2"),
         (LISTS, "run.algorithm=heal+", "heal+-s1 heal+-s2"),
-        ("nodes = [4]", "run.nodes=8", "n8"),
+        ("nodes = [4, 6]", "run.nodes=8", "n8"),
         ('"learner.batch_size" = [1, 2]', "learner.batch_size=4", "batch_size4"),
         (FAULTS, "faults.crash_fraction=0.5", "crash_fraction0.5 hubs"),
         (FAULTS, "faults.crash_fraction=0.2", "few hubs"),
@@ -50,6 +50,12 @@ def test_an_overridden_axis_gets_true_names_and_a_note(load, axes, override, exp
         expected.split()
     )
     assert suite.notes()[0].startswith("--set overrides")
+
+
+def test_an_only_value_keeps_its_name_and_a_note_says_what_runs(load):
+    suite = load("seed = [1]", "run.seed=2")
+    assert names(suite) == "s1"
+    assert "run.seed with 2 on the axis `seed`: its names stay" in suite.notes()[0]
 
 
 def test_other_overrides_change_no_name(load):
