@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from healmpi.peer import options
+from healmpi.peer.keys.certificates import date_of
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership import access_log, progress_table
 from healmpi.peer.protocol.membership.progress_table import (
@@ -53,6 +54,8 @@ class TeamStatus(dict[str, Any]):
 
     - address, is_hub, is_leader, is_reachable, has_data, has_finished: who it is, and its roles
     - name, role: from its own key; None and "train" with a shared one
+    - key_issued_us, key_expires_us: when that key was written and expires, in microseconds since
+      1970, or None
     - downloads, refusals: how many it has served and recorded since its start
     - steps, steps_per_s: the steps that it has handed over since it joined, and its speed
     - progress: the team's steps as it knows them
@@ -84,7 +87,13 @@ class TeamStatus(dict[str, Any]):
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         saves = [_saves_of(member) for member in members if member["has_checkpoint"]]
-        return "\n".join([head, *(_line(row, widths) for row in rows), *self._accesses(), *saves])
+        table = [_line(row, widths) for row in rows]
+        return "\n".join([head, *table, *self._accesses(), *self._expiries(), *saves])
+
+    def _expiries(self) -> list[str]:
+        expiring = (member for member in self["members"] if member["key_expires_us"])
+        keys = sorted({(member["key_expires_us"], str(member["name"])) for member in expiring})
+        return [f"the key of {name} expires on {date_of(expires_us)}" for expires_us, name in keys]
 
     def _accesses(self) -> list[str]:
         """The last entries of the member that has answered, and the counts of the others."""
@@ -136,6 +145,8 @@ def _member_of(heard: AgedRow) -> dict[str, Any]:
         "address": row.name,
         "name": name_in(row.name) or None,
         "role": (Role.WATCH if row.flags & WATCHES else Role.TRAIN).value,
+        "key_issued_us": row.issued_us or None,
+        "key_expires_us": row.expires_us or None,
         "is_hub": bool(row.flags & IS_HUB),
         "is_leader": bool(row.flags & LEADS),
         "is_reachable": is_reachable(row.name),

@@ -104,7 +104,6 @@ def test_a_revocation_that_nobody_confirms_fails_but_is_in_later_keys(monkeypatc
     for _ in range(2):
         assert team(f"revoke owner.key ada --at {free_address()}") == 1
         assert "may not know of the revocation" in " ".join(capsys.readouterr().err.split())
-    assert OWNER.read_text().count("revoked ada") == 1
     assert team("invite owner.key ben") == 0
     assert "revoked" in open_key("ben.key").why_void(open_key(ADA).key.certificate)
 
@@ -124,6 +123,28 @@ def test_a_backup_of_the_owners_file_revokes_later_keys_by_force():
     OWNER.write_bytes(backup.rstrip())
     owner.revoke(OWNER, "ben", force=True)
     assert (is_void(ADA), is_void("ben.key")) == (False, True)
+
+
+def test_a_backup_that_has_revoked_a_name_also_revokes_its_later_key():
+    owner.revoke(OWNER, "ada")
+    backup = OWNER.read_bytes()
+    assert team("invite owner.key ada -o second.key") == 0
+    OWNER.write_bytes(backup)
+    owner.revoke(OWNER, "ada")
+    assert is_void("second.key")
+
+
+def test_the_list_has_each_key_with_its_end(monkeypatch, capsys):
+    monkeypatch.setattr(owner, "now_us", lambda: 10**15)
+    assert team("invite owner.key ben --days 2 --role watch") == team("invite owner.key cleo") == 0
+    owner.revoke(OWNER, "ada")
+    capsys.readouterr()
+    assert team("list owner.key") == 0
+    _, ada, ben, cleo = capsys.readouterr().out.splitlines()
+    assert ada.endswith("revoked")
+    assert ben == "ben   watch  2001-09-09 01:46 UTC  2001-09-11 01:46 UTC  expired"
+    assert cleo.split()[-2:] == ["never", "valid"]
+    assert team("list ada.key") == 2
 
 
 def test_invitations_at_the_same_time_are_all_listed():
@@ -173,9 +194,16 @@ def test_a_damaged_key_gets_a_sentence_without_its_secret(damage, why):
     assert private_key[:16] not in str(refusal.value)
 
 
-@pytest.mark.parametrize("mode", [0o640, 0o604, 0o620])
-def test_a_key_that_others_can_open_is_refused(mode):
-    for path in ADA, OWNER:
-        path.chmod(mode)
-        with pytest.raises(UsageError, match="use chmod 600"):
-            open_key(path)
+@pytest.mark.parametrize(
+    ("path", "mode"), [(OWNER, 0o640), (OWNER, 0o604), (OWNER, 0o620), (ADA, 0o604), (ADA, 0o602)]
+)
+def test_a_key_that_others_can_open_is_refused(path, mode):
+    path.chmod(mode)
+    with pytest.raises(UsageError, match="use chmod 600"):
+        open_key(path)
+
+
+def test_a_members_key_opens_as_a_container_mounts_it():
+    ADA.chmod(0o440)
+    Path("mounted").symlink_to(ADA)
+    assert open_key("mounted").key.certificate.name == "ada"

@@ -214,6 +214,21 @@ def test_a_key_of_another_team_gets_nothing(team, tmp_path, is_shared, caplog):
     ]
 
 
+def test_the_status_has_a_keys_end_and_its_member_warns_in_the_last_week(team, monkeypatch, caplog):
+    team.key_of("ada", days=30)
+    team.key_of("ben", "watch", days=60)
+    team.add(0)
+    team.add(1, through=[0], role="watch")
+    team.until(lambda: len(team.peers[0].status()["members"]) == 2, learns=False)
+    status = team.ask(0)
+    days = [(row["key_expires_us"] - now_us()) / MICROSECONDS_IN_DAY for row in status["members"]]
+    assert days == pytest.approx([30, 60], abs=0.1)
+    assert "the key of ada expires on" in str(status)
+    assert "expires on" not in caplog.text
+    monkeypatch.setattr(keyring, "now_us", lambda: now_us() + 24 * MICROSECONDS_IN_DAY)
+    team.until(lambda: caplog.text.count("the key of ada expires on") == 1, learns=False)
+
+
 def test_a_key_warns_before_it_expires_and_then_ends_its_member(team, monkeypatch, caplog):
     key = team.key_of("ben", days=0.5)
     team.add(0)

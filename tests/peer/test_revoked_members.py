@@ -115,3 +115,15 @@ def test_a_revocation_during_a_partition_outlasts_a_restart_of_all(team, all_res
     sides.start(1)
     with is_told("cleo"):
         sides.start_cleo()
+
+
+def test_a_revocation_fails_if_a_slow_clock_leaves_the_member_in(team, monkeypatch, capsys):
+    invite(team.owner, "ben", team.folder / "lost.key")
+    backup = team.owner.read_bytes()
+    team.add(0)
+    team.add(1, through=[0])
+    team.until(lambda: len(team.peers[0].status()["members"]) == 2)
+    team.owner.write_bytes(backup)
+    monkeypatch.setattr("healmpi.peer.keys.owner.now_us", lambda: 5)
+    assert team.revoke("ben", at=0) == 1
+    assert "ben is still in" in capsys.readouterr().err

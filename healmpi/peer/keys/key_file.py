@@ -75,7 +75,9 @@ def read_member_key(path: Path, argument: str) -> MemberKey:
         if is_member_key(path):
             expected += f", but this one is damaged ({error}); copy it again"
         raise UsageError(argument, str(path), expected) from None
-    check_private(path, mode, stat.S_IRWXG | stat.S_IRWXO, argument)
+    # A container gets a mounted secret through its group. No container needs the owner's key.
+    forbidden = stat.S_IRWXG | stat.S_IRWXO if key.is_owner else stat.S_IRWXO
+    check_private(path, mode, forbidden, argument)
     return key
 
 

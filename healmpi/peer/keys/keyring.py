@@ -6,9 +6,11 @@ They only ever grow, so two members agree once each has sent the other its own.
 from __future__ import annotations
 
 import hashlib
+import logging
 from collections.abc import Callable, Iterable
 
 from healmpi.peer.keys.certificates import (
+    MICROSECONDS_IN_DAY,
     NEVER,
     Certificate,
     Revocation,
@@ -17,6 +19,11 @@ from healmpi.peer.keys.certificates import (
 )
 from healmpi.peer.keys.key_file import MemberKey
 from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+WARNING_DAYS = 7
+"""For so many days before its key expires, a member warns once a day."""
 
 
 class Keyring:
@@ -30,6 +37,7 @@ class Keyring:
         self.on_change: Callable[[], None] = lambda: None
         self._revocations: dict[str, Revocation] = {}  # the latest of each name
         self._add(key.revocations)
+        self._warns_at_us = key.certificate.expires_us - WARNING_DAYS * MICROSECONDS_IN_DAY
 
     @property
     def lines(self) -> list[str]:
@@ -71,6 +79,11 @@ class Keyring:
         return ""
 
     def check_own(self) -> None:
-        """Raise UsageError if this member's own certificate no longer holds."""
-        if why := self.why_void(self.key.certificate):
+        """Raise UsageError if this member's own certificate no longer holds. Warn if it ends soon."""
+        own = self.key.certificate
+        if why := self.why_void(own):
             raise UsageError(f"{why}, so this member is shut out; ask the owner for a new key")
+        if own.expires_us != NEVER and now_us() >= self._warns_at_us:
+            self._warns_at_us = now_us() + MICROSECONDS_IN_DAY
+            text = "the key of %s expires on %s; ask the owner for a new one, and restart with it"
+            LOG.warning(text, own.name, date_of(own.expires_us))

@@ -14,7 +14,7 @@ from typing import Any
 
 import zmq
 
-from healmpi.peer.keys.certificates import Revocation
+from healmpi.peer.keys.certificates import Certificate, Revocation
 from healmpi.peer.keys.handshake import (
     NOTE_MARK,
     Introduction,
@@ -76,6 +76,13 @@ class MemberLinks(Sockets[Callee]):
     def _admits(self, public_key: bytes) -> bool:
         """A channel key is new each time. Its signature follows."""
         return True
+
+    def certificate_of(self, address: str) -> Certificate | None:
+        """That of this member, or of one that is connected."""
+        if address == self._address:
+            return self._keyring.key.certificate
+        known = {other.identity.address: other.certificate for other in self._proved.values()}
+        return known.get(address)
 
     # Calling.
 

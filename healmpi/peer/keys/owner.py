@@ -21,7 +21,7 @@ from healmpi.peer.keys.certificates import (
     now_us,
     public_key_of,
 )
-from healmpi.peer.keys.key_file import MemberKey, read_member_key
+from healmpi.peer.keys.key_file import LARGEST_FILE, MemberKey, read_member_key
 from healmpi.settings import UsageError
 from healmpi.transport.identity import MEMBER_NAME, Role
 from healmpi.transport.tcp.key import KEY_BYTES, write_private
@@ -54,7 +54,7 @@ def invite(
     _check_name(name)
     if days is not None and not 0 < days <= MOST_DAYS:
         raise UsageError("--days", days, f"expected more than 0, up to {MOST_DAYS}")
-    owner = _read_owner(owner_path)
+    owner = read_owner(owner_path)
     if len(owner.invited) >= MOST_INVITATIONS:
         why = f"it has made {MOST_INVITATIONS} invitations, which is the limit; create a new team"
         raise UsageError(ARGUMENT, str(owner_path), why)
@@ -74,24 +74,25 @@ def invite(
     return certificate
 
 
-def revoke(owner_path: Path, name: str, force: bool = False) -> None:
-    """Add a revocation to the owner's file, unless that covers all invitations of the name.
+def revoke(owner_path: Path, name: str, force: bool = False) -> int:
+    """Add a revocation to the owner's file. Returns the time until which it voids invitations.
 
-    - force: also those that the file does not list, as when it is from a backup
+    It is always a new one, since a copy of the file may have invited the name again.
+
+    - force: also for a name that the file does not list, as when it is from a backup
     """
     _check_name(name)
-    owner = _read_owner(owner_path)
+    owner = read_owner(owner_path)
     issued_us = [other.issued_us for other in owner.invited if other.name == name]
     if not (force or issued_us):
         why = f"expected a name that this file has invited ({_names_in(owner)})"
         raise UsageError("NAME", name, f"{why}; if a copy of the file has, add --force")
-    if not force and max(issued_us) <= _last_revoked_us(owner, name):
-        return
     if len({name, *(revocation.name for revocation in owner.revocations)}) > MOST_REVOKED:
         why = f"it has revoked {MOST_REVOKED} names, which is the limit; create a new team"
         raise UsageError(ARGUMENT, str(owner_path), why)
-    until_us = max([now_us(), *issued_us])
+    until_us = max(now_us(), _last_revoked_us(owner, name) + 1, *issued_us)
     _append(owner_path, owner.team.signed(f"revoked {name} {until_us}", owner.private_key))
+    return until_us
 
 
 def _check_name(name: str) -> None:
@@ -102,7 +103,7 @@ def _check_name(name: str) -> None:
         raise UsageError("NAME", name, why)
 
 
-def _read_owner(path: Path) -> MemberKey:
+def read_owner(path: Path) -> MemberKey:
     key = read_member_key(path, ARGUMENT)
     if not key.is_owner:
         why = "expected the file that `healmpi team create` has written"
@@ -128,6 +129,9 @@ def _append(path: Path, line: str) -> None:
     data = f"\n{line}\n".encode()  # an editor may have removed the last end of a line
     try:
         with path.open("ab", buffering=0) as file:
+            if file.tell() + len(data) > LARGEST_FILE:
+                why = f"it has reached its limit of {LARGEST_FILE:,} bytes; create a new team"
+                raise UsageError(ARGUMENT, str(path), why)
             written = file.write(data)
             if written < len(data):
                 file.truncate(file.tell() - written)

@@ -20,6 +20,13 @@ LARGE = 1
 """The lanes of a transport. Small messages must not wait behind models."""
 
 
+class KeyTimes(NamedTuple):
+    """When a member's own key was written and expires, in microseconds since 1970; 0: never."""
+
+    issued_us: int = 0
+    expires_us: int = 0
+
+
 class MemberTransport(Protocol):
     """Carries bytes between members, in order within a lane. No method waits.
 
@@ -55,6 +62,9 @@ class MemberTransport(Protocol):
 
     def changes(self) -> Iterable[tuple[str, State]]:
         """What has happened to connections since the last call, with their addresses."""
+
+    def key_times(self, address: str) -> KeyTimes:
+        """Those of this member, or of one that is connected."""
 
     def access_events(self) -> Iterable[AccessEvent]:
         """The refusals and revocations since the last call."""

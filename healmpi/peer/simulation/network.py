@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.peer.protocol.environment import LARGE
+from healmpi.peer.protocol.environment import LARGE, KeyTimes
 from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
@@ -178,6 +178,9 @@ class SimulatedLink:
             elif now > self._heard_at.get(target, now) + ticks(HEARTBEAT_TIMEOUT_S):
                 del self._heard_at[target]
                 yield self._addresses[target], State.LOST
+
+    def key_times(self, address: str) -> KeyTimes:
+        return KeyTimes()
 
     def access_events(self) -> Sequence[AccessEvent]:
         return ()

@@ -9,19 +9,15 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
 from typing import Any
 
-from healmpi.peer.keys.certificates import MICROSECONDS_IN_DAY, NEVER, date_of, now_us
 from healmpi.peer.keys.key_file import read_member_key
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 from healmpi.transport.identity import Role
 from healmpi.transport.tcp.key import is_member_key, read_key
-
-LOG = logging.getLogger("healmpi.peer")
 
 Key = bytes | Keyring
 """A shared secret, or the key of one member."""
@@ -41,8 +37,6 @@ def open_key(file: Any, roles: tuple[Role, ...] = tuple(Role)) -> Key:
         expected = f"expected a key from `healmpi team invite` with the role {' or '.join(roles)}"
         raise UsageError("key", str(path), f"{expected}, but {own.name} has the role {own.role}")
     keyring.check_own()
-    if own.expires_us != NEVER and own.expires_us < now_us() + MICROSECONDS_IN_DAY:
-        LOG.warning("the key of %s expires on %s", own.name, date_of(own.expires_us))
     return keyring
 
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.peer.protocol.environment import LARGE
+from healmpi.peer.protocol.environment import LARGE, KeyTimes
 from healmpi.settings import UsageError
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import AccessEvent, Identity
@@ -103,6 +103,9 @@ class MpiTransport:
             self._states[rank] = state
             if state is not reported:
                 yield str(rank), state
+
+    def key_times(self, address: str) -> KeyTimes:
+        return KeyTimes()
 
     def access_events(self) -> Sequence[AccessEvent]:
         return ()

@@ -20,6 +20,7 @@ from typing import Any
 from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.keys.links import MemberLinks
+from healmpi.peer.protocol.environment import KeyTimes
 from healmpi.peer.transport.authentication import Key, open_key
 from healmpi.peer.transport.names import Names
 from healmpi.settings import UsageError
@@ -214,6 +215,12 @@ class TcpTransport:
     @property
     def sender(self) -> Identity | None:
         return self._links.sender
+
+    def key_times(self, address: str) -> KeyTimes:
+        links = self._links
+        if isinstance(links, MemberLinks) and (certificate := links.certificate_of(address)):
+            return KeyTimes(certificate.issued_us, certificate.expires_us)
+        return KeyTimes()
 
     def access_events(self) -> Iterator[AccessEvent]:
         return self._links.access_events()

@@ -307,7 +307,8 @@ class Member:
         self._greet_view(runner, live)
         self._list_members(runner)
         self._gossip.write_row(now)
-        self.progress.list_watchers(self.peer_table.watchers(), now)
+        for address in self.peer_table.watchers():
+            self.progress.list_watcher(address, self.environment.transport.key_times(address), now)
         if self.progress.review(now):
             # Gossip with others would keep connections open that have no other use.
             neighbours = self._discovery.some_live(GOSSIP_FANOUT, {*runner.view, *runner.callers})
@@ -466,6 +467,7 @@ class Member:
     def _figures(self) -> dict[str, Any]:
         """The fields of the member's row in the progress table, apart from its steps."""
         assert self.runner is not None
+        transport = self.environment.transport
         flags = {
             progress_table.IS_HUB: self.runner.is_hub,
             progress_table.LEADS: self.runner.leads,
@@ -480,6 +482,7 @@ class Member:
             "bytes_received": self._endpoint.bytes_received,
             "downloads": self.access_log.totals[Access.DOWNLOAD],
             "refusals": self.access_log.totals[Access.REFUSED],
+            **transport.key_times(transport.address)._asdict(),
             **self._checkpoints.figures(self._now),
         }
 

@@ -62,6 +62,7 @@ class Row(NamedTuple):
     - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
     - interval, age, codec, limit: its Freshness (peer/shared_state.py), with steps in STEP_PARTS
     - downloads, refusals: how many its access log has recorded
+    - issued_us, expires_us: its KeyTimes
     - error: why it cannot save at present, or ''
     - fingerprint: of its loop's first steps (training/fingerprint.py)
     """
@@ -82,6 +83,8 @@ class Row(NamedTuple):
     age: int = 0
     downloads: int = 0
     refusals: int = 0
+    issued_us: int = 0
+    expires_us: int = 0
     codec: str = ""
     limit: str = ""
     error: str = ""
@@ -122,10 +125,12 @@ class ProgressTable:
             **figures,
         )
 
-    def write_watcher(self, address: str, now_ms: int) -> None:
+    def write_watcher(self, address: str, now_ms: int, **figures: Any) -> None:
         """Renew a watcher's row. All with one key share it, so they cannot fill the table."""
         incarnation = self._incarnation ^ zlib.crc32(name_in(address).encode())
-        row = Row(address, incarnation, now_ms - self._entered_ms, WATCHES | HAS_FINISHED)
+        row = Row(
+            address, incarnation, now_ms - self._entered_ms, WATCHES | HAS_FINISHED, **figures
+        )
         self.adopt([AgedRow(row, age_ms=0)], now_ms)
 
     def fresh(self, now_ms: int) -> list[AgedRow]:

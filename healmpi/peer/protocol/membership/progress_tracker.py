@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.config.waits import TICKS_IN_MS
+from healmpi.peer.protocol.environment import KeyTimes
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
@@ -115,9 +116,8 @@ class ProgressTracker:
             **figures,
         )
 
-    def list_watchers(self, addresses: Iterable[str], now: int) -> None:
-        for address in addresses:
-            self._table.write_watcher(address, now // TICKS_IN_MS)
+    def list_watcher(self, address: str, key: KeyTimes, now: int) -> None:
+        self._table.write_watcher(address, now // TICKS_IN_MS, **key._asdict())
 
     def _own_speed(self, now: int) -> int:
         first = self._readings[0]
