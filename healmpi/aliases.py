@@ -337,6 +337,8 @@ ATTRIBUTES: dict[str, Callable[[], Any]] = {
         lambda section, *sizes: _chosen("model", section).build(*sizes)
     ),
     "learning.models.FlatModel": lambda: _module("learning.models.flat").FlatModel,
+    "peer.lightning.PeerCallback": lambda: _callback_with_own_steps("lightning"),
+    "peer.transformers.PeerCallback": lambda: _callback_with_own_steps("transformers"),
     "realtime.host.clock_of_state": lambda: lambda clock, state: clock.resumed(state),
 }
 """Earlier functions and classes that have another name today, and how to get them."""
@@ -433,6 +435,21 @@ def _chosen(title: str, section: Any) -> Any:
     """The object that a section of the configuration describes, with defaults in all others."""
     config = _module("config").Config()
     return getattr(type(config)(config.sections | {title: section}).resolve().chosen, title)
+
+
+def _callback_with_own_steps(library: str) -> type:
+    """The callback of 0.3.0. It keeps its name, under which Lightning stores its state."""
+    present: Any = _module(f"peer.integrations.{library}").PeerCallback
+    earlier = _module(f"peer.{library}")
+
+    class PeerCallback(present):
+        def __init__(self, *, follow_team: bool = False, **arguments: Any):
+            super().__init__(follow_team=follow_team, **arguments)
+
+    PeerCallback.__module__ = earlier.__name__
+    PeerCallback.__qualname__ = PeerCallback.__name__
+    earlier.PeerCallback = PeerCallback
+    return PeerCallback
 
 
 def _extend_pace(module: Any) -> None:

@@ -34,7 +34,7 @@ def main():
     parser.add_argument("data", help="the npz file")
     parser.add_argument("output", help="the file for the checkpoint")
     parser.add_argument("--classes", type=int, default=10)
-    parser.add_argument("--epochs", type=int, default=100, help="of all peers together")
+    parser.add_argument("--epochs", type=int, default=100, help="passes over this site's data")
     parser.add_argument("--devices", type=int, default=1, help="processes at this site")
     parser.add_argument("--listen", help="HOST:PORT of this peer")
     parser.add_argument("--join", nargs="+", help="HOST:PORT of running peers")

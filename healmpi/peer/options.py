@@ -36,12 +36,13 @@ LOG = logging.getLogger("healmpi.peer")
 
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "9"
+PROTOCOL = "10"
 """The version of the wire protocol. Peers that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
 PRECISION_NAME = "the precision of changes"
+TRIAL_NAME = "the number of the trial or fold"
 
 SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
 SINGLE_OPTIONS = (
@@ -281,7 +282,7 @@ def has_effect(title: str, name: str) -> bool:
     return title in SECTIONS or f"{title}.{name}" in SINGLE_OPTIONS
 
 
-def described(plan: Plan) -> Description:
+def described(plan: Plan, trial: int = 0) -> Description:
     """The options that have an effect, and the messages that they imply."""
     config = plan.config
     description = protocol()
@@ -295,6 +296,7 @@ def described(plan: Plan) -> Description:
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
     if plan.streamed:
         description[PRECISION_NAME] = plan.streamed.codec or AUTO
+    description[TRIAL_NAME] = str(trial)
     description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
     return description
 

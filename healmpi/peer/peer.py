@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Mapping, Sequence, Sized
 from typing import TYPE_CHECKING, Any
 
 from healmpi import option_tables
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.option_tables import CodeOffering, File
+from healmpi.peer.checkpoint.resume import Restart, position_as_json
 from healmpi.peer.event_log import figures_of
 from healmpi.peer.integrations.site import Site
 from healmpi.peer.integrations.sites.process_group import check_alone
@@ -64,6 +66,8 @@ class Peer:
       one peer. All make the same calls, and only the first one's other arguments count
     - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with a streamed
       round, such as the default
+    - trial: the number of a trial or fold. Peers of different trials never share a model, and each
+      trial above 0 has its own folder inside `checkpoint`
 
     After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.
     Raises UsageError, also if the team has another model, other options or an unrelated training.
@@ -88,6 +92,7 @@ class Peer:
         checkpoint_every: float | None = None,
         progress: int | None = None,
         wait: bool = False,
+        trial: int = 0,
     ):
         given = Arguments(
             optimizer=optimizer,
@@ -103,6 +108,7 @@ class Peer:
             checkpoint_every=checkpoint_every,
             progress=progress,
             wait=wait,
+            trial=trial,
         )
         try:
             self._part = _part_of(model, options, process_group, given, team=None)
@@ -111,6 +117,11 @@ class Peer:
             if given.are_ranks or not can_follow(model, other.ours, other.theirs):
                 raise
             self._part = _part_of(model, options, process_group, given, other.theirs)
+        self._position = self._restart.position
+
+    @property
+    def _restart(self) -> Restart:
+        return self._part.status.restart
 
     def make_private(
         self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
@@ -195,6 +206,20 @@ class Peer:
         they are submitted. A step of a `process_group` counts once.
         """
         return self._part.status.progress
+
+    @property
+    def position(self) -> Any:
+        """Where your loop is in its data, as any small value that JSON can hold. At first None.
+
+        Set it before `step`. `checkpoint` keeps that of the last saved step, and it is here again
+        after a restart. No other peer sees it. Raises UsageError.
+        """
+        return json.loads(self._position)
+
+    @position.setter
+    def position(self, position: Any) -> None:
+        self._position = position_as_json(position)
+        self._part.note_position(self._position)
 
     @property
     def seed(self) -> int:

@@ -19,7 +19,7 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.machine import launchers
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.lock import LEASE_S
-from healmpi.peer.checkpoint.resume import start_of
+from healmpi.peer.checkpoint.resume import Restart, start_of
 from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
@@ -36,7 +36,7 @@ from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.accumulation import Accumulation
-from healmpi.peer.training.initial_state import model_info_of, steps_in
+from healmpi.peer.training.initial_state import model_info_of, steps_in, trial_in
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -91,6 +91,7 @@ class Arguments(NamedTuple):
     checkpoint_every: Any
     progress: Any
     wait: Any
+    trial: Any = 0
 
     @property
     def are_ranks(self) -> bool:
@@ -109,6 +110,7 @@ class Status(NamedTuple):
     seed: int
     place: Place
     shutdowns: int
+    restart: Restart
 
 
 class Session:
@@ -165,7 +167,10 @@ class Session:
         _check_wait(given.wait, plan)
         steps = steps_in(given.progress)
         interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
-        own = model_info_of(self._model, plan)
+        trial = trial_in(given.trial)
+        if trial and isinstance(given.checkpoint, str | os.PathLike):
+            given = given._replace(checkpoint=Path(given.checkpoint, f"trial-{trial}"))
+        own = model_info_of(self._model, plan, trial)
         largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
         key = None if given.are_ranks else open_key(given.key, (Role.TRAIN, Role.WATCH))
         watches = role_of(key) is Role.WATCH
@@ -190,7 +195,7 @@ class Session:
             if isinstance(key, Keyring):
                 self._revocations = SavedRevocations(key, checkpoint, "checkpoint", neighbours)
                 undo.callback(self._revocations.close)
-        start = start_of(self._model, own, steps or 0, writer, neighbours)
+        start, self._restart = start_of(self._model, own, steps or 0, writer, neighbours)
         own = own._replace(
             is_counted=steps is not None or start.progress > 0,
             found_after=round(WAITING_SHARE * timeout * TICKS_IN_S),
@@ -201,6 +206,7 @@ class Session:
         self._event_log = None if log is None else EventLog(log, transport.address)
         environment = real_environment(transport, writer, self._event_log)
         environment.shared.waits = given.wait
+        environment.shared.position = self._restart.position
         member = (
             Watcher(plan, own, environment) if watches else Member(plan, own, start, environment)
         )
@@ -250,6 +256,9 @@ class Session:
 
     # What the user asks for.
 
+    def note_position(self, position: str) -> None:
+        self._member.shared.position = position
+
     def record(self, figures: Mapping[bytes, float]) -> None:
         if self._event_log:
             self._event_log.record(figures, self._member.shared.steps)
@@ -275,6 +284,7 @@ class Session:
             seed=self._seed,
             place=self.place,
             shutdowns=self.shutdowns,
+            restart=self._restart,
         )
 
     def team_status(self) -> TeamStatus:

@@ -25,6 +25,8 @@ FINGERPRINT_STEPS = 128
 FINGERPRINT_BITS = 4
 """The steps in a complete fingerprint, and the bits of each."""
 
+NO_POSITION = "null"
+
 
 class Update(NamedTuple):
     """What the loop has learnt in one fragment. Vectors are float32.
@@ -35,6 +37,7 @@ class Update(NamedTuple):
     - linger: None unless the loop has ended; then the ticks that it waits for others
     - is_last, is_awaited: no update of the fragment follows; the loop waits for its offer
     - norm: the Euclidean norm of `values`, if it is known
+    - position: the loop's in its data after `step`, as JSON
     """
 
     epoch: int
@@ -49,6 +52,7 @@ class Update(NamedTuple):
     is_last: bool = False
     is_awaited: bool = False
     norm: float = math.inf
+    position: str = NO_POSITION
 
     def change(self, trained: int) -> np.ndarray:
         """What the steps have changed. After so many values come buffers, which stay values."""
@@ -121,6 +125,7 @@ class SharedState:
     From the loop:
 
     - steps, samples: how many it has made and seen
+    - position: `Peer.position` as JSON; that of the checkpoint before the thread starts
     - updates: in their order
     - fingerprint: of its first steps (training/fingerprint.py)
     - flushed: an event for the thread to set once the updates so far are delivered and saved
@@ -150,6 +155,7 @@ class SharedState:
     def __init__(self) -> None:
         self.steps = 0
         self.samples = 0
+        self.position = NO_POSITION
         self.updates = queue.SimpleQueue[Update]()
         self.fingerprint = ""
         self.flushed: threading.Event | None = None

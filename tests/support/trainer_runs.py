@@ -101,14 +101,13 @@ class Run:
         self.module.weight = self.weight
         arguments = transformers.TrainingArguments(
             str(folder),
-            per_device_train_batch_size=4,
             per_device_eval_batch_size=40,
             dataloader_num_workers=workers,
             max_grad_norm=0,
             use_cpu=True,
             report_to="none",
             disable_tqdm=True,
-            **settings,
+            **{"per_device_train_batch_size": 4} | settings,
         )
         return transformers.Trainer(
             self.module,

@@ -100,6 +100,8 @@ def _head_of(snapshot: Snapshot) -> bytes:
         "digests": dict(snapshot.digests),
         "terms": json.loads(snapshot.schema.as_json()),
     }
+    if snapshot.position is not None:
+        fields["position"] = json.loads(snapshot.position)
     return json.dumps(fields).encode()
 
 
@@ -217,6 +219,7 @@ def _parse_head(text: bytes) -> Snapshot:
         origin=fields["origin"],
         training=_training_in(fields),
         key=fields.get("key", ""),
+        position=json.dumps(fields["position"]) if "position" in fields else None,
     )
 
 

@@ -7,21 +7,49 @@ So it also reads those beside it, and never changes them.
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any, NamedTuple
 
+from healmpi.files.nesting import parse_json
 from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.shared_state import NO_POSITION
 from healmpi.peer.training.initial_state import adapted, misfit, state_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
+
+LONGEST_POSITION = 2**16
+
+
+class Restart(NamedTuple):
+    """What a peer's checkpoint says of its own earlier life.
+
+    - position: `Peer.position`, as JSON
+    - steps_without_position: the progress of a checkpoint from a version that saved none
+    """
+
+    position: str = NO_POSITION
+    steps_without_position: int = 0
+
+
+def position_as_json(position: Any) -> str:
+    """Raises UsageError."""
+    with contextlib.suppress(TypeError, ValueError, RecursionError):
+        text = json.dumps(position, allow_nan=False)
+        if len(text) <= LONGEST_POSITION:
+            parse_json(f"[{text}]")  # it lies one level deep in the checkpoint
+            return text
+    why = f"expected plain numbers, texts, lists and dictionaries, in {LONGEST_POSITION} bytes of JSON"
+    raise UsageError("position", type(position).__name__, why)
 
 
 def start_of(
@@ -30,14 +58,14 @@ def start_of(
     steps: int,
     writer: CheckpointWriter | None,
     neighbours: Sequence[Path] = (),
-) -> Snapshot:
+) -> tuple[Snapshot, Restart]:
     """The most trained state among a peer's model and its checkpoints. Raises UsageError.
 
     - steps: how many the model has been trained for
     - neighbours: the checkpoint folders of other addresses
     """
     if writer is None:
-        return state_of(model, own, steps)
+        return state_of(model, own, steps), Restart()
     folder = writer.folder
     saved = folder.load()
     _check_fit(saved, own)
@@ -45,7 +73,7 @@ def start_of(
     _check_fit(further, own)
     best = saved if further is None else further.under_key(folder.key)
     if best is None:
-        return state_of(model, own, steps)
+        return state_of(model, own, steps), Restart()
 
     if best.progress >= steps:
         LOG.info("the checkpoint in %s has %d steps", best.folder, best.progress)
@@ -63,7 +91,15 @@ def start_of(
             saved.progress,
             writer.queue_backup(saved),
         )
-    return start
+    return start, _restart_from(saved)
+
+
+def _restart_from(own: Snapshot | None) -> Restart:
+    if own is None:
+        return Restart()
+    if own.position is None:
+        return Restart(steps_without_position=own.progress)
+    return Restart(own.position)
 
 
 def _check_fit(saved: Snapshot | None, own: ModelInfo) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from typing import Any
 
 from lightning.pytorch import Callback, LightningModule, Trainer
@@ -10,11 +9,21 @@ from lightning.pytorch.callbacks import StochasticWeightAveraging
 from lightning.pytorch.utilities.data import extract_batch_size
 
 from healmpi.peer.integrations.sites.process_group import default_group
-from healmpi.peer.integrations.trainers.lightning_data import reseed_loaders, restart_loaders
+from healmpi.peer.integrations.trainers.lightning_data import (
+    LightningData,
+    counted_position,
+    epochs_of,
+)
 from healmpi.peer.integrations.trainers.lightning_schedule import LightningSchedule
-from healmpi.peer.integrations.trainers.reporting import record_figures, stopping_early
-from healmpi.peer.integrations.trainers.reseeding import reseed_process
-from healmpi.peer.integrations.trainers.schedule import Phases, check_follow_team
+from healmpi.peer.integrations.trainers.position import Position
+from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
+from healmpi.peer.integrations.trainers.schedule import (
+    before_first_step,
+    check_follow_team,
+    warn_of_finished_epochs,
+    warn_of_finished_team,
+)
+from healmpi.peer.integrations.trainers.trainings import Trainings
 from healmpi.peer.peer import Peer
 
 
@@ -25,13 +34,13 @@ class PeerCallback(Callback):
     samples, and records what the module logs. The peer closes in the last planned step, so the
     validation and the checkpoint after that have the last average.
 
-    Lightning's checkpoints keep `peer.progress`, which is the default of `progress` after resuming.
+    Lightning's checkpoints keep the default of `progress`, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
     then stops as usual. Once the training has begun, it runs before all other callbacks, since
     these may put other weights than the trained ones into the model.
 
-    - follow_team: whether `max_steps`, `max_epochs` and the schedulers count the steps of all
-      peers together. Otherwise they count this site's
+    - follow_team: whether `max_steps` counts the steps of all peers together, and a restart goes on
+      from the step and the data of `checkpoint`. Epochs are always this site's own
     - peer: None until the training begins
     """
 
@@ -44,7 +53,9 @@ class PeerCallback(Callback):
         self._samples = 0
         self._is_training = False
         self._loaded_progress: int | None = None  # until a peer has begun with it
-        self._phases = Phases()
+        self._loaded_position: Position | None = None
+        self._trainings = Trainings()
+        self._data: LightningData | None = None
         self._schedule: LightningSchedule | None = None
         self._followed_step: int | None = None  # as in LightningSchedule, which it outlives
         self._recorded: dict[str, Any] = {}
@@ -56,17 +67,22 @@ class PeerCallback(Callback):
         return 0 if self.peer is None else self.peer.progress
 
     def state_dict(self) -> dict[str, Any]:
-        state = {"progress": self._progress}
+        state: dict[str, Any] = {"progress": self._progress}
         if self._followed_step is not None:
             state["followed_step"] = self._followed_step
-        if self._phases.start:
-            state["phase_start"] = self._phases.start
+        position = self._loaded_position or self._trainings.position
+        if position.steps:
+            state["position"] = position._asdict()
+        if position.phase_start:
+            state["phase_start"] = position.phase_start
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         self._loaded_progress = state_dict["progress"]
         self._followed_step = state_dict.get("followed_step")
-        self._phases.start = state_dict.get("phase_start", 0)
+        self._loaded_position = Position.parse(state_dict.get("position"))
+        phase_start = state_dict.get("phase_start", 0)
+        self._trainings.position = self._trainings.position._replace(phase_start=phase_start)
 
     def on_train_start(self, trainer: Trainer, module: LightningModule) -> None:
         """Join the team. The trainer has loaded its checkpoint by now."""
@@ -74,43 +90,63 @@ class PeerCallback(Callback):
         # Lightning has a placeholder if `configure_optimizers` returns nothing.
         if any(optimizer.param_groups for optimizer in trainer.optimizers):
             defaults["optimizer"] = trainer.optimizers
+        resumed = None
         if trainer.global_step:
             # A checkpoint that was written without this callback has only the trainer's count.
             defaults["progress"] = self._progress or trainer.global_step
-        self.peer = Peer(module, **defaults | self.arguments)
+            loaded = self._loaded_position if trainer.ckpt_path else None
+            resumed = loaded or counted_position(trainer, self._trainings.position)
+        self.peer = self._trainings.join(module, defaults | self.arguments, resumed)
         self._loaded_progress = None
-        self._steps = trainer.global_step
+        self._loaded_position = None
         self._samples = 0
         self._is_training = True
         self._recorded = dict(trainer.callback_metrics)
         _move_to_front(self, trainer)
 
-        reseed_process(self.peer.seed)
-        reseed_loaders(trainer, self.peer.seed)
-        restart_loaders(trainer)
-
-        is_resumed = trainer.global_step > 0
-        self._phases.begin(self.peer.progress, is_resumed)
-        if not (is_resumed and self.follow_team):
+        if resumed is None or not self.follow_team:
             self._followed_step = None
-        if self.follow_team:
-            self._schedule = LightningSchedule(trainer, self._followed_step)
-            self._schedule.join(self._team_step)
-            self._followed_step = self._schedule.followed_step
-            if self._schedule.has_ended:
-                self._close()
+        self._catch_up(trainer)
+        self._steps = trainer.global_step
+        self._close_if_finished(trainer)
 
-    @property
-    def _team_step(self) -> int:
-        return self._progress - self._phases.start
+    def _catch_up(self, trainer: Any) -> None:
+        """Skip to the first step and its batch."""
+        trainings = self._trainings
+        epochs = epochs_of(trainer)
+        start = trainings.position
+        schedule = LightningSchedule(trainer, self._followed_step) if self.follow_team else None
+        self._schedule = schedule
+        with before_first_step():
+            if schedule is not None and not schedule.obstacle:
+                trainings.restore(epochs)
+                schedule.move(start, trainings.position)
+            elif not epochs.is_shuffled or (schedule and trainings.peer.position):
+                trainings.warn_of_beginning(
+                    schedule.obstacle if schedule else "follow_team is False"
+                )
+            self._follow_team()
+        self._data = LightningData(trainer, trainings, trainings.position.reach > start.reach)
+
+    def _close_if_finished(self, trainer: Any) -> None:
+        if 0 <= trainer.max_steps <= trainer.global_step:
+            warn_of_finished_team(self._trainings.team_step, trainer.max_steps)
+            self._close(trainer)
+        elif 0 <= trainer.max_epochs <= self._trainings.position.epoch:
+            warn_of_finished_epochs()
+            self._close(trainer)
+        else:
+            self._trainings.warn_of_replaced_model()
+
+    def _follow_team(self) -> None:
+        if self._schedule is not None:
+            self._schedule.follow(self._trainings.team_step)
+            self._followed_step = self._schedule.followed_step
 
     def on_train_epoch_start(self, trainer: Any, module: LightningModule) -> None:
-        assert self.peer is not None
         self._record(trainer)
-        if trainer.reload_dataloaders_every_n_epochs:
-            reseed_loaders(trainer, self.peer.seed)
         if _only_renews_statistics(trainer):
-            self._close()
+            self._close(trainer)
 
     def on_train_batch_end(
         self, trainer: Trainer, module: LightningModule, outputs: Any, batch: Any, index: int
@@ -121,21 +157,21 @@ class PeerCallback(Callback):
         if self.peer.needs_samples:
             self._samples += extract_batch_size(batch)
         if trainer.global_step > self._steps:  # not while gradients accumulate
-            self.peer.step(self._samples)
+            self._trainings.step(
+                self._samples, trainer.global_step, index + 1, trainer.is_last_batch
+            )
             self._steps = trainer.global_step
             self._samples = 0
             self._after_step(trainer)
 
     def _after_step(self, trainer: Any) -> None:
-        if self._schedule is not None:
-            self._schedule.after_step(self._team_step)
-            self._followed_step = self._schedule.followed_step
+        self._follow_team()
         is_last = _is_last_step(trainer)
         interval = trainer.log_every_n_steps
         if is_last or (interval and trainer.global_step % interval == 0):
             self._record(trainer)
         if is_last:
-            self._close()
+            self._close(trainer)
 
     def on_validation_end(self, trainer: Trainer, module: LightningModule) -> None:
         if not trainer.sanity_checking:
@@ -143,13 +179,13 @@ class PeerCallback(Callback):
 
     def on_train_end(self, trainer: Trainer, module: LightningModule) -> None:
         self._record(trainer)
-        with stopping_early() if trainer.should_stop else contextlib.nullcontext():
-            self._close()
-        self._phases.end(self._followed_step or min(trainer.global_step, self._team_step))
-        self._drop_schedule()
+        self._close(trainer, stops_early=trainer.should_stop)
+        steps = self._followed_step or self._trainings.team_step
+        self._trainings.end(min(steps, trainer.max_steps) if trainer.max_steps >= 0 else steps)
+        self._release_trainer()
 
     def on_exception(self, trainer: Trainer, module: LightningModule, error: BaseException) -> None:
-        self._drop_schedule()
+        self._release_trainer()
         if self.peer is not None:
             self.peer.__exit__(type(error))
 
@@ -165,15 +201,18 @@ class PeerCallback(Callback):
             record_figures(self.peer.record, new)
             self._recorded = metrics
 
-    def _close(self) -> None:
+    def _close(self, trainer: Trainer, stops_early: bool = False) -> None:
         if self.peer is not None and self._is_training:
             self._is_training = False
-            self.peer.close()
+            with naming_cause(stops_early, self.follow_team and trainer.max_steps < 0):
+                self.peer.close()
 
-    def _drop_schedule(self) -> None:
-        if self._schedule is not None:
-            self._schedule.restore_limits()
-            self._schedule = None
+    def _release_trainer(self) -> None:
+        for part in self._schedule, self._data:
+            if part is not None:
+                part.close()
+        self._schedule = None
+        self._data = None
 
 
 def _address_of(metric: Any) -> int:

@@ -21,6 +21,7 @@ from typing import Any, cast
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
+from healmpi.peer.checkpoint.resume import Restart
 from healmpi.peer.integrations.sites.commands import CommandChannel, SiteModel
 from healmpi.peer.integrations.sites.parallelism import parallel_model_of
 from healmpi.peer.integrations.sites.process_group import Ranks
@@ -149,6 +150,7 @@ class Site:
         self.status = status._replace(
             members=tuple(status.members),
             place=Place(*status.place),
+            restart=Restart(*status.restart),
             progress=status.progress + self._steps,
         )
         if status.shutdowns != self.shutdowns:
@@ -214,6 +216,10 @@ class Site:
                 "another rank of process_group has given peer.step no proper `samples`"
             )
         return int(total)
+
+    def note_position(self, position: str) -> None:
+        if self._session is not None:
+            self._session.note_position(position)
 
     def record(self, figures: Mapping[bytes, float]) -> None:
         if self._session is not None:

@@ -5,22 +5,29 @@ from __future__ import annotations
 import contextlib
 import inspect
 import logging
+from functools import partial
 from typing import Any
 
 from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer_callback import CallbackHandler, DefaultFlowCallback
-from transformers.trainer_pt_utils import LayerWiseDummyScheduler
 
 from healmpi.peer.integrations.sites.process_group import default_group
-from healmpi.peer.integrations.trainers.reporting import record_figures, stopping_early
-from healmpi.peer.integrations.trainers.reseeding import reseed_loader, reseed_process
+from healmpi.peer.integrations.trainers.position import Position, warn_of_lost_position
+from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
 from healmpi.peer.integrations.trainers.schedule import (
-    Phases,
+    before_first_step,
     check_follow_team,
+    warn_of_finished_epochs,
     warn_of_finished_team,
     warn_of_own_schedule,
 )
-from healmpi.peer.integrations.trainers.transformers_schedule import TrainerSchedule
+from healmpi.peer.integrations.trainers.trainings import Trainings
+from healmpi.peer.integrations.trainers.transformers_data import TrainerData, saved_position
+from healmpi.peer.integrations.trainers.transformers_schedule import (
+    is_layerwise,
+    obstacle_of,
+    skip_to,
+)
 from healmpi.peer.peer import Peer
 
 LOG = logging.getLogger("healmpi.peer")
@@ -34,24 +41,26 @@ class PeerCallback(TrainerCallback):
 
     The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
-    After resuming, the Trainer's `global_step` is the default of `progress`.
+    The Trainer's checkpoints keep the default of `progress`, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. After an exception, the peer leaves when the
     process ends or trains again. Once the training has begun, it runs before your other callbacks,
     since these may put other weights than the trained ones into the model. If one of them stops the
     training, the peer closes after that step's evaluation, or else at the end of the epoch.
 
-    - follow_team: whether `global_step` counts the steps of all peers together, and with it
-      `max_steps`, the epochs, the scheduler and the intervals. Otherwise it counts this site's
+    - follow_team: whether `max_steps` counts the steps of all peers together, and a restart goes on
+      from the step and the data of `checkpoint`. Epochs are always this site's own
     - peer: None until the training begins
     """
+
+    _data: TrainerData
 
     def __init__(self, *, follow_team: bool = True, **arguments: Any):
         check_follow_team(follow_team)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
-        self._phases = Phases()
-        self._schedule: TrainerSchedule | None = None
+        self._trainings = Trainings()
+        self._follower: Trainer | None = None  # the Trainer, if it counts the team's steps
         self._is_training = False
         self._has_saved_last_average = False
         self._replaced_methods = contextlib.ExitStack()
@@ -65,25 +74,35 @@ class PeerCallback(TrainerCallback):
             self._replaced_methods.close()
         model = objects["model"]
         defaults = {"process_group": default_group(model)}
-        # With layer-wise GaLore or APOLLO, the Trainer's optimizer and scheduler are placeholders.
-        is_layerwise = isinstance(objects["lr_scheduler"], LayerWiseDummyScheduler)
-        if not is_layerwise:
+        if not is_layerwise(objects["lr_scheduler"]):
             defaults["optimizer"] = objects["optimizer"]
-        if state.global_step:
-            defaults["progress"] = self._phases.start + state.global_step
-        self.peer = Peer(model, **defaults | self.arguments)
-        self._schedule = None
+        self._data = TrainerData(self._trainings, args, objects["train_dataloader"])
+        resumed = self._resumed_position(state)
+        if resumed is not None:
+            defaults["progress"] = max(resumed.progress, resumed.phase_start + state.global_step)
+        self.peer = self._trainings.join(model, defaults | self.arguments, resumed)
+        self._follower = None
         self._is_training = True
         self._has_saved_last_average = False
 
         if (handler := _caller(CallbackHandler)) is not None:
             self._surround_others(handler)
         if (trainer := _caller(Trainer)) is not None:
-            self._reseed(trainer, objects["train_dataloader"], self.peer.seed)
-            if self.follow_team and is_layerwise:
-                warn_of_own_schedule("a layer-wise optimizer hides its schedulers")
-            elif self.follow_team:
-                self._follow(trainer, objects["train_dataloader"], control)
+            self._take_over_epochs(trainer)
+            self._catch_up(trainer, control)
+        if self._is_training:
+            self._trainings.warn_of_replaced_model()
+
+    def _resumed_position(self, state: TrainerState) -> Position | None:
+        if not state.global_step:
+            return None
+        if saved := saved_position(state):
+            return saved
+        if self.follow_team and not self._data.epochs.is_shuffled:
+            effect = f"it goes on as if it had made all {state.global_step} steps itself"
+            warn_of_lost_position("the Trainer's checkpoint has none", effect)
+        last = self._trainings.position._replace(progress=0)
+        return last.after(state.global_step, self._data.epochs)
 
     def _surround_others(self, handler: CallbackHandler) -> None:
         """Put this callback before the user's others, and an _EarlyStop after them.
@@ -95,57 +114,66 @@ class PeerCallback(TrainerCallback):
         callbacks.sort(key=lambda other: not isinstance(other, DefaultFlowCallback))
         handler.callbacks = [*callbacks, _EarlyStop(self)]
 
-    def _reseed(self, trainer: Any, loader: Any, seed: int) -> None:
-        """Reseed now, and again if the Trainer restores the random state of a checkpoint."""
-        restore = trainer._load_rng_state
+    def _take_over_epochs(self, trainer: Any) -> None:
+        # Each epoch is seeded anew. A checkpoint's random state may be that of another site too.
+        self._replace_method(trainer, "_load_rng_state", lambda _: None)
+        if hasattr(trainer, "_run_epoch"):
+            run_epochs = partial(self._data.run_epochs, trainer, trainer._run_epoch)
+            self._replace_method(trainer, "_run_epoch", run_epochs)
 
-        def restore_and_reseed(checkpoint: str | None) -> None:
-            restore(checkpoint)
-            reseed_process(seed)
-
-        reseed_process(seed)
-        reseed_loader(loader, seed)
-        self._replace_method(trainer, "_load_rng_state", restore_and_reseed)
-
-    def _follow(self, trainer: Any, loader: Any, control: TrainerControl) -> None:
-        assert self.peer is not None
+    def _catch_up(self, trainer: Any, control: TrainerControl) -> None:
+        """Skip to the first step. What was due on the way is not made up for."""
+        trainings = self._trainings
+        epochs = self._data.epochs
         state = trainer.state
-        self._phases.begin(self.peer.progress, is_resumed=state.global_step > 0)
-        self._schedule = TrainerSchedule(trainer, loader)
-        self._schedule.join(self._team_step)
+        obstacle = obstacle_of(trainer) if self.follow_team else "follow_team is False"
+        if obstacle:
+            if self.follow_team:
+                warn_of_own_schedule(obstacle)
+            if not epochs.is_shuffled:
+                trainings.warn_of_beginning(obstacle)
+            return
+
+        trainings.restore(epochs)
+        state.epoch = trainings.position.epoch + trainings.position.batches / epochs.batches
+        self._follower = trainer if epochs.limit is None else None
+        first_step = trainings.team_step if self._follower else self._data.own_step()
+        with before_first_step():
+            skip_to(first_step, trainer, TrainerControl())
         if state.global_step >= state.max_steps:
-            warn_of_finished_team(self._team_step, state.max_steps)
+            if self._follower:
+                warn_of_finished_team(first_step, state.max_steps)
+            else:
+                warn_of_finished_epochs()
             self._close(state)
             control.should_training_stop = True
-            # An epoch makes one step before it reads that flag.
-            self._replace_method(trainer, "_run_epoch", lambda *_, **__: None)
 
     def _replace_method(self, trainer: Any, name: str, replacement: Any) -> None:
         """Replace a method of the Trainer until the training ends."""
         self._replaced_methods.callback(setattr, trainer, name, getattr(trainer, name))
         setattr(trainer, name, replacement)
 
-    @property
-    def _team_step(self) -> int:
-        assert self.peer is not None
-        return self.peer.progress - self._phases.start
+    def on_epoch_begin(self, *_: Any, **__: Any) -> None:
+        if self._is_training:
+            self._data.begin_epoch()
+
+    def on_substep_end(self, *_: Any, **__: Any) -> None:
+        self._data.count_batch()
 
     def on_step_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
     ) -> None:
         assert self.peer is not None
         samples = args.train_batch_size * args.gradient_accumulation_steps
-        self.peer.step(samples if self.peer.needs_samples else None)
-        if self._schedule is not None:
-            self._schedule.after_step(self._team_step, control)
+        self._data.step(samples if self.peer.needs_samples else None, state)
+        if self._follower is not None:
+            skip_to(self._trainings.team_step, self._follower, control)
         if control.should_training_stop:
             self._close(state)
 
     def on_epoch_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
     ) -> None:
-        if self._schedule is not None:
-            self._schedule.after_own_epoch(control)
         if control.should_training_stop:  # another callback may have stopped the training
             self._close(state)
 
@@ -163,7 +191,7 @@ class PeerCallback(TrainerCallback):
     ) -> None:
         self._replaced_methods.close()
         self._close(state)
-        self._phases.end(state.global_step)
+        self._trainings.end(state.global_step if self._follower else self._trainings.team_step)
         best = state.best_model_checkpoint
         if args.load_best_model_at_end and best is not None and state.is_world_process_zero:
             is_last = best.endswith(f"-{state.global_step}")
@@ -178,7 +206,7 @@ class PeerCallback(TrainerCallback):
         if self.peer is not None and self._is_training:
             self._is_training = False
             is_early = state.global_step < state.max_steps
-            with stopping_early() if is_early else contextlib.nullcontext():
+            with naming_cause(is_early, self.follow_team and self._data.epochs.limit is not None):
                 self.peer.close()
 
 

@@ -23,6 +23,7 @@ class Snapshot(NamedTuple):
     - origin: the fingerprint of the team's first model (origin.py), or ''
     - key: the fingerprint of the key with which it was saved, or ''
     - folder: from which it was read
+    - position: that of the saving peer in its data, as JSON; None up to healmpi 0.4.0
     """
 
     schema: Schema
@@ -36,6 +37,7 @@ class Snapshot(NamedTuple):
     training: Training = Training()
     key: str = ""
     folder: Path | None = None
+    position: str | None = None
 
     def under_key(self, key: str) -> Snapshot:
         """This saved state for a member whose key has that fingerprint. MPI ranks have no key."""

@@ -27,17 +27,25 @@ def steps_in(progress: Any) -> int | None:
     """The argument `progress` of `Peer` as a plain number. Raises UsageError."""
     if progress is None:
         return None
+    return _count_in("progress", progress, "the whole number of steps that the model has had")
+
+
+def trial_in(trial: Any) -> int:
+    """The argument `trial` of `Peer` as a plain number. Raises UsageError."""
+    return _count_in("trial", trial, "a whole number")
+
+
+def _count_in(argument: str, value: Any, expected: str) -> int:
     try:
-        steps = -1 if isinstance(progress, bool) else operator.index(progress)
+        count = -1 if isinstance(value, bool) else operator.index(value)
     except TypeError:
-        steps = -1
-    if not 0 <= steps <= LARGEST:
-        why = f"expected the whole number of steps that the model has had, from 0 to {LARGEST}"
-        raise UsageError("progress", progress, why)
-    return steps
+        count = -1
+    if not 0 <= count <= LARGEST:
+        raise UsageError(argument, value, f"expected {expected}, from 0 to {LARGEST}")
+    return count
 
 
-def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
+def model_info_of(model: BorrowedModel, plan: Plan, trial: int = 0) -> ModelInfo:
     """What the protocol, which has no torch, must know of the model. Raises UsageError."""
     count = None if plan.has_fragments else 1
     layout = Layout.of(model.size, model.buffers, model.places, count)
@@ -45,7 +53,7 @@ def model_info_of(model: BorrowedModel, plan: Plan) -> ModelInfo:
         why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
         raise UsageError("model", type(model.module).__name__, f"{why} with these options")
     schema = Schema(
-        description=described(plan) | model.description(),
+        description=described(plan, trial) | model.description(),
         options=dict(plan.table),
         shapes={name: [*shape] for name, (*_, shape) in model.places.items()},
         tied=_tied_names(model),

@@ -10,7 +10,7 @@ import contextlib
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -64,6 +64,8 @@ class LastSteps:
         self._access = access
         self._unit = unit
         self._trained = TrainedWeights(access.own)
+        self._frozen = TrainedWeights(access.own, are_frozen=True)
+        self._captured = access.own.captured
         self._fingerprint = Fingerprint(access.own, self._shared, is_private=unit != NONE)
         self._is_on_gpu = not all(tensor.is_cpu for tensor in access.own.module.parameters())
         self._in_loop = threading.RLock()  # held by the thread that uses the Loop
@@ -76,12 +78,27 @@ class LastSteps:
 
     def join(self, timeout_s: float) -> bool:
         """Wait for the model of a team. Returns whether it has come."""
-        self._is_training = self._loop.join(timeout_s)
+        with self._at_rest():
+            self._is_training = self._loop.join(timeout_s)
         self._trained.accept()
         return self._is_training
 
+    @contextlib.contextmanager
+    def _at_rest(self) -> Iterator[None]:
+        """Inside, the model has the frozen weights with which it trains."""
+        epoch = self._loop.epoch
+        self._captured.is_at_rest = lambda: True
+        try:
+            yield
+        finally:
+            self._captured.is_at_rest = self._frozen.are_present
+        if self._loop.epoch == epoch:
+            self._frozen.note_step()
+        else:
+            self._frozen.accept()
+
     def step(self, samples: int) -> None:
-        with self._in_loop, self._fingerprint.averaging():
+        with self._in_loop, self._at_rest(), self._fingerprint.averaging():
             loads = self._loop.loads
             self._loop.step(samples, self._trained.note_step)
             if self._loop.is_waiting:

@@ -82,6 +82,7 @@ class Loop:
         self._batch: list[Update] = []
         self._last_taken = 0
         self._other_steps = 0
+        self._position = shared.position  # after the last step
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
         # By fragment:
         self._bases: dict[int, np.ndarray] = {}  # without the steps that are not submitted
@@ -92,6 +93,11 @@ class Loop:
     @property
     def is_in_team(self) -> bool:
         return bool(self._team)
+
+    @property
+    def epoch(self) -> int:
+        """That of the team whose model it has, as in peer/shared_state.py."""
+        return self._team
 
     @property
     def is_waiting(self) -> bool:
@@ -143,6 +149,7 @@ class Loop:
         sync_request = shared.sync_request
         shared.samples += samples
         shared.steps += 1
+        self._position = shared.position
         if shared.steps <= FIRST_CAPTURED_STEPS:
             self._model.captured.renew(self._model)
         if shared.awaits_step:
@@ -488,6 +495,7 @@ class Loop:
             is_last=self._is_ending,
             is_awaited=is_awaited,
             norm=norm,
+            position=self._position,
         )
         self._serials[index] = self._serial
         self._seen[index] = None

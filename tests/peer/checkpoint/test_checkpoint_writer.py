@@ -107,7 +107,7 @@ def test_a_program_that_can_start_no_thread_still_saves(writer, monkeypatch):
 
 def resumed(writer, steps=0, neighbours=()):
     """The steps and the first weight of the start. The user's model has the weights -1."""
-    start = start_of(*model_and_info(), steps, writer, neighbours)
+    start, _ = start_of(*model_and_info(), steps, writer, neighbours)
     return start.progress, start.fragments[0][0]
 
 
@@ -148,7 +148,7 @@ def test_the_checkpoint_of_a_neighbour_needs_no_backup(writer, tmp_path):
 def test_the_furthest_folder_of_the_same_training_wins(writer, tmp_path, caplog, own_steps, folder):
     writer.folder.save(state(own_steps))
     neighbours = folders_with(tmp_path, state(7), state(9), state(50, training=2))
-    assert start_of(*model_and_info(), 0, writer, neighbours).folder == tmp_path / folder
+    assert start_of(*model_and_info(), 0, writer, neighbours)[0].folder == tmp_path / folder
     assert caplog.text == ""
 
 

@@ -47,6 +47,7 @@ def test_lightning_steps_with_its_optimizer_and_closes_before_the_epoch_of_swa(a
     swa = callbacks.StochasticWeightAveraging(0.1)
     swa._max_epochs = 1  # as at the start of `fit`
     trainer = MagicMock(global_step=0, max_steps=-1, max_epochs=2, log_every_n_steps=50)
+    trainer.configure_mock(num_training_batches=4, accumulate_grad_batches=2)
     trainer.callbacks = [swa, callback]
     callback.on_train_start(trainer, Tally())
     assert trainer.callbacks == [callback, swa]
@@ -58,7 +59,7 @@ def test_lightning_steps_with_its_optimizer_and_closes_before_the_epoch_of_swa(a
             callback.on_train_batch_end(trainer, None, None, torch.ones(size), index)
     assert reported == [2 + 3, 4 + 5]
     assert not is_open(callback.peer)
-    assert callback.state_dict() == {"progress": 2}
+    assert callback.state_dict()["progress"] == 2
 
 
 @pytest.mark.parametrize("event", ["on_step_end", "on_evaluate", "on_epoch_end"])
@@ -74,7 +75,7 @@ def test_the_peer_closes_at_the_first_event_after_the_trainer_stops(arguments, r
     callback = PeerCallback(**arguments)
     handler = library.CallbackHandler([flow, other, callback], Tally(), None, None, None)
     control = library.TrainerControl()
-    sizes = SimpleNamespace(train_batch_size=4, gradient_accumulation_steps=3)
+    sizes = SimpleNamespace(train_batch_size=4, gradient_accumulation_steps=3, max_steps=9)
     state = library.TrainerState()
     for name in "on_train_begin", "on_train_begin", "on_step_end", "on_evaluate", "on_epoch_end":
         handler.call_event(name, sizes, state, control)

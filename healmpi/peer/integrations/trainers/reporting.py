@@ -1,4 +1,4 @@
-"""What the callbacks report: a trainer's figures, and the cost of an early stop."""
+"""What the callbacks report: a trainer's figures, and why a site ends before its team."""
 
 from __future__ import annotations
 
@@ -21,13 +21,16 @@ def record_figures(record: Callable[..., None], figures: Mapping[Any, Any]) -> N
 
 
 @contextlib.contextmanager
-def stopping_early() -> Iterator[None]:
-    """Name the early stop in the warning of `close`, which alone knows whether the models agree."""
+def naming_cause(stops_early: bool, counts_epochs: bool) -> Iterator[None]:
+    """Add the cause to the warning of `close`, which alone knows whether the models agree."""
     thread = threading.get_ident()
 
     def add_cause(record: logging.LogRecord) -> bool:
         if threading.get_ident() == thread and "may not be the team's" in record.msg:
-            record.msg = f"early stopping ends only this site's training, and {record.msg}"
+            if stops_early:
+                record.msg = f"early stopping ends only this site's training, and {record.msg}"
+            elif counts_epochs:
+                record.msg += ". Each site makes its own epochs; with `max_steps`, all end together"
         return True
 
     LOG.addFilter(add_cause)

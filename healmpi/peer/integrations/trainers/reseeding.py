@@ -1,17 +1,20 @@
 """Gives a peer its own order of samples and its own noise, although all peers run one script.
 
-Each new seed is a hash of the peer's seed and of the old state. So the ranks of a site still agree
-wherever they did, as they must to split one permutation, and still differ wherever they did.
+Each epoch is seeded anew, so that a restart can repeat its order. Sources of randomness that were
+equal get equal seeds, and others get different ones. So the ranks of a site still agree wherever
+they did, as they must to split one permutation. The old values themselves have no effect.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
+from torch.utils.data import DataLoader
 
 SEED_LIMIT = 2**31
 """Samplers add the epoch to their seed, and numpy takes only 32 bits."""
@@ -23,29 +26,68 @@ SEED_NAMES = ("seed", "initial_seed")
 """As in torch's DistributedSampler and accelerate's SeedableRandomSampler."""
 
 
-def reseed_process(seed: int) -> None:
-    """Reseed the global generators, which dropout and augmentations use."""
-    random.seed(_mixed(seed, random.randrange(SEED_LIMIT)))
-    np.random.seed(_mixed(seed, np.random.randint(SEED_LIMIT)))
-    torch.manual_seed(_mixed(seed, _drawn(torch.default_generator)))
+class _Source(NamedTuple):
+    """A generator or a seed. state: equal in sources that give the same numbers."""
+
+    state: str
+    seed: Callable[[int], Any]
 
 
-def reseed_loader(loader: Any, seed: int) -> None:
-    """Reseed the samplers and future workers of a loader. An order that is not random stays."""
-    for part in _parts_of(loader):
-        attributes = vars(part)
-        for name in SEED_NAMES:
-            if type(attributes.get(name)) is int:
-                setattr(part, name, _mixed(seed, attributes[name]))
-        generator = attributes.get("generator")
-        if isinstance(generator, torch.Generator):
-            generator.manual_seed(_mixed(seed, _drawn(generator)))
+def reseed(
+    loaders: Sequence[Any],
+    entropy: Sequence[int],
+    all_gather: Callable[[Any], list[Any]],
+    ranks: int,
+) -> None:
+    """Seed the global generators, and the loaders' samplers and future workers.
+
+    An order that is not random stays. So does that of a sampler with more replicas than the site
+    has ranks, since it divides the data among the sites.
+    """
+    sources = [
+        _Source(f"python {random.random()}", random.seed),
+        _Source(f"numpy {np.random.rand()}", np.random.seed),
+        _Source(f"torch {_drawn(torch.default_generator)}", torch.manual_seed),
+    ]
+    for part in _parts_of(loaders):
+        if (vars(part).get("num_replicas") or 1) <= ranks:
+            sources += _sources_in(part)
+    states = [state for own in all_gather([source.state for source in sources]) for state in own]
+    for source in sources:
+        rng = np.random.default_rng([*entropy, states.index(source.state)])
+        source.seed(int(rng.integers(SEED_LIMIT)))
 
 
-def _parts_of(loader: Any) -> Iterator[Any]:
-    """The loader and all that it wraps, each once."""
+def is_shuffled(loaders: Sequence[Any]) -> bool:
+    """Whether all loaders are known to have a random order."""
+    return all(any(map(_shuffles, _parts_of([loader]))) for loader in loaders)
+
+
+def _shuffles(part: Any) -> bool:
+    attributes = vars(part)
+    is_sampler = not isinstance(part, DataLoader)
+    return is_sampler and ("generator" in attributes or attributes.get("shuffle") is True)
+
+
+def _sources_in(part: Any) -> Iterator[_Source]:
+    attributes = vars(part)
+    for name in SEED_NAMES:
+        if type(attributes.get(name)) is int:
+            yield _Source(f"seed {attributes[name]}", partial(setattr, part, name))
+    generator = attributes.get("generator")
+    if isinstance(part, DataLoader) and "generator" in attributes:
+        # It draws only when it starts workers, which must not shift its sampler's numbers.
+        generator = generator or torch.default_generator
+        part.generator = torch.Generator(torch.get_default_device())
+        yield _Source(f"workers {_drawn(generator)}", part.generator.manual_seed)
+    elif isinstance(generator, torch.Generator):
+        yield _Source(f"sampler {_drawn(generator)}", generator.manual_seed)
+
+
+def _parts_of(loaders: Sequence[Any]) -> Iterator[Any]:
+    """The loaders and all that they wrap, each once."""
     seen = set()
-    waiting = [loader]
+    waiting = [*loaders]
     while waiting:
         part = waiting.pop()
         if hasattr(part, "__dict__") and id(part) not in seen:
@@ -56,7 +98,3 @@ def _parts_of(loader: Any) -> Iterator[Any]:
 
 def _drawn(generator: torch.Generator) -> int:
     return int(torch.randint(SEED_LIMIT, (), generator=generator, device=generator.device))
-
-
-def _mixed(seed: int, old: int) -> int:
-    return int(np.random.default_rng([seed, abs(old)]).integers(SEED_LIMIT))

@@ -17,27 +17,6 @@ from healmpi.settings import UsageError
 LOG = logging.getLogger("healmpi.peer")
 
 
-class Phases:
-    """Lets each further training with one callback have all its steps, as without a team.
-
-    - start: the team's progress at step 0 of the present training
-    """
-
-    def __init__(self) -> None:
-        self.start = 0
-        self._next_start = 0
-
-    def begin(self, progress: int, is_resumed: bool) -> None:
-        if not is_resumed:
-            self.start = self._next_start
-        if progress < self.start:  # the team of the earlier trainings is gone
-            self.start = 0
-        self._next_start = self.start
-
-    def end(self, steps: int) -> None:
-        self._next_start = self.start + steps
-
-
 def check_follow_team(value: Any) -> None:
     if not isinstance(value, bool):
         raise UsageError("follow_team", value, "expected True or False")
@@ -52,12 +31,19 @@ def before_first_step() -> Iterator[None]:
 
 
 def warn_of_finished_team(steps: int, end: int) -> None:
+    _warn_of_end(f"the team has already made {steps} of {end} steps", "`max_steps`")
+
+
+def warn_of_finished_epochs() -> None:
+    _warn_of_end("this site has already made its epochs", "the epochs")
+
+
+def _warn_of_end(cause: str, limit: str) -> None:
     LOG.warning(
-        "the team has already made %d of %d steps, so this peer takes its model and does not "
-        "train. To train on, raise `max_steps` or the epochs, or give PeerCallback "
-        "follow_team=False",
-        steps,
-        end,
+        "%s, so this peer takes the team's model and does not train. To train on, raise %s, or "
+        "give PeerCallback follow_team=False. For a new trial or fold, give it trial=NUMBER",
+        cause,
+        limit,
     )
 
 

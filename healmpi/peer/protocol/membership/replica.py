@@ -80,6 +80,9 @@ class Replica:
         self.training = start.training if start else Training()
         self.folder = start.folder if start else None
         self.updates = 0
+        # By fragment: the last step that the loop has submitted, and its position then.
+        self._positions = [(0, self._shared.position)] * len(model.layout.fragments)
+        self._has_position = start is None or start.folder is None or start.position is not None
         self._branch = 0  # on which the loop makes its steps (training_history.py)
 
     def enter(self, entry: Entry, now: int) -> Runner:
@@ -126,6 +129,8 @@ class Replica:
             self.renew_history()
             self._branch = branch
         self.progress.submitted(update)
+        if update.steps:
+            self._positions[update.fragment] = update.step, update.position
         if update.steps and self.progress.has_learnt:
             self.updates += 1
 
@@ -179,6 +184,7 @@ class Replica:
         runner = self.runner
         assert runner is not None
         self.renew_history()
+        step, position = min(self._positions)
         return Snapshot(
             schema=self.model.schema,
             progress=self.progress.total,
@@ -189,6 +195,7 @@ class Replica:
             digests=self.model.frozen_digests(),
             origin=self.origin,
             training=self.training.merged_with(self.team, SAVED),
+            position=position if step or self._has_position else None,
         )
 
 

@@ -96,6 +96,7 @@ class BorrowedModel:
     - size: length of the vector
     - buffers: number of its last values that are buffers
     - places: for each name of a tensor in the vector: start, stop and shape
+    - frozen: the names of the parameters that are neither trained nor local
     - most_carried: limit of the bytes in `carried`, apart from those of dynamic_state.py
     """
 
@@ -142,9 +143,14 @@ class BorrowedModel:
         self._optimizers = Optimizers(optimizer, names.parameters.values())
         self._copies = WeightCopies(trained, self._optimizers, self._staging)
         self._warmup: Warmup | None = None
-        self._frozen = [*frozen]
+        self.frozen = [*frozen]
         self._has_checked_frozen = False  # since the last step
-        self._carried = CarriedTensors(self.roles.counters, frozen, replaced_by(trained))
+        self._carried = CarriedTensors(
+            self.roles.counters,
+            frozen,
+            replaced_by(trained),
+            {tensor.shape for tensor in trained.values()},
+        )
         self.most_carried = self._carried.most_bytes
         self._known = {*distinct(names.tensors, but=set()), *self.places}
         self._next_look = 0.0
@@ -220,7 +226,7 @@ class BorrowedModel:
         return shapes | self._carried.description()
 
     def _carried_tensors(self) -> Mapping[str, torch.Tensor]:
-        return self.names([*self.roles.counters, *self._frozen]).tensors
+        return self.names([*self.roles.counters, *self.frozen]).tensors
 
     def frozen_digests(self) -> dict[str, str]:
         """Hashes by name of the frozen parameters that have not changed since the start."""
@@ -255,8 +261,8 @@ class BorrowedModel:
         return self._values(self._parts(start, stop), stop - start)
 
     def _check_frozen(self) -> None:
-        parameters = self.names(self._frozen).parameters
-        for name in self._frozen:
+        parameters = self.names(self.frozen).parameters
+        for name in self.frozen:
             if name in parameters and parameters[name].requires_grad:
                 why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
                 raise self._refusal(f"{name} {why}")
@@ -405,7 +411,7 @@ class BorrowedModel:
         A DistributedDataParallel that torch cannot copy is left out of it.
         """
         parameters = PlainNames(self.module).parameters
-        frozen = [parameters[name] for name in self._frozen if name in parameters]
+        frozen = [parameters[name] for name in self.frozen if name in parameters]
         copies: dict[int, Any] = {id(parameter): parameter for parameter in frozen}
         with _DetachedCopies():
             for wrapper in filter(_is_bound_to_its_group, self.module.modules()):

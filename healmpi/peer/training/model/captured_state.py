@@ -8,6 +8,7 @@ checkpoints get that, also while the loop pauses. A large state is captured less
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 from healmpi.peer.protocol import records
@@ -38,6 +39,7 @@ class CapturedState:
 
     - dynamic_state: the model's; it keeps its own copy
     - is_behind: a round has gone without a capture since the last one
+    - is_at_rest: whether the frozen weights are those of the last step. If not, nothing is captured
     """
 
     def __init__(self, dynamic_state: DynamicState):
@@ -47,6 +49,7 @@ class CapturedState:
         self._carried_digests: dict[str, str] = {}
         self._due_at = 0.0
         self.is_behind = False
+        self.is_at_rest: Callable[[], bool] = lambda: True
 
     def frozen_digests(self) -> dict[str, str]:
         return self._frozen_digests
@@ -59,9 +62,14 @@ class CapturedState:
         return self._carried_digests
 
     def renew(self, model: Source) -> None:
-        _, self._numbered = records.split(model.carried())
-        self._frozen_digests = model.frozen_digests()
-        self.is_behind = False
+        if not self.is_at_rest():
+            return
+        _, numbered = records.split(model.carried())
+        frozen_digests = model.frozen_digests()
+        if self.is_at_rest():  # after a signal, the loop goes on meanwhile
+            self._numbered = numbered
+            self._frozen_digests = frozen_digests
+            self.is_behind = False
 
     def renew_if_due(self, model: Source) -> None:
         if time.monotonic() < self._due_at:
@@ -75,4 +83,5 @@ class CapturedState:
     def renew_last(self, model: Source) -> None:
         """Capture the state with its digests, which peers compare only at their end."""
         self.renew(model)
-        self._carried_digests = model.carried_digests()
+        if self.is_at_rest():
+            self._carried_digests = model.carried_digests()

@@ -23,6 +23,9 @@ TENSOR_NUMBER = struct.Struct("<I")
 SAMPLED_VALUES = 4096
 """About so many values of a frozen parameter are compared to see whether it has changed."""
 
+ROUNDING_ERRORS = 8
+"""So many count as no change. Merging an adapter and taking it out again leaves about one."""
+
 BATCH_NORM_COUNTER = "num_batches_tracked"
 """The buffer in which BatchNorm counts its steps. Peers differ in it, which changes no result."""
 
@@ -43,10 +46,18 @@ class CarriedTensors:
     """The carried tensors of one model. Each method takes the model's present tensors by name.
 
     - unused: the names of frozen parameters that may differ between peers, and so have no digest
+    - trained_shapes: a frozen parameter with one of these may be a moving average
     - most_bytes: no result of `pack` is longer
     """
 
-    def __init__(self, buffers: Tensors, frozen: Tensors, unused: Container[str] = ()):
+    def __init__(
+        self,
+        buffers: Tensors,
+        frozen: Tensors,
+        unused: Container[str] = (),
+        trained_shapes: Container[torch.Size] = (),
+    ):
+        self._trained_shapes = trained_shapes
         self._unused = unused
         tensors = {**buffers, **frozen}
         self._names = sorted(tensors)
@@ -76,9 +87,20 @@ class CarriedTensors:
     def _has_changed(self, name: str, tensor: torch.Tensor) -> bool:
         if name not in self._changed:
             first = self._first_samples[name].to(tensor.dtype)  # a cast of the model is no change
-            if not np.array_equal(bytes_of(first), bytes_of(sample_of(tensor))):
+            present = sample_of(tensor)
+            is_equal = np.array_equal(bytes_of(first), bytes_of(present))
+            if not (is_equal or self._is_rounding(first, present, tensor.shape)):
                 self._changed.add(name)
         return name in self._changed
+
+    def _is_rounding(self, first: torch.Tensor, present: torch.Tensor, shape: torch.Size) -> bool:
+        if not first.is_floating_point():
+            return False
+        error = torch.finfo(first.dtype).eps
+        if shape in self._trained_shapes:  # in 16 bits, an average moves by few such errors
+            error = min(error, torch.finfo(torch.float32).eps)
+        distance = torch.dist(first.double(), present.double())
+        return bool(distance <= ROUNDING_ERRORS * error * first.double().norm())
 
     def frozen_digests(self, tensors: Tensors) -> dict[str, str]:
         """The digests of the frozen parameters that still have their first values."""

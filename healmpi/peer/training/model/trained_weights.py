@@ -1,7 +1,8 @@
 """Tells whether a model still has the weights that its loop trains.
 
 Between two steps a loop may put others into it, such as a moving average for a validation. A copy
-at each step would cost too much, so a sample of the trained tensors is compared.
+at each step would cost too much, so a sample of the trained tensors is compared. The same holds for
+frozen weights, into which an evaluation may merge an adapter.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ SAMPLED_VALUES = 2048
 SAMPLED_TENSORS = 32
 """The size of a sample. Its tensors are evenly spaced; each costs a step some microseconds."""
 
+SAMPLED_FROZEN_TENSORS = 128
+"""An adapter may change only a few of them."""
+
 RECENT_STEPS = 16
 STEP_LENGTH_FACTOR = 2
 """Weights count as trained within STEP_LENGTH_FACTOR times the longest of the RECENT_STEPS.
@@ -39,13 +43,18 @@ class _Step(NamedTuple):
 
 
 class TrainedWeights:
-    """Follows a sample of the weights from step to step. Any thread may call `are_present`."""
+    """Follows a sample of the weights from step to step. Any thread may call `are_present`.
 
-    def __init__(self, model: BorrowedModel):
+    - are_frozen: follow the frozen parameters in place of the trained ones
+    """
+
+    def __init__(self, model: BorrowedModel, are_frozen: bool = False):
         self._model = model
         parameters = model.names().parameters
-        names = [name for name in model.places if is_ordinary(parameters.get(name))]
-        places = np.linspace(0, len(names) - 1, min(len(names), SAMPLED_TENSORS))
+        followed = model.frozen if are_frozen else model.places
+        most = SAMPLED_FROZEN_TENSORS if are_frozen else SAMPLED_TENSORS
+        names = [name for name in followed if is_ordinary(parameters.get(name))]
+        places = np.linspace(0, len(names) - 1, min(len(names), most))
         self._names = [names[round(place)] for place in places]
         self._count = SAMPLED_VALUES // max(1, len(self._names))
         self._views = ArrayViews()
@@ -70,6 +79,8 @@ class TrainedWeights:
         return distance <= STEP_LENGTH_FACTOR * longest or not math.isfinite(distance)
 
     def _sample(self) -> Sample:
+        if not self._names:
+            return []
         parameters = self._model.names(self._names).parameters
         tensors = {name: parameters[name] for name in self._names if name in parameters}
         views = [self._views.of(name, tensor) for name, tensor in tensors.items()]

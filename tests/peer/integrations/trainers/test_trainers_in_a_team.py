@@ -1,22 +1,23 @@
 """The Trainer and Lightning follow a team. Expected values come from runs without a peer."""
 
+import importlib
 import json
-import logging
 import os
+import pickle
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from unittest import mock
+from itertools import pairwise
 
 import h5py
 import launch
 import numpy as np
 import pytest
 import torch
-from peers import DEADLINE_S, QUICK, Team, free_address
+from peers import DEADLINE_S, free_address
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, IterableDataset
-from trainer_runs import Run, Samples, falling, peer_callback
+from trainer_runs import Samples, falling
 
 from healmpi import UsageError
 
@@ -26,39 +27,6 @@ FALLING = np.linspace(0.1, 0, 20, endpoint=False)
 
 only_lightning = pytest.mark.parametrize("library", ["lightning"], indirect=True)
 only_transformers = pytest.mark.parametrize("library", ["transformers"], indirect=True)
-
-
-@pytest.fixture(params=["transformers", "lightning"])
-def library(request):
-    pytest.importorskip(request.param)
-    with mock.patch.dict(os.environ):  # seed_everything sets variables
-        yield request.param
-
-
-@pytest.fixture
-def team(tmp_path):
-    with Team(tmp_path) as team:
-        yield team
-
-
-@pytest.fixture
-def callback_of(library, team):
-    """Makes a callback that founds the team, as its peer 0."""
-    return partial(peer_callback, library, listen=team.addresses[0], key=team.key, options=QUICK)
-
-
-@pytest.fixture
-def run_of(library, tmp_path):
-    return lambda *callbacks, **settings: Run(library, tmp_path / "out", callbacks, **settings)
-
-
-@pytest.fixture
-def warned(caplog):
-    return lambda: [
-        record.getMessage()
-        for record in caplog.records
-        if record.name.startswith("healmpi") and record.levelno >= logging.WARNING
-    ]
 
 
 def add_partner(team, number, **arguments):
@@ -238,8 +206,53 @@ def test_a_further_training_with_one_callback_has_all_its_steps(
     run_of, callback_of, tmp_path, keeps_team
 ):
     callback = callback_of(checkpoint=tmp_path / "state" if keeps_team else None)
-    for _ in range(3):
-        assert run_of(callback).train().each("rate") == pytest.approx(FALLING)
+    for phase in range(3):
+        run = run_of(callback)
+        run.weight.data += phase * FALLING.sum()
+        assert run.train().each("rate") == pytest.approx(FALLING)
+    assert callback.peer.progress == (60 if keeps_team else 20)
+
+
+@pytest.mark.parametrize("has_numbers", [False, True])
+def test_each_trial_begins_with_its_new_model_and_resumes_its_own(
+    run_of, callback_of, tmp_path, has_numbers
+):
+    for steps in 20, 0:  # the second time, each finds its finished training
+        callback = callback_of(checkpoint=tmp_path / "state")
+        for trial in range(3):
+            if has_numbers:
+                callback = callback_of(checkpoint=tmp_path / "state", trial=trial)
+            run = run_of(callback)
+            run.weight.data -= trial
+            assert len(run.train().steps) == steps
+            assert run.weight.item() == pytest.approx(FALLING.sum() - trial, abs=1e-5)
+
+
+def test_a_new_trial_is_refused_by_the_team_of_the_last(team, run_of, callback_of):
+    team.add(1, model=torch.nn.ParameterDict({"weight": torch.zeros(1)}))
+    callback = callback_of(join=team.addresses[1], linger=0)
+    run_of(callback).train()
+    with pytest.raises(UsageError, match="trial or fold is 1 here and 0 there"):
+        run_of(callback).train()
+
+
+def test_a_new_callback_says_that_an_earlier_training_replaces_its_model(
+    run_of, callback_of, tmp_path, warned
+):
+    for steps in 10, 20:
+        run_of(callback_of(checkpoint=tmp_path / "state"), max_steps=steps).train()
+    (warning,) = warned()
+    assert "your new model is replaced" in warning
+
+
+@pytest.mark.parametrize("counts_epochs", [False, True])
+def test_the_callback_of_0_3_0_makes_all_its_steps(library, team, run_of, tmp_path, counts_epochs):
+    earlier = importlib.import_module(f"healmpi.peer.{library}").PeerCallback
+    for _ in range(2):
+        callback = earlier(listen=team.addresses[0], key=team.key, checkpoint=tmp_path / "state")
+        spawned = pickle.loads(pickle.dumps(callback))
+        run = run_of(spawned, **epochs(library, 2) if counts_epochs else {})
+        assert run.train().each("rate") == pytest.approx(FALLING)
 
 
 @only_lightning
@@ -270,14 +283,12 @@ def test_without_follow_team_a_site_makes_its_own_steps(run_of, callback_of):
 
 
 @only_lightning
-@pytest.mark.parametrize("reason", ["StochasticWeightAveraging", "has no length", "itself"])
+@pytest.mark.parametrize("reason", ["StochasticWeightAveraging", "itself"])
 def test_lightning_says_why_it_cannot_follow(run_of, callback_of, warned, reason):
     from lightning.pytorch.callbacks import StochasticWeightAveraging
 
     others = [StochasticWeightAveraging(0.1)] if reason == "StochasticWeightAveraging" else []
-    run = run_of(callback_of(progress=5), *others, **epochs("lightning", 1))
-    if reason == "has no length":
-        run.loader = (batch for batch in run.loader)
+    run = run_of(callback_of(progress=5), *others, max_epochs=1, max_steps=10)
     run.module.automatic_optimization = reason != "itself"
     assert len(run.train().steps) == 10
     (warning,) = warned()
@@ -285,9 +296,11 @@ def test_lightning_says_why_it_cannot_follow(run_of, callback_of, warned, reason
 
 
 @only_transformers
-@pytest.mark.parametrize("strategy", ["steps", "epoch"])
-def test_the_trainers_intervals_count_the_teams_steps(
-    team, run_of, callback_of, tmp_path, strategy
+@pytest.mark.parametrize(
+    ("strategy", "own_steps"), [("steps", [3, 11, 21]), ("epoch", [10, 20, 21])]
+)
+def test_the_trainers_intervals_count_the_teams_steps_or_the_sites_epochs(
+    team, run_of, callback_of, tmp_path, strategy, own_steps
 ):
     settings = {}
     for action in "logging", "eval", "save":
@@ -296,24 +309,19 @@ def test_the_trainers_intervals_count_the_teams_steps(
     run = run_of(callback, max_steps=30, **settings)
     visit(team, run, callback, {3: 9})
     history = run.train().trainer.state.log_history
-    # The means of the run's steps 1 to 3, 4 to 11, 12 to 21, and of all.
-    assert {row["step"]: row["loss"] for row in history if "loss" in row} == {
-        12: 2,
-        20: 7.5,
-        30: 16.5,
-    }
+    means = {last + 9: (before + 1 + last) / 2 for before, last in pairwise([0, *own_steps])}
+    assert {row["step"]: row["loss"] for row in history if "loss" in row} == means
     assert history[-1]["train_loss"] == 11
-    assert [row["epoch"] for row in history if "eval_loss" in row] == [1.2, 2, 3]
-    assert sorted(os.listdir(tmp_path / "out")) == [f"checkpoint-{step}" for step in (12, 20, 30)]
+    assert [10 * row["epoch"] for row in history if "eval_loss" in row] == pytest.approx(own_steps)
+    assert sorted(os.listdir(tmp_path / "out")) == [f"checkpoint-{step}" for step in means]
 
 
 @only_lightning
-@pytest.mark.parametrize("saving", [{"every_n_train_steps": 20}, {"every_n_epochs": 2}])
+@pytest.mark.parametrize("saving", [{"every_n_train_steps": 20}, {"every_n_epochs": 1}])
 def test_lightning_does_what_is_due_at_the_teams_end(run_of, callback_of, tmp_path, saving):
     from lightning.pytorch.callbacks import ModelCheckpoint
 
-    settings = epochs("lightning", 2) | {"check_val_every_n_epoch": 2, "min_epochs": 2}
-    run = run_of(callback_of(progress=13), ModelCheckpoint(**saving), **settings).train()
+    run = run_of(callback_of(progress=13), ModelCheckpoint(**saving), min_epochs=2).train()
     assert run.evaluated == pytest.approx([FALLING[13:].sum()])
     assert saved_weight(last_checkpoint(tmp_path, 20)) == run.weight
 

@@ -1,0 +1,84 @@
+"""How far a site is in its data. Its own checkpoints and those of its trainer keep that."""
+
+from __future__ import annotations
+
+import logging
+import math
+from typing import Any, NamedTuple
+
+LOG = logging.getLogger("healmpi.peer")
+
+NO_SEED = -1
+
+
+class Position(NamedTuple):
+    """A site after one of its steps.
+
+    - trial, phase: how many new models its callback has had, and how many trainings of this model
+    - phase_start, progress: the team's steps at the start of this training, and now
+    - steps, epoch: the site's own steps and finished epochs in this training
+    - batches: how many of the present epoch it has trained on
+    - seed: of that epoch's order
+    - batching: how that epoch is cut into batches, or '' if that is unknown
+    - site: where the site listens, or its host
+    """
+
+    trial: int = 0
+    phase: int = 0
+    phase_start: int = 0
+    progress: int = 0
+    steps: int = 0
+    epoch: int = 0
+    batches: int = 0
+    seed: int = NO_SEED
+    batching: str = ""
+    site: str = ""
+
+    @staticmethod
+    def parse(fields: Any) -> Position | None:
+        """The position whose `_asdict` this is; None for anything else."""
+        usual = Position._field_defaults
+        if not isinstance(fields, dict):
+            return None
+        if any(type(fields.get(name)) is not type(usual[name]) for name in usual):
+            return None
+        return Position(*(fields[name] for name in usual))
+
+    @property
+    def reach(self) -> tuple[int, int, int]:
+        """Orders the positions of one training."""
+        return self.steps, self.epoch, self.batches
+
+    def at(self, steps: int, epoch: int, batches: int = 0) -> Position:
+        """Another position in this training, whose order is unknown."""
+        return self._replace(steps=steps, epoch=epoch, batches=batches, seed=NO_SEED, batching="")
+
+    def after(self, steps: int, epochs: Epochs) -> Position:
+        """Where a site would be that had made so many steps itself."""
+        epoch, steps_in_epoch = divmod(steps, epochs.steps)
+        return self.at(steps, int(epoch), int(steps_in_epoch) * epochs.accumulation)
+
+
+class Epochs(NamedTuple):
+    """The epochs of one training.
+
+    - batches: in each; infinite for a stream
+    - accumulation: the batches of a step
+    - limit: after how many the training ends; None if its steps decide that
+    """
+
+    batches: float
+    accumulation: int
+    limit: int | None
+    is_shuffled: bool
+
+    @property
+    def steps(self) -> float:
+        """In each epoch."""
+        if math.isinf(self.batches):
+            return math.inf
+        return max(1, math.ceil(self.batches / self.accumulation))
+
+
+def warn_of_lost_position(cause: str, effect: str) -> None:
+    LOG.warning("this site's position in its data is lost, since %s. So %s", cause, effect)
