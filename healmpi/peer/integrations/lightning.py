@@ -121,10 +121,9 @@ class PeerCallback(Callback):
             if schedule is not None and not schedule.obstacle:
                 trainings.restore(epochs)
                 schedule.move(start, trainings.position)
-            elif not epochs.is_shuffled or (schedule and trainings.peer.position):
-                trainings.warn_of_beginning(
-                    schedule.obstacle if schedule else "follow_team is False"
-                )
+            else:
+                cause = schedule.obstacle if schedule else "follow_team is False"
+                trainings.begin_again(epochs, cause)
             self._follow_team()
         self._data = LightningData(trainer, trainings, trainings.position.reach > start.reach)
 

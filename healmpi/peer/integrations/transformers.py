@@ -130,8 +130,7 @@ class PeerCallback(TrainerCallback):
         if obstacle:
             if self.follow_team:
                 warn_of_own_schedule(obstacle)
-            if not epochs.is_shuffled:
-                trainings.warn_of_beginning(obstacle)
+            trainings.begin_again(epochs, obstacle)
             return
 
         trainings.restore(epochs)

@@ -156,9 +156,22 @@ class Trainings:
             effect = f"it goes on as if it had made all {steps} steps itself"
             warn_of_lost_position("its checkpoint has none", effect)
         elif not epochs.is_shuffled or epochs.limit is not None:
-            self.warn_of_beginning("it has no `checkpoint` of its own with a position")
+            self._warn_of_beginning("it has no `checkpoint` of its own with a position")
 
-    def warn_of_beginning(self, cause: str) -> None:
+    def begin_again(self, epochs: Epochs, cause: str) -> None:
+        """In place of `restore`, for a trainer that makes all its steps again: say what that means."""
+        has_restarted = self.peer.position or self.peer._restart.steps_without_position
+        if has_restarted and self.team_step > 0 and not self.position.steps:
+            LOG.warning(
+                "this site goes on from a model with %d steps, but begins its schedule and its "
+                "data again, since %s",
+                self.team_step,
+                cause,
+            )
+        elif not epochs.is_shuffled:
+            self._warn_of_beginning(cause)
+
+    def _warn_of_beginning(self, cause: str) -> None:
         if self.team_step > 0 and not self.position.steps and self._may_have_returned():
             LOG.warning(
                 "the team has made %d steps, but this site reads its data from the beginning, "

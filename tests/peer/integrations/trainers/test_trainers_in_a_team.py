@@ -246,13 +246,16 @@ def test_a_new_callback_says_that_an_earlier_training_replaces_its_model(
 
 
 @pytest.mark.parametrize("counts_epochs", [False, True])
-def test_the_callback_of_0_3_0_makes_all_its_steps(library, team, run_of, tmp_path, counts_epochs):
+def test_the_callback_of_0_3_0_makes_all_its_steps(
+    library, team, run_of, tmp_path, counts_epochs, warned
+):
     earlier = importlib.import_module(f"healmpi.peer.{library}").PeerCallback
     for _ in range(2):
         callback = earlier(listen=team.addresses[0], key=team.key, checkpoint=tmp_path / "state")
         spawned = pickle.loads(pickle.dumps(callback))
         run = run_of(spawned, **epochs(library, 2) if counts_epochs else {})
         assert run.train().each("rate") == pytest.approx(FALLING)
+    assert "begins its schedule and its data again" in warned()[0]
 
 
 @only_lightning
