@@ -1,9 +1,9 @@
-"""A simulated team on equal machines, with the default options and the layout of a real peer."""
+"""A simulated team on equal machines, with the layout of a real peer."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -37,9 +37,14 @@ class TeamOnMachines(SimulatedTeam):
     """See SimulatedTeam. Its peers are started with `start_peer`."""
 
     def __init__(
-        self, machines: Machines, layout: Layout, seed: int, learn: Callable[[int], int | None]
+        self,
+        machines: Machines,
+        layout: Layout,
+        seed: int,
+        learn: Callable[[int], int | None],
+        options: Mapping[str, Any] | None = None,
     ):
-        super().__init__({}, seed, layout.size, len(layout.fragments), learn)
+        super().__init__(options or {}, seed, layout.size, len(layout.fragments), learn)
         self._machines = machines
         self._layout = layout
         self.scale = layout.scale

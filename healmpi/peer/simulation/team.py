@@ -104,19 +104,23 @@ class SimulatedTeam(SimulatedNetwork):
         """
         environment = self._environment(number, through, listens)
         environment.shared.waits = waits
-        values = torch.nn.Parameter(torch.empty(self._size).copy_(torch.as_tensor(start)))
-        model = BorrowedModel(torch.nn.ParameterDict({"counts": values}))
-        model.close()  # there is no optimizer to watch
+        model = self._new_model(number, start)
         info = model_info_of(model, self._plan)._replace(layout=self._layout)
         member = Member(self._plan, info, saved or state_of(model, info, progress), environment)
         wake = self.transports[number].wake
         self.loops[number] = Loop(
             model, self._layout, member.shared, wake, None, clock_ns=lambda: 0
         )
-        self.models[number] = values.detach().numpy()
         self.step_s[number] = step_s
         self._start(number, member)
         self.at(self.now + ticks(FIRST_STEP_S), self._step, number, member)
+
+    def _new_model(self, number: int, start: float | np.ndarray) -> BorrowedModel:
+        values = torch.nn.Parameter(torch.empty(self._size).copy_(torch.as_tensor(start)))
+        model = BorrowedModel(torch.nn.ParameterDict({"counts": values}))
+        model.close()  # there is no optimizer to watch
+        self.models[number] = values.detach().numpy()
+        return model
 
     def add_hub(
         self, number: int, through: Sequence[int] = (), saved: Snapshot | None = None

@@ -1,0 +1,91 @@
+"""Trains a drawn team with the real member and loop, in simulated time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+from drawing.settings import STEPS, Setting
+from drawing.training import Learner, Score, batches_of
+
+from healmpi.peer.protocol.layout import USUAL_COUNT, Layout
+from healmpi.peer.simulation.machines import Machines, TeamOnMachines
+from healmpi.peer.simulation.network import ticks
+from healmpi.peer.training.model.borrowed import BorrowedModel
+
+STEP_S = 0.2
+TIMEOUT_S = 300
+
+VALUES = 10**6
+"""On the links, each model stands for one of this size."""
+
+WHOLE_MODEL_DIVISOR = 10
+"""Up to this divisor the whole model travels at each step, so one fragment for each hub will do."""
+
+
+class DrawnTeam(TeamOnMachines):
+    """The first members join off the clock, and so does the last average."""
+
+    def __init__(self, setting: Setting, options: Mapping[str, Any]):
+        count = len(setting.machines)
+        ddp_mbit = 2 * (count - 1) / count * 32 * VALUES / STEP_S / 1e6
+        links = Machines(count, STEP_S, ddp_mbit / setting.divisor, setting.round_trip_ms)
+        super().__init__(links, _layout_of(setting), setting.seed, self._learn, options)
+        self._setting = setting
+        self._batches = [batches_of(setting, number) for number in range(count)]
+        self._learners: dict[int, Learner] = {}
+        self._begun_at = 0
+
+    def _new_model(self, number: int, start: float | np.ndarray) -> BorrowedModel:
+        learner = self._learners[number] = Learner(self._setting)
+        return BorrowedModel(learner.model, optimizer=learner.optimizer)
+
+    def _learn(self, number: int) -> None:
+        time = (self.now - self._begun_at) / ticks(STEP_S)
+        self._learners[number].step(next(self._batches[number]), time)
+
+    def train(self) -> Score:
+        """Raises RuntimeError unless all peers end with the same bits."""
+        for number, machine in enumerate(self._setting.machines):
+            if machine.lives[0][0] == 0:
+                self.start_peer(number)
+        self.run_until(self.have_all_joined, TIMEOUT_S)
+        self._begun_at = self.now
+        for number, machine in enumerate(self._setting.machines):
+            for start, end in machine.lives:
+                self.at(self.now + ticks(start * STEP_S), self._begin, number)
+                if end < STEPS:
+                    self.at(self.now + ticks(end * STEP_S), self.kill, number)
+        self.run(STEPS * STEP_S)
+        return self._end()
+
+    def _begin(self, number: int) -> None:
+        if number not in self.members:
+            self.start_peer(number)
+        self.limit_link(number)
+        self.step_s[number] = STEP_S * self._setting.machines[number].slowness
+
+    def _end(self) -> Score:
+        for number, loop in [*self.loops.items()]:
+            if loop.is_in_team:
+                self.close(number, TIMEOUT_S)
+            else:
+                self.kill(number)
+        self.run_until(lambda: not self.members, TIMEOUT_S)
+        if len({_bits_of(self._learners[number]) for number in self.ended}) != 1:
+            raise RuntimeError(f"team {self._setting.seed} ends with different models")
+        return self._learners[0].score()
+
+
+def _bits_of(learner: Learner) -> bytes:
+    return b"".join(tensor.detach().numpy().tobytes() for tensor in learner.model.parameters())
+
+
+def _layout_of(setting: Setting) -> Layout:
+    model = BorrowedModel(Learner(setting).model)
+    model.close()
+    count = len(setting.machines) * math.ceil(setting.divisor / WHOLE_MODEL_DIVISOR)
+    layout = Layout.of(model.size, 0, model.places, min(count, USUAL_COUNT))
+    return layout._replace(scale=VALUES / model.size)
