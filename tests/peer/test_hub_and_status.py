@@ -149,7 +149,9 @@ def test_a_hub_says_why_it_refuses_and_then_takes_another_team(team, monkeypatch
 
 
 def start_small_hub(team, free_bytes, *arguments):
-    hub = start(team, "hub", "--listen", team.addresses[HUB], *arguments, stderr=subprocess.PIPE)
+    # A thread that starts late would reserve an arena of 64 MiB after the limit is set.
+    settings = {"stderr": subprocess.PIPE, "env": os.environ | {"MALLOC_ARENA_MAX": "1"}}
+    hub = start(team, "hub", "--listen", team.addresses[HUB], *arguments, **settings)
     assert "waits for its first peer" in hub.stderr.readline()
     status = Path(f"/proc/{hub.pid}/status").read_text()
     limit = 1024 * int(re.search(r"VmSize:\s+(\d+)", status)[1]) + free_bytes

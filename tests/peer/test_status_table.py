@@ -46,6 +46,8 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
         "address": "n1~1a2520b3",
         "name": None,
         "role": "train",
+        "key_issued_us": None,
+        "key_expires_us": None,
         "is_hub": False,
         "is_leader": False,
         "is_reachable": False,
