@@ -1,11 +1,10 @@
 """Measures which share of ideal DDP's gain over one process four workers reach, by bandwidth.
 
     pip install torchft==0.2.0 opentelemetry-sdk==1.39.1
-    python jobs/benchmarks/gain.py bandwidth rates steps ballast million --picture docs/gain.png
+    python jobs/benchmarks/gain.py bandwidth steps ballast million --picture docs/gain.png
 
 bandwidth  Peers, DDP, DDP with torch's PowerSGD hook, and torchft's streaming DiLoCo if it is
            installed, in equal time. The transformer has half a million parameters.
-rates      The same peers with 0.5 to 4 times the learning rate of one process, on the first seed.
 steps      Peers with `wait=True` on loopback, after equal steps instead of equal time.
 ballast    Peers with a tiny transformer, and further values that change at each step and only travel.
 million    Peers with a million parameters: 1,500 steps, a 32nd of the bandwidth, 40 ms round trip.
@@ -25,7 +24,7 @@ PowerSGD needs more processor time, so its steps, links and clock are all 1.5 ti
 In `bandwidth` each method has its best learning rate on the first seed, among at least three that
 differ by factors of two. That happens at a 32nd, and for DDP on every link. On each link, PowerSGD and
 DiLoCo then try the settings of gains/settings.py; peers keep their defaults. One process and ideal DDP
-are always tuned. In the last three parts, peers take the mean of these two rates, unless --thorough
+are always tuned. In the last three parts, peers take the rate of one process, unless --thorough
 tunes theirs too.
 """
 
@@ -49,7 +48,6 @@ from learning import prepare
 
 PARTS = {
     "bandwidth": Comparisons.bandwidth,
-    "rates": Comparisons.rates,
     "steps": Comparisons.steps,
     "ballast": Comparisons.ballast,
     "million": Comparisons.million,
@@ -133,7 +131,7 @@ def arguments() -> tuple[argparse.Namespace, Results]:
     add("--step-ms", type=int, help="least time of a step, instead of each part's own")
     add("--round-trip-ms", type=int, help="of all links but loopback, instead of each part's own")
     add("--usual-rate", action="store_true", help="do not search for the best learning rate")
-    add("--thorough", action="store_true", help="tune each row, and give `rates` all seeds")
+    add("--thorough", action="store_true", help="tune each row")
     add("--cores", type=int, default=2, help="with more, teams run side by side")
     add("--results", type=Path, default=Path("out/gain.jsonl"))
     add("--picture", type=Path, help="of `bandwidth`; by default beside the results")

@@ -1,4 +1,4 @@
-"""jobs/benchmarks/learning.py measures what peers learn with kills, 8 bits and outer momentum."""
+"""jobs/benchmarks/learning.py measures what peers learn with outer momentum."""
 
 from __future__ import annotations
 
@@ -39,16 +39,6 @@ def test_the_search_for_a_rate_goes_on_until_the_best_is_not_at_an_end(tmp_path)
     assert Results(tmp_path / "results.jsonl").of([series.run]) == series.outcomes[:1]
 
 
-def test_peers_train_through_kills_and_with_8_bits(tmp_path):
-    needs_slow_links()
-    done = run_script(tmp_path, f"learning.py kills codec {SMALL}")
-    kills, (plain, packed) = tables(done)
-    assert [row["restarts"] for row in kills] == ["0", "4"]
-    assert (plain["codec"], packed["codec"]) == ("none", "int8")
-    difference = float(packed["loss"]) - float(plain["loss"])
-    assert float(packed["above float32"]) == pytest.approx(difference, abs=0.002)
-
-
 def test_local_sgd_averages_after_each_period_and_at_its_end(tmp_path):
     needs_slow_links()
     done = run_script(tmp_path, f"learning.py outer --methods local {SMALL} --steps 21")
@@ -59,7 +49,7 @@ def test_local_sgd_averages_after_each_period_and_at_its_end(tmp_path):
 
 
 def test_a_bad_argument_is_refused_with_a_sentence(monkeypatch, capsys):
-    monkeypatch.setattr("sys.argv", ["learning.py", "kills", "--seeds", "0"])
+    monkeypatch.setattr("sys.argv", ["learning.py", "outer", "--seeds", "0"])
     with pytest.raises(SystemExit, match="2"):
         runpy.run_path(str(SCRIPT), run_name="__main__")
     assert "--seeds = 0 is not allowed: expected 1 or more" in capsys.readouterr().err

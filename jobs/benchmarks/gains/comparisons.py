@@ -19,7 +19,6 @@ NAMES = {
 }
 TUNING_DIVISOR = 32
 SLOW_DIVISORS = (32, 128)
-RATE_FACTORS = (0.5, 1, 2, 4)
 
 HALF_MILLION = Run("half-million", steps=300, step_s=0.1)
 MILLION = Run("million", steps=1500, step_s=0.2, round_trip_ms=40)
@@ -117,7 +116,7 @@ class Comparisons:
         if self.is_thorough:
             series = self._tuned(team, divisor)
         else:
-            rate = (bounds.alone.run.rate + bounds.ideal.run.rate) / 2
+            rate = bounds.alone.run.rate
             series = self.study.series(replace(on_link(team, divisor), rate=rate))
         if series:
             yield Point(series, divisor, bounds)
@@ -141,15 +140,3 @@ class Comparisons:
 
     def million(self) -> Iterator[Point]:
         yield from self._peers(self._team(MILLION), divisor=32)
-
-    def rates(self) -> Iterator[Point]:
-        team = self._team(HALF_MILLION)
-        bounds = self._bounds(team)
-        if bounds is None:
-            return
-        study = self.study if self.is_thorough else replace(self.study, seeds=1)
-        for divisor in SLOW_DIVISORS:
-            for factor in RATE_FACTORS:
-                run = replace(on_link(team, divisor), rate=factor * bounds.alone.run.rate)
-                if series := study.series(run, note=f" (× {factor:g})"):
-                    yield Point(series, divisor, bounds)
