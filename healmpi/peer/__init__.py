@@ -8,6 +8,7 @@ session.py         one Peer: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
 shared_state.py    what that thread and the training loop leave for each other
 options.py         reads a Peer's options; algorithms.py says which algorithms it can run
+step_options.py    the options of scaled moves and control variates
 failure_times.py   when a member counts as dead
 shutdown.py        delays SIGTERM and other signals until the last steps are saved
 event_log.py       writes the HDF5 log

@@ -47,7 +47,6 @@ class Fixed(NamedTuple):
 FIXED_OPTIONS = {
     "participation": Fixed(1.0, "all peers take part"),
     "hubs_train": Fixed(True, "your loop trains whatever its role"),
-    "control_variates": Fixed(False, "it cannot change your gradients"),
     "lift_cycle": Fixed(0, "Lift draws from a fixed list of nodes"),
     "lift_every": Fixed(0, "Lift draws from a fixed list of nodes"),
 }

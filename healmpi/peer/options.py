@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.algorithms import outer_optimizers
+from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
@@ -29,6 +30,7 @@ from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
 from healmpi.peer.algorithms import ALL_REDUCE, AUTO, STREAMED
 from healmpi.peer.round.views import Codec
+from healmpi.peer.step_options import StepOptions, split_step_options
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -92,6 +94,7 @@ class Streamed(NamedTuple):
     hubs: RosterSettings
     elevator: Topology | None
     all_are_hubs: bool = False
+    step: StepOptions = StepOptions()
 
 
 class Plan(NamedTuple):
@@ -127,7 +130,10 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     given = table
     table, algorithm = _split_algorithm(table)
     table, codec = _split_codec(table)
+    table, step = split_step_options(table)
     config = _config_of(table, folder)
+    if obstacle := _own_arithmetic(config, table):
+        step = step.beside(obstacle)
     _warn_of_unused(config, table)
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
     fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
@@ -143,11 +149,22 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
         return Plan(config, fixed, None, config.chosen.kinds, given)
     is_private = config.privacy.unit != NONE
     streamed = _streamed_of(config, table, None if codec == AUTO else codec)._replace(
-        all_are_hubs=algorithm == ALL_REDUCE
+        all_are_hubs=algorithm == ALL_REDUCE, step=step
     )
     kinds = streamed.elevator.kinds if streamed.elevator else ()
     cadence = fixed if is_private else _free(fixed, config, table)
     return Plan(config, cadence, streamed, kinds, given)
+
+
+def _own_arithmetic(config: ProtocolConfig, table: Mapping[str, Any]) -> str:
+    """When these options allow neither scaled moves nor control variates, or ''."""
+    obstacles = {
+        "in a Peer without a streamed round": not algorithms.is_streamed(config, table),
+        "with privacy": config.privacy.unit != NONE,
+        "with rule.outer": config.rule.outer != outer_optimizers.NONE,
+        "with this rule.average": table.get("rule", {}).get("average", Mean.name) != Mean.name,
+    }
+    return next((when for when, holds in obstacles.items() if holds), "")
 
 
 def require_streamed(plan: Plan, when: str) -> None:
@@ -296,6 +313,8 @@ def described(plan: Plan, trial: int = 0) -> Description:
     description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
     if plan.streamed:
         description[PRECISION_NAME] = plan.streamed.codec or AUTO
+        _, given_step = split_step_options(plan.table)  # a hub's plan lacks the privacy options
+        description |= given_step.described()
     description[TRIAL_NAME] = str(trial)
     description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
     return description

@@ -96,13 +96,27 @@ class Freshness(NamedTuple):
     - interval: the loop's steps between two averages of a fragment
     - age: its steps from submitting a fragment until it can load the average; 0 if it waits
     - codec: the precision in which changes travel, as in `rule.codec`
-    - limit: what keeps averages from being more frequent: 'link', 'processor', 'options' or ''
+    - limit: what keeps averages from being more frequent: 'link', 'processor', 'options', 'peers'
+      that are slower, or ''
     """
 
     interval: float = 0.0
     age: float = 0.0
     codec: str = ""
     limit: str = ""
+
+
+class OptimizerKind(NamedTuple):
+    """What is known of the loop's optimizers.
+
+    - is_adaptive: they divide a gradient by its size, as Adam does
+    - has_gradients: the peer can read and correct their gradients
+    """
+
+    is_known: bool = False
+    is_adaptive: bool = False
+    momentum: float = 0.0
+    has_gradients: bool = False
 
 
 class OtherSteps(NamedTuple):
@@ -127,6 +141,8 @@ class SharedState:
     - steps, samples: how many it has made and seen
     - position: `Peer.position` as JSON; that of the checkpoint before the thread starts
     - updates: in their order
+    - optimizer, gradients: its kind, and by fragment the requested means. The thread takes these
+    - warmup_steps: over so many, the rate of a fresh Adam rises; 1 unless the loop has joined late
     - fingerprint: of its first steps (training/fingerprint.py)
     - flushed: an event for the thread to set once the updates so far are delivered and saved
     - waits: whether its steps wait for their averages. It is set before the thread starts
@@ -139,6 +155,8 @@ class SharedState:
     - has_offered: set after each new offer, for a loop that waits. The loop clears it
     - reset: set when steps are left out. The loop clears it
     - share: the loop's present share in the team's model; 1 if it trains alone, 0 if unknown
+    - corrects: whether the loop's gradients get control variates
+    - gradient_requests, corrections: by fragment. The loop takes these
     - freshness: for the status and the log
     - portion: how many offers a step may take
     - pieces: how many of a team's model have arrived
@@ -165,6 +183,12 @@ class SharedState:
         self.has_offered = threading.Event()
         self.reset: Reset | None = None
         self.share = 0.0
+        self.optimizer = OptimizerKind()
+        self.warmup_steps = 1
+        self.corrects = False
+        self.gradient_requests: set[int] = set()
+        self.gradients: dict[int, np.ndarray] = {}
+        self.corrections: dict[int, np.ndarray] = {}
         self.freshness = Freshness()
         self.portion = 1
         self.pieces = 0

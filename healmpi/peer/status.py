@@ -63,7 +63,8 @@ class TeamStatus(dict[str, Any]):
     - interval_steps, age_steps: its steps between two averages of a value, and from sending a
       change until it has the average; None until a streamed round has measured them
     - precision: in which its changes travel, as in `rule.codec`; None if unknown
-    - limit: what keeps averages from being more frequent: "link", "processor", "options" or None
+    - limit: what keeps averages from being more frequent: "link", "processor", "options", slower
+      "peers", or None
     - has_checkpoint: whether it keeps a folder
     - saved_progress, since_save_s: the steps of its last good save, and the time since; None
       before the first one since its start

@@ -50,6 +50,7 @@ def numbered(progress: int, size: int = 10) -> Snapshot:
         origin=f"origin {progress}",
         training=Training(7, SAVED, ((7, 1), (8, progress))),
         key="fingerprint",
+        keeps_mean=True,
     )
 
 

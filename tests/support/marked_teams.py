@@ -24,9 +24,14 @@ class Step(NamedTuple):
 
 
 class MarkedTeam(Network):
-    """steps: all that were made, in the order of their values. samples: of a step, by peer."""
+    """steps: all that were made, in the order of their values. samples: of a step, by peer.
+
+    Moves are plain means, unless the options have `rule.step`.
+    """
 
     def __init__(self, options: dict | None = None, seed: int = 0, fragments: int = 1):
+        options = options or {}
+        options = options | {"rule": {"step": "mean"} | options.get("rule", {})}
         super().__init__(options, seed, SIZE, fragments)
         # Steps that follow each other lie in different fragments.
         self._places = np.arange(SIZE) * STRIDE % SIZE

@@ -7,7 +7,8 @@ its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.
 2. A head is replaced only by one with all its changes. That need not be a descendant, since a change
    that is sent again may reach two hubs.
 3. No change enters a history twice, and what a member owes is what it has sent plus its carried
-   error. In float32 without momentum, a step has exactly its share. After any merges it ends with at
+   error. In float32 without momentum, a step has exactly its share, which here includes the
+   factor of its move: from 1 up to what the view allows. After any merges it ends with at
    most that, and at least its share of the whole team, if its author lives and remembers it. Until the
    author has corrected it, it may have up to twice its share, but only after several merges.
 4. A member drops a change only when its own head contains it.
@@ -22,6 +23,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.peer.round.fragment import Fragment
+from healmpi.peer.round.views import UNIT
 
 TOLERANCE = 1e-4
 
@@ -62,6 +64,7 @@ class Record:
         self.payloads = {}  # id of a payload -> the payload, and its Content
         self.changes = 0
         self.merges = 0
+        self.scaled_moves = 0
 
 
 def are_close(first, second):
@@ -113,19 +116,30 @@ class RecordedFragment(Fragment):
         self.sealed += self.unsealed
         self.unsealed.fill(0)
 
-    def _pay(self, codec, payload):
-        self._owed -= self.unpacked(codec, payload)
+    def _pay(self, codec, payload, factor=1):
+        self._owed -= self.unpacked(codec, payload) / factor
         error = self._error if self.has_error else 0
         assert are_close(self._owed, error), "3: steps are neither sent nor carried"
 
-    def move_for(self, changes, total_weight):
-        move = super().move_for(changes, total_weight)
+    def move_for(self, changes, total_weight, factor_of):
+        factor = 1
+
+        def noted_factor(samples):
+            nonlocal factor
+            factor = factor_of(samples)
+            boost, batches, _ = factor_of.args[0]
+            largest = boost / UNIT * (batches / UNIT) ** 0.5
+            assert 1 <= factor < largest + TOLERANCE, "3: a move is scaled too much"
+            self.record.scaled_moves += factor > 1
+            return factor
+
+        move = super().move_for(changes, total_weight, factor_of and noted_factor)
         content = self.content
         for change in changes:
             _, added = self.record.payloads[id(change.payload)]
-            content = content.plus(added)
+            content = content.plus(added._replace(shares=factor * added.shares))
             self._owed += self.unpacked(change.codec, change.payload)
-        self._pay(move.codec, move.payload)
+        self._pay(move.codec, move.payload, factor)
         is_merged = content.is_merged or self._has_repaid
         self.record.heads[move.id] = content._replace(is_merged=is_merged)
         return move

@@ -3,7 +3,8 @@
     bash jobs/test.sh soak rounds 10000              so many new seeds
     bash jobs/test.sh soak rounds 1 --seed 123456    repeat this one
 
-round_record.py and round_team.py state the invariants. Each seed also runs round_fuzz.py.
+round_record.py and round_team.py state the invariants. Each seed runs with plain and with scaled
+moves, and also runs round_fuzz.py.
 """
 
 from __future__ import annotations
@@ -75,11 +76,11 @@ def lose_messages(team, victim, duration):
 FAULTS = kill, restart, join, leave, freeze, partition, partition, break_connection, lose_messages
 
 
-def life(seed: int) -> Team:
+def life(seed: int, scales: bool = False) -> Team:
     """Raises AssertionError with the number of an invariant that does not hold."""
     rng = random.Random(seed)
     (sizes,) = rng.choices([*SIZES], [*SIZES.values()])
-    team = Team(rng, rng.randint(*sizes))
+    team = Team(rng, rng.randint(*sizes), scales)
     for id in rng.sample(range(1000), team.size):
         team.start(id, rng.choice(KINDS))
         team.run(rng.randrange(1000 * MS // team.size))
@@ -127,6 +128,7 @@ def main() -> int:
         try:
             round_fuzz.damaged_batches(seed)
             round_fuzz.odd_messages(seed)
+            life(seed, scales=True)
             team = life(seed)
         except Exception as error:
             if options.seeds == 1:

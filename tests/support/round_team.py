@@ -75,6 +75,8 @@ class Member:
             is_dedicated=kind == "hub",
             is_current=donor is None,
             waits=team.waits,
+            scales=team.scales,
+            is_adaptive=team.scales and team.size % 2 == 0,
         )
         self.node = RoundNode(profile, self.fragments, team.planner, team.now)
 
@@ -211,7 +213,7 @@ class Member:
 class Team:
     """members: the living, by id. lives: the dead too. broken: pairs of ids without a connection."""
 
-    def __init__(self, rng: random.Random, size: int):
+    def __init__(self, rng: random.Random, size: int, scales: bool = False):
         self.rng = rng
         self.size = size
         self.width = BLOCK * (1 + size // 10)
@@ -227,6 +229,7 @@ class Team:
             most_hubs=rng.choice((1, 2, 64, 64)),
         )
         outer = NESTEROV if rng.random() < 0.1 else None
+        self.scales = scales and outer is None
         history_bytes = rng.choice((0, 4, WHOLE_LIFE, WHOLE_LIFE)) * self.fragment_bytes
         self.rules = Rules(Mean(), outer, rng.getrandbits, history_bytes)
         is_exact = self.planner.codec == "none" and outer is None

@@ -97,6 +97,7 @@ def _head_of(snapshot: Snapshot) -> bytes:
         "training": snapshot.training.id,
         "history": snapshot.training.history,
         "key": snapshot.key,
+        "keeps_mean": snapshot.keeps_mean,
         "digests": dict(snapshot.digests),
         "terms": json.loads(snapshot.schema.as_json()),
     }
@@ -202,6 +203,7 @@ def _parse_head(text: bytes) -> Snapshot:
         all(_is_count(fields.get(name)) for name in ("version", "progress", "round"))
         and fields["version"] > 0
         and type(fields.get("key", "")) is str
+        and type(fields.get("keeps_mean", True)) is bool
         and type(fields.get("origin")) is str
         and type(fields.get("digests")) is dict
         and all(type(digest) is str for digest in fields["digests"].values())
@@ -219,6 +221,7 @@ def _parse_head(text: bytes) -> Snapshot:
         origin=fields["origin"],
         training=_training_in(fields),
         key=fields.get("key", ""),
+        keeps_mean=fields.get("keeps_mean", True),
         position=json.dumps(fields["position"]) if "position" in fields else None,
     )
 

@@ -81,7 +81,7 @@ def start_of(
         winner = f"the checkpoint in {best.folder}"
     else:
         training = best.training._replace(history=())
-        start = state_of(model, own, steps)._replace(training=training)
+        start = state_of(model, own, steps)._replace(training=training, keeps_mean=best.keeps_mean)
         winner = "your model"
     if saved is not None and not start.training.contains(saved.training):
         LOG.warning(

@@ -31,6 +31,11 @@ WINDOW_SHARE = 3 / 16
 SMALLEST_WINDOW_VALUES = 2**22
 """The number of values that always may."""
 
+SMALL_TENSOR_VALUES = 1024
+PRECISE_SHARE = 1 / 128
+LEAST_PRECISE_VALUES = 256
+"""Small tensors are not quantized. The smallest go first, up to this share or so many values."""
+
 
 class Layout(NamedTuple):
     """The places of a model's values in its vector.
@@ -80,6 +85,22 @@ class Layout(NamedTuple):
         vector = np.concatenate(parts)
         vector.flags.writeable = False
         return [vector[start:stop] for start, stop in self.fragments]
+
+    def precise_places(self) -> list[np.ndarray]:
+        """For each fragment, the places of its values that are not quantized."""
+        trained = self.size - self.buffers
+        room = max(LEAST_PRECISE_VALUES / self.scale, PRECISE_SHARE * trained)
+        tensors = [range(start, stop) for start, stop, _ in self.parameters.values()]
+        chosen: list[int] = []
+        for tensor in sorted(tensors, key=len):
+            if tensor.stop <= trained and len(tensor) <= min(
+                SMALL_TENSOR_VALUES, room - len(chosen)
+            ):
+                chosen += tensor
+        places = np.array(sorted(chosen), np.intp)
+        return [
+            places[(start <= places) & (places < stop)] - start for start, stop in self.fragments
+        ]
 
     def trained_in(self, index: int) -> int:
         """The number of values of a fragment before the buffers."""

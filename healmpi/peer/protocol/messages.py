@@ -125,6 +125,7 @@ class Piece:
     origin: str
     history: str
     head: Head | None = None
+    keeps_mean: bool = False  # as in Snapshot
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,6 +100,7 @@ def _frame_of_piece(header: Header, piece: messages.Piece) -> Frame:
     return Frame(
         Code.PIECE,
         header,
+        stamp=int(piece.keeps_mean),
         addresses=piece.addresses,
         texts={**piece.frozen_digests, **texts},
         part=piece.index,
@@ -163,6 +164,7 @@ def _piece_of(frame: Frame, message: Message) -> messages.Piece:
         origin=texts.get(ORIGIN, ""),
         history=texts.get(HISTORY, ""),
         head=head,
+        keeps_mean=bool(frame.stamp),
     )
 
 

@@ -24,6 +24,7 @@ class Snapshot(NamedTuple):
     - key: the fingerprint of the key with which it was saved, or ''
     - folder: from which it was read
     - position: that of the saving peer in its data, as JSON; None up to healmpi 0.4.0
+    - keeps_mean: the training has begun with healmpi 0.4.0 or before, whose moves were plain means
     """
 
     schema: Schema
@@ -38,6 +39,7 @@ class Snapshot(NamedTuple):
     key: str = ""
     folder: Path | None = None
     position: str | None = None
+    keeps_mean: bool = False
 
     def under_key(self, key: str) -> Snapshot:
         """This saved state for a member whose key has that fingerprint. MPI ranks have no key."""

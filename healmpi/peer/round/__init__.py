@@ -9,9 +9,12 @@ views.py         a view: the members, their shares, the hubs and the pace
   planning.py    how the leader chooses hubs, precision and window
 heads.py         the name and history of a fragment's state, and the weights of a merge
 fragment.py      the values of a head, and all arithmetic on them
+  packing.py     keeps small tensors precise beside quantized ones
 client.py        sends a member's changes to the hubs, and follows their heads
   outbox.py      those changes, until the member's own head contains them
   outliers.py    which of them are left out, because the loop has diverged
   link_meter.py  how fast they return
 hub.py           gathers the changes of one fragment, and makes its next head
+  scaling.py     makes that move as long as a step of DDP
+control_variates.py   corrects the gradients of trainers that have their own data
 """

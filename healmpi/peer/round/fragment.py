@@ -21,6 +21,7 @@ from healmpi.algorithms.codecs.codec import NONE
 from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
 from healmpi.peer.round.heads import WHOLE, Entry, Head, merged
 from healmpi.peer.round.messages import Change, Move, Position, State
+from healmpi.peer.round.packing import NO_PLACES, Packer
 from healmpi.peer.round.views import Codec
 
 ID_BITS = 48
@@ -30,6 +31,11 @@ LOGGED_SHARE = 0.2
 """The last moves are kept for members that miss some, up to this share of the fragment's bytes."""
 
 NO_MOMENTUM = np.zeros(0, np.float32)
+
+SAMPLED_VALUES = 8192
+
+FactorOf = Callable[[np.ndarray], float]
+"""Returns the factor of a move, given a sample of each of its changes [changes, values]."""
 
 
 class Rules(NamedTuple):
@@ -50,6 +56,7 @@ class Fragment:
 
     - head: that of downloaded values; by default they contain no changes
     - trained: the number of values before the buffers
+    - precise: the places of small tensors (packing.py)
     - momentum: empty without an outer optimizer
     - history_bytes: how much a list of its recent moves or changes may take
     """
@@ -62,6 +69,7 @@ class Fragment:
         trained: int,
         rules: Rules,
         head: Head | None = None,
+        precise: np.ndarray = NO_PLACES,
     ):
         self.index = index
         self.values = values
@@ -69,6 +77,7 @@ class Fragment:
         self.trained = trained
         self.history_bytes = max(rules.spare_bytes, LOGGED_SHARE * values.nbytes)
         self.head = head or Head(id_of(values, momentum))
+        self.packer = Packer(trained, precise)
         self._rules = rules
         self._error: np.ndarray | None = None
         self._log = collections.deque[Move](maxlen=LOGGED_MOVES)
@@ -87,14 +96,14 @@ class Fragment:
 
     def _split(self, codec: Codec, payload: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """The packed values, and the buffers."""
-        length = codecs.packed_bytes(codec, self.trained)
+        length = self.packer.packed_bytes(codec)
         return payload[:length], payload[length:].view(np.float32)
 
     def accepts(self, codec: Codec, payload: np.ndarray) -> bool:
         """Whether a payload from the network has the right length, and is finite."""
         packed, buffers = self._split(codec, payload)
         has_buffers = len(buffers) == len(self.values) - self.trained and is_finite(buffers)
-        return has_buffers and codecs.is_sound(codec, packed, self.trained)
+        return has_buffers and self.packer.is_sound(codec, packed)
 
     def accepts_state(self, state: State) -> bool:
         """Whether it has the right length and a sound head, and does not spoil finite values."""
@@ -108,10 +117,8 @@ class Fragment:
 
     def unpacked(self, codec: Codec, payload: np.ndarray) -> np.ndarray:
         """The differences in a payload, without the buffers."""
-        differences = np.zeros(self.trained, np.float32)
         packed, _ = self._split(codec, payload)
-        codecs.add_unpacked(codec, packed, differences, differences)
-        return differences
+        return self.packer.unpacked(codec, packed)
 
     @property
     def has_error(self) -> bool:
@@ -130,7 +137,7 @@ class Fragment:
     def pack(self, codec: Codec, values: np.ndarray, base: np.ndarray, share: float) -> np.ndarray:
         """The payload for this share of what has changed from `base` to `values`."""
         trained = self.trained
-        packed = codecs.pack(codec, self._carried(), values[:trained], base[:trained], share)
+        packed = self.packer.pack(codec, self._carried(), values[:trained], base[:trained], share)
         return self._payload(codec, packed, values[trained:])
 
     def _payload(self, codec: Codec, packed: np.ndarray, buffers: np.ndarray) -> np.ndarray:
@@ -142,13 +149,13 @@ class Fragment:
 
     # The next head.
 
-    def move_for(self, changes: Sequence[Change], total_weight: int) -> Move:
+    def move_for(
+        self, changes: Sequence[Change], total_weight: int, factor_of: FactorOf | None = None
+    ) -> Move:
         """Sum up changes, in the finest of their precisions."""
+        factor = 1.0
         if type(self._rules.average) is Mean:
-            total = self._carried()
-            for change in changes:
-                packed, _ = self._split(change.codec, change.payload)
-                codecs.add_unpacked(change.codec, packed, total, total)
+            factor = self._add_up(changes, factor_of)
         elif self.trained:
             vectors = [self.unpacked(change.codec, change.payload) for change in changes]
             average, accepted = self._rules.average.sift(vectors)
@@ -168,8 +175,29 @@ class Fragment:
             entries=tuple(change.entry for change in changes),
             part=round(part * WHOLE),
             codec=codec,
-            payload=self._payload(codec, codecs.pack(codec, self._carried()), buffers),
+            payload=self._payload(codec, self._pack_scaled(codec, factor), buffers),
         )
+
+    def _add_up(self, changes: Sequence[Change], factor_of: FactorOf | None) -> float:
+        """Add changes to the carried error, and return their factor."""
+        total = self._carried()
+        sample = total[:: self.trained // SAMPLED_VALUES | 1] if factor_of else total[:0]
+        sums = [sample.astype(np.float64)]
+        for change in changes:
+            packed, _ = self._split(change.codec, change.payload)
+            self.packer.add_unpacked(change.codec, packed, total, total)
+            sums.append(sample.astype(np.float64))
+        return factor_of(np.diff(sums, axis=0)) if factor_of else 1.0
+
+    def _pack_scaled(self, codec: Codec, factor: float) -> np.ndarray:
+        """The error stays unscaled, since a later move scales it."""
+        total = self._carried()
+        if factor == 1:
+            return self.packer.pack(codec, total)
+        total *= np.float32(factor)
+        packed = self.packer.pack(codec, total)
+        total /= np.float32(factor)
+        return packed
 
     def _next_buffers(
         self, changes: Sequence[Change], weights: Sequence[int], part: float
@@ -194,7 +222,7 @@ class Fragment:
         if len(self.momentum):
             np.add(self.values[:trained], self._outer_step(move), out=values[:trained])
         else:
-            codecs.add_unpacked(move.codec, packed, self.values[:trained], values[:trained])
+            self.packer.add_unpacked(move.codec, packed, self.values[:trained], values[:trained])
         values.flags.writeable = False
         self.values = values
         self.head = self.head.child(move.id, move.turn, move.entries)

@@ -11,14 +11,15 @@ Every member has a FragmentHub for each fragment, since a client may learn of a 
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Container
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from healmpi.node import NEVER
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
-from healmpi.peer.round.fragment import Fragment
-from healmpi.peer.round.heads import Head
+from healmpi.peer.round.fragment import FactorOf, Fragment
+from healmpi.peer.round.heads import WHOLE, Head
 from healmpi.peer.round.messages import (
     Call,
     Change,
@@ -29,7 +30,8 @@ from healmpi.peer.round.messages import (
     Receipt,
     Send,
 )
-from healmpi.peer.round.views import View
+from healmpi.peer.round.scaling import MoveScaler
+from healmpi.peer.round.views import Scaling, View
 
 UNCONFIRMED_MOVES = 3
 """At most so many moves are under way to a member, so no queue grows before a slow link."""
@@ -73,6 +75,7 @@ class FragmentHub:
         self._send = send
         self._calls = calls
         self._view = View()
+        self._scaler = MoveScaler()
         self.is_serving = False
         self.is_settled = False
         self.copied = 0
@@ -164,7 +167,15 @@ class FragmentHub:
         self._waits = {member: now - held.arrived_at for member, held in ready.items()}
         self._finished.update(member for member, held in ready.items() if held.change.is_last)
         changes = [held.change for held in ready.values()]
-        return self._fragment.move_for(changes, self._view.total_weight)
+        return self._fragment.move_for(changes, self._view.total_weight, self._factor_for(ready))
+
+    def _factor_for(self, ready: dict[int, _Held]) -> FactorOf | None:
+        view = self._view
+        if view.scaling == Scaling() or any(held.change.repays for held in ready.values()):
+            return None
+        shares = [max(1, held.change.share) / WHOLE for held in ready.values()]
+        are_awaited = [member in view.awaited or member in self._leaving for member in ready]
+        return functools.partial(self._scaler.factor, view.scaling, shares, are_awaited)
 
     def _is_ahead_of_all(self) -> bool:
         """Its own changes cross no link, so nothing else keeps them from filling its uplink."""

@@ -203,4 +203,5 @@ class Leadership:
 
 
 def _essence(view: View) -> tuple[object, ...]:
-    return [member.role for member in view.members], view.hubs, view.awaited, view.pace
+    roles = [member.role for member in view.members]
+    return roles, view.hubs, view.awaited, view.pace, view.scaling

@@ -38,6 +38,12 @@ class Call(NamedTuple):
     number: int
 
 
+class GradientRequest(NamedTuple):
+    """A hub asks a trainer for its Gradient (control_variates.py)."""
+
+    fragment: int
+
+
 # The data lane: a round.
 
 
@@ -53,6 +59,7 @@ class Change(NamedTuple):
     """What a member has learnt in a fragment since its last change, times its share.
 
     - share: of WHOLE, rounded up. The buffers in the payload are values, and still lack it
+    - repays: it makes up for a merge (outbox.py), so its move must not be scaled
     """
 
     position: Position
@@ -63,10 +70,11 @@ class Change(NamedTuple):
     codec: Codec
     payload: np.ndarray
     share: int = WHOLE
+    repays: bool = False
 
 
 class Move(NamedTuple):
-    """The sum of some changes, which leads from the head `parent` to the head `id`.
+    """The scaled sum of some changes, which leads from the head `parent` to the head `id`.
 
     - part: of WHOLE, how much of the team they stand for
     - held: the ticks for which the receiver's change has waited at the hub
@@ -81,6 +89,26 @@ class Move(NamedTuple):
     codec: Codec
     payload: np.ndarray
     held: int = 0
+
+
+# The data lane: control variates. Their payloads have no buffers.
+
+
+class Gradient(NamedTuple):
+    """A trainer's mean gradient since its last one, and the ticks of one of its steps."""
+
+    fragment: int
+    step_time: int
+    codec: Codec
+    payload: np.ndarray
+
+
+class Correction(NamedTuple):
+    """What the receiver shall add to each of its gradients."""
+
+    fragment: int
+    codec: Codec
+    payload: np.ndarray
 
 
 # The data lane: recovery.
@@ -133,8 +161,11 @@ class State(NamedTuple):
     momentum: np.ndarray
 
 
-Control = Heartbeat | Handover | View | Call
-Message = Control | Position | Change | Move | Poll | PollReply | Pull | Fetch | State
+Coordination = Heartbeat | Handover | View | Call
+Recovery = Poll | PollReply | Pull | Fetch | State
+ControlVariates = GradientRequest | Gradient | Correction
+Message = Coordination | Position | Change | Move | Recovery | ControlVariates
+Control = Coordination | GradientRequest
 
 Send = Callable[[int, Message], None]
 """Queues a message for the member with this id, which may be the sender."""

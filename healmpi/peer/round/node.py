@@ -5,8 +5,11 @@ from __future__ import annotations
 import collections
 from collections.abc import Callable, Sequence
 
+import numpy as np
+
 from healmpi.peer.round import messages
 from healmpi.peer.round.client import Client
+from healmpi.peer.round.control_variates import GradientExchange, codec_for
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.heads import Entry
 from healmpi.peer.round.hub import FragmentHub
@@ -39,6 +42,7 @@ class RoundNode:
     - profile: a founder's is current from the start
     - renewed, called: the fragments that have a new head, and a Call. The owner empties these sets
     - averaged: those of `renewed` that have had a round of the team
+    - gradient_requests, corrections: from the hubs, by fragment. The owner empties these too
     """
 
     def __init__(self, profile: Profile, fragments: Sequence[Fragment], planner: Planner, now: int):
@@ -55,6 +59,8 @@ class RoundNode:
         self.renewed: set[int] = set()
         self.averaged: set[int] = set()
         self.called: set[int] = set()
+        self.gradient_requests: set[int] = set()
+        self.corrections: dict[int, np.ndarray] = {}
 
         self.fragments = fragments
         self.outboxes = [Outbox(fragment, profile.author) for fragment in fragments]
@@ -65,6 +71,7 @@ class RoundNode:
         self._hubs = [
             FragmentHub(profile.id, fragment, self._send, calls) for fragment in fragments
         ]
+        self._exchanges = [GradientExchange(fragment, self._send) for fragment in fragments]
         self._serving: dict[int, FragmentHub] = {}
         self._follow_turn(max(fragment.head.turn for fragment in fragments))
         self.follow_view(now)
@@ -165,6 +172,14 @@ class RoundNode:
         self._follow_head(index, now)
         self.renewed.discard(index)
 
+    def send_gradient(self, index: int, mean: np.ndarray) -> None:
+        """Answer a request. It uses up the array."""
+        if (hub := self.view.hub_of(index)) is not None:
+            codec = codec_for(self.view)
+            payload = self.fragments[index].packer.pack(codec, mean)
+            step_time = self.leadership.profile.speed.step_time
+            self._send(hub, messages.Gradient(index, step_time, codec, payload))
+
     @property
     def _weight(self) -> int:
         return max(1, self.leadership.profile.weight)
@@ -202,6 +217,7 @@ class RoundNode:
                 self.fragments[index].apply(move)
                 self.outliers.note_move(index, move.entries)
                 self._follow_head(index, now)
+                self._exchanges[index].after_move(self.view)
         self.client.review(now)
         self._never_level = {index for index in self._never_level if not self.is_level(index)}
         self._requests.clear()
@@ -252,6 +268,14 @@ class RoundNode:
                 self._on_request(sender, message, now)
             case messages.State():
                 self._on_state(sender, message, now)
+            case messages.Gradient(index):
+                self._exchanges[index].on_gradient(sender, message, self.view)
+            case messages.GradientRequest(index) if sender == self.view.hub_of(index):
+                self.gradient_requests.add(index)
+            case messages.Correction(index, codec, payload) if sender == self.view.hub_of(index):
+                packer = self.fragments[index].packer
+                if packer.is_sound(codec, payload):
+                    self.corrections[index] = packer.unpacked(codec, payload)
 
     def _on_request(self, sender: int, request: messages.Pull | messages.Fetch, now: int) -> None:
         """The answer may be a whole fragment, so a heap of equal requests gets only one."""

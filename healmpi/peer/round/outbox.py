@@ -136,7 +136,7 @@ class Outbox:
         assert self.unsent is not None and self.sealed is None
         fragment = self._fragment
         mark = fragment.head.mark_of(self._author)
-        if mark.dilutions != self._balanced:
+        if repays := mark.dilutions != self._balanced:
             self._correct(mark)
         self.sealed = Change(
             position=fragment.position,
@@ -147,6 +147,7 @@ class Outbox:
             codec=codec,
             payload=fragment.pack(codec, self.unsent.values, self.unsent.base, share),
             share=math.ceil(share * WHOLE),
+            repays=repays,
         )
         self._sealed_share = share
         self.unsent = None

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.node import TICKS_IN_S
+from healmpi.peer.round.scaling import planned_scaling
 from healmpi.peer.round.views import Codec, Limit, Profile, Speed, TeamPace, View
 
 AUTOMATIC_CODECS: tuple[Codec, ...] = ("none", "int8", "int4", "int2")
@@ -33,6 +34,9 @@ LEAST_WINDOW_BYTES = 2**14
 CHEAP_BYTES_IN_S = 10**7
 """Beyond this rate, encryption costs more processor time than a lower precision does."""
 
+INT4_WINDOWS = 2.5
+"""2 bits can do harm. They are taken only if the model would need more windows in 4 bits."""
+
 FLOAT32_S = 1
 """A member's last changes travel as float32 if that takes at most so long."""
 
@@ -41,7 +45,10 @@ TOLERANCE = 1.25
 
 SLOW_STEP_FACTOR = 1.6
 SLOW_LINK_FACTOR = 3
-"""Nobody waits for a member whose steps, or whose lag, are so many times the usual ones."""
+"""Nobody waits for a member whose steps, or whose lag, are so many times the usual ones.
+
+With scaled moves, the usual steps are those of the fastest.
+"""
 
 WAITING_TICKS = 10 * TICKS_IN_S
 WAITING_STEPS = 10
@@ -86,7 +93,11 @@ class Planner:
         stepping = [member for member in trainers if member.is_stepping]
         step_time = _usual(member.speed.step_time for member in stepping)
         near = {member.id for member in self._well_connected(stepping, step_time)}
-        longest_step = max(SLOW_STEP_FACTOR * step_time, SHORTEST_STEP_TICKS)
+        pace_time = step_time
+        if all(member.scales for member in trainers):
+            times = (member.speed.step_time for member in stepping if member.id in near)
+            pace_time = min(filter(None, times), default=0)
+        longest_step = max(SLOW_STEP_FACTOR * pace_time, SHORTEST_STEP_TICKS)
         all_wait = all(member.waits for member in trainers)
         awaited = [
             member
@@ -100,7 +111,8 @@ class Planner:
             pace = self._pace(awaited, hubs, all_wait, before.pace)
         else:
             pace = before.pace
-        return View(0, tuple(members), hubs, tuple(member.id for member in awaited), pace)
+        scaling = planned_scaling(members, before.scaling)
+        return View(0, tuple(members), hubs, tuple(member.id for member in awaited), pace, scaling)
 
     # Hubs.
 
@@ -166,10 +178,16 @@ class Planner:
 
     def _codec(self, usual: Speed, interval: int, before: Codec) -> Codec:
         step_time = max(usual.step_time, SHORTEST_STEP_TICKS)
+        rarity = max(1, interval / step_time / 2)
         room = self._returning_bytes(usual)
+        if usual.rate and self._finest_within(INT4_WINDOWS * rarity * room, before) == "int2":
+            return "int2"
         if usual.step_time:
             room = min(room, CHEAP_BYTES_IN_S / self.scale * step_time / TICKS_IN_S)
-        room *= max(1, interval / step_time / 2)
+        codec = self._finest_within(rarity * room, before)
+        return "int4" if codec == "int2" else codec
+
+    def _finest_within(self, room: float, before: Codec) -> Codec:
         for codec in AUTOMATIC_CODECS:
             needed = self.fragments * self._bytes(codec)
             margin = TOLERANCE**2 if self._bytes(codec) > self._bytes(before) else 1

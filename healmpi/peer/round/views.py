@@ -7,6 +7,9 @@ from typing import Literal, NamedTuple
 Codec = Literal["none", "bf16", "int8", "int4", "int2"]
 Limit = Literal["", "link", "processor", "options"]
 
+UNIT = 10**6
+"""Stands for 1 in a factor that travels as a whole number."""
+
 
 class Speed(NamedTuple):
     """What a member has measured; 0: unknown.
@@ -16,6 +19,7 @@ class Speed(NamedTuple):
     - lag: the round trip behind its queued fragments, to the nearest hub
     - rate: the bytes of changes that go to the hubs and return in a second
     - period: the time between two rounds that its processor can afford
+    - step_length: in UNIT, the part of their length that its steps have while its optimizer is fresh
     """
 
     step_time: int = 0
@@ -23,6 +27,7 @@ class Speed(NamedTuple):
     lag: int = 0
     rate: int = 0
     period: int = 0
+    step_length: int = 0
 
 
 class Profile(NamedTuple):
@@ -37,6 +42,8 @@ class Profile(NamedTuple):
     - is_stepping: its loop has not paused
     - waits: that loop waits for each average
     - is_leaving: its changes are urgent
+    - scales, is_adaptive: it wants scaled moves (scaling.py); its optimizer is of Adam's kind
+    - has_own_data, can_correct: the team needs control variates; its loop can take them
     """
 
     id: int
@@ -50,6 +57,10 @@ class Profile(NamedTuple):
     is_stepping: bool = False
     waits: bool = False
     is_leaving: bool = False
+    scales: bool = False
+    is_adaptive: bool = False
+    has_own_data: bool = False
+    can_correct: bool = False
     speed: Speed = Speed()
 
     @property
@@ -79,6 +90,19 @@ class TeamPace(NamedTuple):
     limit: Limit = ""
 
 
+class Scaling(NamedTuple):
+    """What hubs need to scale their moves (scaling.py). By default a move is the plain mean.
+
+    - boost: in UNIT, the highest speed of a trainer divided by their mean speed
+    - batches: in UNIT, how many the team has for each of the fastest's; 1 without Adam
+    - step_time: of the fastest, if there is a boost
+    """
+
+    boost: int = UNIT
+    batches: int = UNIT
+    step_time: int = 0
+
+
 class View(NamedTuple):
     """A newcomer's view has the number 0, and is empty.
 
@@ -92,6 +116,7 @@ class View(NamedTuple):
     hubs: tuple[int, ...] = ()
     awaited: tuple[int, ...] = ()
     pace: TeamPace = TeamPace()
+    scaling: Scaling = Scaling()
 
     @property
     def leader(self) -> int | None:
@@ -105,6 +130,14 @@ class View(NamedTuple):
     def authors(self) -> dict[int, int]:
         """Those of the members, by id."""
         return {member.id: member.author for member in self.members}
+
+    @property
+    def corrects(self) -> bool:
+        """Whether the trainers use control variates."""
+        if not any(member.has_own_data for member in self.members):
+            return False
+        trainers = [member for member in self.members if member.weight]
+        return len(trainers) > 1 and all(member.can_correct for member in trainers)
 
     def hub_of(self, fragment: int) -> int | None:
         return self.hubs[fragment % len(self.hubs)] if self.hubs else None

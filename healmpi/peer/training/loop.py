@@ -22,6 +22,7 @@ from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.warmup import WARMUP_STEPS
 from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -82,6 +83,7 @@ class Loop:
         self._batch: list[Update] = []
         self._last_taken = 0
         self._other_steps = 0
+        self._corrects = False
         self._position = shared.position  # after the last step
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
         # By fragment:
@@ -145,6 +147,8 @@ class Loop:
         self._statistics.after_step()
         if self._guard:
             self._guard.step(self._bases[0])
+        else:
+            self._adjust_optimizer()
         # A later request could be for the step after this one, or newer than the offers.
         sync_request = shared.sync_request
         shared.samples += samples
@@ -177,6 +181,24 @@ class Loop:
                 self._model.captured.renew_if_due(self._model)
         if waits:
             self._awaited = set(due)
+
+    def _adjust_optimizer(self) -> None:
+        shared = self._shared
+        adjuster = self._model.adjuster
+        shared.optimizer = adjuster.kind
+        if shared.corrects != self._corrects:
+            self._corrects = not self._corrects
+            adjuster.use_corrections(self._corrects)
+        while shared.corrections:
+            index, correction = shared.corrections.popitem()
+            start, _ = self._layout.fragments[index]
+            adjuster.set_correction(start, correction)
+        for index in shared.gradient_requests.copy():
+            start, _ = self._layout.fragments[index]
+            gradient = adjuster.take_gradient((start, start + self._layout.trained_in(index)))
+            if gradient is not None:
+                shared.gradient_requests.discard(index)
+                shared.gradients[index] = gradient
 
     def load_awaited(self) -> None:
         """Load the awaited averages that have come, or a new team's model. It does not block."""
@@ -394,6 +416,7 @@ class Loop:
         self._shared.taken = [*offers]  # from now on the background thread serves that capture
         if not self._shared.steps and self.progress >= WARMUP_AFTER_STEPS:
             self._model.ease_in()
+            self._shared.warmup_steps = WARMUP_STEPS
 
     def _follow_reset(self) -> None:
         """Drop the unsent steps if earlier ones were left out, since they build on those."""

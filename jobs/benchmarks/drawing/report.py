@@ -71,7 +71,7 @@ def summary(outcomes: Sequence[Outcome]) -> str:
     }
     rows = [
         {
-            "": name,
+            "figure": name,
             "teams": str(len(values)),
             "median": f"{statistics.median(values):.1f}",
             "95 % interval": _interval_of_median(values),
@@ -93,7 +93,7 @@ def _interval_of_median(values: Sequence[float]) -> str:
     tails = (sum(math.comb(count, below) for below in range(rank + 1)) for rank in range(count))
     outside = sum(tail <= 0.025 * 2**count for tail in tails)
     ordered = sorted(values)
-    return f"{ordered[outside - 1]:.1f} to {ordered[-outside]:.1f}" if outside else ""
+    return f"{ordered[outside - 1]:.1f} to {ordered[-outside]:.1f}" if outside else "-"
 
 
 def worst(outcomes: Sequence[Outcome], count: int) -> list[Outcome]:
@@ -112,7 +112,7 @@ def table(outcomes: Sequence[Outcome]) -> str:
 def _row(outcome: Outcome) -> dict[str, str]:
     setting = outcome.setting
     machines = setting.machines
-    verdict = f"{outcome.gain:.0f} %" if outcome.has_gain else ""
+    verdict = f"{outcome.gain:.0f} %" if outcome.has_gain else "DDP gains nothing"
     if setting.has_own_data:
         verdict = f"{outcome.points_behind:.1f} points behind"
     return {

@@ -10,6 +10,7 @@ import numpy as np
 from drawing.settings import STEPS, Setting
 from drawing.training import Learner, Score, batches_of
 
+from healmpi.algorithms.codecs.numpy_kernel import BLOCK
 from healmpi.peer.protocol.layout import USUAL_COUNT, Layout
 from healmpi.peer.simulation.machines import Machines, TeamOnMachines
 from healmpi.peer.simulation.network import ticks
@@ -18,10 +19,13 @@ from healmpi.peer.training.model.borrowed import BorrowedModel
 STEP_S = 0.2
 TIMEOUT_S = 300
 
+WAKE_TICKS = ticks(0.005)
+"""A member wakes only at multiples of this, and so handles several messages at once."""
+
 VALUES = 10**6
 """On the links, each model stands for one of this size."""
 
-WHOLE_MODEL_DIVISOR = 10
+WHOLE_MODEL_DIVISOR = 3
 """Up to this divisor the whole model travels at each step, so one fragment for each hub will do."""
 
 
@@ -41,6 +45,9 @@ class DrawnTeam(TeamOnMachines):
     def _new_model(self, number: int, start: float | np.ndarray) -> BorrowedModel:
         learner = self._learners[number] = Learner(self._setting)
         return BorrowedModel(learner.model, optimizer=learner.optimizer)
+
+    def _schedule_tick(self, number: int, tick: int) -> None:
+        super()._schedule_tick(number, tick + -tick % WAKE_TICKS)
 
     def _learn(self, number: int) -> None:
         time = (self.now - self._begun_at) / ticks(STEP_S)
@@ -88,4 +95,5 @@ def _layout_of(setting: Setting) -> Layout:
     model.close()
     count = len(setting.machines) * math.ceil(setting.divisor / WHOLE_MODEL_DIVISOR)
     layout = Layout.of(model.size, 0, model.places, min(count, USUAL_COUNT))
-    return layout._replace(scale=VALUES / model.size)
+    padded_values = len(layout.fragments) * BLOCK * math.ceil(layout.longest / BLOCK)
+    return layout._replace(scale=VALUES / padded_values)

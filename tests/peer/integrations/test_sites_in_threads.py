@@ -498,3 +498,18 @@ def test_a_site_that_waits_loads_its_averages(tmp_path):
         founder = pool.submit(count, Net(), listen=address)
         site = on_ranks(lambda _: count(Net(), join=address, process_group=distributed.group.WORLD))
     assert site == [founder.result()] * 2
+
+
+def test_all_replicas_correct_their_gradients_alike():
+    def work(rank):
+        net = Net()
+        optimizer = torch.optim.SGD([net.layer.weight], lr=1)
+        with commanded(net) as on_first:
+            optimizer.step()
+            on_first(lambda model: model.adjuster.use_corrections(True))
+            on_first(lambda model: model.adjuster.set_correction(7, np.ones(2, np.float32)))
+            net.layer.weight.grad = torch.zeros(3, 3)
+            optimizer.step()
+        return net.values()
+
+    assert on_ranks(work, 2) == 2 * [[0, 1, 2, 3, 4, 5, 6, 6, 7, 9]]

@@ -27,13 +27,16 @@ def view_of(planner=PLANNER, before=None, **figures):
         ({"step_time": 10 * STEP}, "none", 16, ""),
         ({}, "int8", 16, ""),  # float32 would be more than 10 MB/s
         ({"rate": 3_000_000}, "int4", 16, ""),
-        ({"rate": 1_500_000}, "int2", 16, ""),
+        ({"step_time": STEP // 10}, "int4", 16, ""),
+        ({"rate": 1_500_000}, "int4", 11, "link"),
         ({"rate": 600_000}, "int2", 8, "link"),
-        ({"rate": 600_000, "round_trip": 2 * STEP}, "int2", 16, ""),
-        ({"rate": 0}, "int2", 8, "link"),
+        ({"rate": 600_000, "round_trip": 2 * STEP}, "int4", 9, "link"),
+        ({"rate": 0}, "int4", 4, "link"),
     ],
 )
-def test_the_precision_falls_before_the_window_does(figures, codec, window, limit):
+def test_the_precision_falls_to_4_bits_before_the_window_and_to_2_only_on_a_slow_link(
+    figures, codec, window, limit
+):
     pace = view_of(**figures).pace
     assert (pace.codec, pace.window, pace.limit, pace.pause) == (codec, window, limit, 0)
 
@@ -50,9 +53,9 @@ def test_on_a_slow_link_each_hub_has_a_fragment_under_way(hubs):
 
 
 def test_a_small_change_of_speed_changes_no_pace():
-    before = view_of(rate=2_000_000)
-    assert view_of(rate=2_500_000).pace.codec == "int4"
-    assert view_of(before=before, rate=2_500_000).pace == before.pace
+    before = view_of(rate=4_000_000)
+    assert view_of(rate=5_000_000).pace.codec == "int8"
+    assert view_of(before=before, rate=5_000_000).pace == before.pace
 
 
 def test_a_busy_processor_adds_a_pause_and_spreads_the_fragments():
@@ -64,6 +67,12 @@ def test_a_busy_processor_adds_a_pause_and_spreads_the_fragments():
 def test_rare_rounds_are_put_down_to_the_options_and_get_more_bits(option):
     pace = view_of(replace(PLANNER, **option), rate=600_000).pace
     assert (pace.limit, pace.codec) == ("options", "int8")
+
+
+def test_with_scaled_moves_the_fastest_sets_the_pace():
+    members = [trainer(0), *(trainer(number, step_time=4 * STEP) for number in (1, 2, 3))]
+    assert PLANNER.plan(members, View()).awaited == (0, 1, 2, 3)
+    assert PLANNER.plan([one._replace(scales=True) for one in members], View()).awaited == (0,)
 
 
 def test_slow_and_paused_trainers_are_awaited_only_if_all_wait():

@@ -77,3 +77,9 @@ def test_the_simulation_finds_a_defect(monkeypatch, invariant, method, right, wr
     with pytest.raises(AssertionError, match=f"^{invariant}: "):
         for seed in range(200):
             life(seed)
+
+
+@pytest.mark.parametrize("first_seed", range(0, 40, 10))
+def test_the_invariants_hold_with_scaled_moves(first_seed):
+    teams = [life(seed, scales=True) for seed in range(first_seed, first_seed + 10)]
+    assert any(record.scaled_moves for team in teams for record in team.records)

@@ -92,6 +92,7 @@ class Climb(nn.Module):
 def test_each_step_on_own_weights_counts_once(kind, dtype, team, caplog, monkeypatch):
     """Each of two peers has the share 1/2, so the team goes half as far as each would alone."""
     monkeypatch.setattr(own_loops, "DECAY", 0)
+    team.options = team.options | {"rule.step": "mean"}
     loops = [kind(Climb(number, dtype), Climb.loss) for number in range(2)]
     first = loops[0].net.weight.detach().float().clone()
     alone = kind(Climb(2, dtype), Climb.loss)

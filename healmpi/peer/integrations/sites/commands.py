@@ -22,6 +22,7 @@ from torch import nn
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.protocol.schema import SchemaMismatch
+from healmpi.peer.shared_state import OptimizerKind
 from healmpi.peer.training.model.plain_names import PlainNames
 from healmpi.settings import UsageError
 
@@ -42,6 +43,9 @@ class Kind(enum.IntEnum):
     LOAD = 5
     LOAD_CARRIED = 6
     EASE_IN = 7
+    CORRECTIONS_ON = 8
+    CORRECTIONS_OFF = 9
+    CORRECT = 10
 
 
 class Command(NamedTuple):
@@ -49,7 +53,7 @@ class Command(NamedTuple):
 
     - call: where in CALLS the first rank is
     - has_stepped: it has called `after_step` since its last command
-    - start, stop: the span of READ and LOAD
+    - start, stop: the span of READ, LOAD and CORRECT
     - has_result: DONE is followed by a result, which differs from the previous one
     """
 
@@ -181,6 +185,12 @@ class CommandChannel:
             parallel.load(None, span, bool(command.exactly))
         elif command.kind == Kind.EASE_IN:
             parallel.ease_in()
+        elif command.kind in (Kind.CORRECTIONS_ON, Kind.CORRECTIONS_OFF):
+            parallel.own.adjuster.use_corrections(command.kind == Kind.CORRECTIONS_ON)
+        elif command.kind == Kind.CORRECT:
+            correction = np.empty(command.stop - command.start, np.float32)
+            self.ranks.broadcast(correction)
+            parallel.own.adjuster.set_correction(command.start, correction)
         else:
             _load_carried(parallel, self.ranks.broadcast_bytes(b""))
 
@@ -204,6 +214,7 @@ class SiteModel:
         self.needs_pause = parallel.own.needs_pause
         self.wants_pause = parallel.wants_pause
         self.close = parallel.close
+        self.adjuster = _SiteAdjuster(parallel, commands)
 
     def names(self, needed: Iterable[str] | None = None) -> PlainNames:
         parallel = self._parallel
@@ -241,6 +252,31 @@ class SiteModel:
     def ease_in(self) -> None:
         with self._commands.command(Command(Kind.EASE_IN)):
             self._parallel.ease_in()
+
+
+class _SiteAdjuster:
+    """Adjusts the optimizers of all ranks in the same step, with the interface of a StepAdjuster."""
+
+    def __init__(self, parallel: Replicas | Shards, commands: CommandChannel):
+        self._own = parallel.own.adjuster
+        self._commands = commands
+        self._is_whole = isinstance(parallel, Replicas)
+        self.take_gradient = self._own.take_gradient
+
+    @property
+    def kind(self) -> OptimizerKind:
+        return self._own.kind if self._is_whole else self._own.kind._replace(has_gradients=False)
+
+    def use_corrections(self, corrects: bool) -> None:
+        kind = Kind.CORRECTIONS_ON if corrects else Kind.CORRECTIONS_OFF
+        with self._commands.command(Command(kind)):
+            self._own.use_corrections(corrects)
+
+    def set_correction(self, start: int, correction: np.ndarray) -> None:
+        command = Command(Kind.CORRECT, start=start, stop=start + len(correction))
+        with self._commands.command(command):
+            self._commands.ranks.broadcast(correction)
+            self._own.set_correction(start, correction)
 
 
 def _load_carried(parallel: Replicas | Shards, data: bytes) -> None:

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from healmpi.peer.round.messages import (
     Change,
     Control,
+    Correction,
+    Gradient,
     Heartbeat,
     Message,
     Move,
@@ -57,7 +59,7 @@ def members_in(batch: Iterable[Message]) -> Iterator[int]:
 
 def _size_of(message: Message, scale: float) -> int:
     match message:
-        case Change():
+        case Change() | Gradient() | Correction():
             return round(scale * len(message.payload))
         case Move():
             return round(scale * len(message.payload)) + ENTRY_BYTES * len(message.entries)

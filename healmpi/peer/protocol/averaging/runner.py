@@ -78,6 +78,7 @@ class TeamPosition(NamedTuple):
 
     - epoch: how many teams the peer has entered
     - heads: of the fragments, by index, as far as they are known
+    - keeps_mean: as in its Snapshot
     """
 
     epoch: int
@@ -86,6 +87,7 @@ class TeamPosition(NamedTuple):
     cycle: int
     round: int
     heads: Mapping[int, Head] = {}
+    keeps_mean: bool = False
 
 
 class Delivery(NamedTuple):

@@ -32,6 +32,9 @@ TOLERANCE = 0.02
 """A weight by samples is reported anew when it has changed by this share."""
 
 MEASURED_STEPS = 5
+AVERAGED_STEPS = 32
+USUAL_FACTOR = 2
+"""A step's time is the mean of so many, without those that are far from the last few."""
 
 
 class Unconfirmed(NamedTuple):
@@ -54,6 +57,7 @@ class Share:
 
     - fragments: their number. Each is sealed at its own time
     - is_late: the team has averaged before this peer came
+    - step_time: how long a step takes; 0: unknown
     - weight: what the peer reports; 0: it does not train
     - current: its present share; 0: none, or not known yet
     """
@@ -70,6 +74,8 @@ class Share:
         self._steps = shared.steps
         self._stepped_at: int | None = None
         self._durations = collections.deque[int](maxlen=MEASURED_STEPS)
+        self._history = collections.deque[int](maxlen=AVERAGED_STEPS)
+        self.step_time = 0
         self._active_at: int | None = None  # when the loop last seemed to learn
         self._has_changed = False  # whether any update has changed the model
         self._changing = {*range(fragments)}  # all but those whose last update has not
@@ -80,11 +86,6 @@ class Share:
         self._time = 0  # in which the share was known
         self._sum = 0.0  # of the share over this time
         self._sealed = [_Seal(time=0, sum=0.0)] * fragments
-
-    @property
-    def step_time(self) -> int:
-        """How long a step takes; 0: unknown."""
-        return statistics.median_low(self._durations) if self._durations else 0
 
     @property
     def _owes_no_step(self) -> bool:
@@ -115,11 +116,20 @@ class Share:
         if steps == self._steps:
             return
         if self._stepped_at is not None:
-            self._durations.append((now - self._stepped_at) // (steps - self._steps))
+            self._note_duration((now - self._stepped_at) // (steps - self._steps))
         self._steps = steps
         self._stepped_at = now
         if self._changing:
             self._active_at = now
+
+    def _note_duration(self, duration: int) -> None:
+        self._durations.append(duration)
+        self._history.append(duration)
+        median = statistics.median_low(self._durations)
+        usual = [
+            one for one in self._history if median / USUAL_FACTOR <= one <= median * USUAL_FACTOR
+        ]
+        self.step_time = sum(usual) // len(usual)
 
     def is_stepping(self, now: int) -> bool:
         if self._stepped_at is None:

@@ -18,6 +18,7 @@ from healmpi.messages import Message
 from healmpi.node import NEVER
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.batches import batches_of
+from healmpi.peer.protocol.averaging.guidance import Guidance
 from healmpi.peer.protocol.averaging.hub_election import HubElection, pace_for
 from healmpi.peer.protocol.averaging.runner import (
     Arrival,
@@ -34,7 +35,7 @@ from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
 from healmpi.peer.round.heads import Head
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
-from healmpi.peer.round.planning import Planner
+from healmpi.peer.round.planning import SLOW_STEP_FACTOR, Planner
 from healmpi.peer.round.views import Profile, Speed
 from healmpi.peer.shared_state import Freshness, Reset, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
@@ -84,6 +85,7 @@ class StreamedRunner(Runner):
         self._schedule = SyncSchedule(
             around.plan.cadence, len(self.common), now, around.shared.steps
         )
+        self._guidance = Guidance(around, standing)
         self._election: HubElection | None = None
         self._neighbours: Sequence[int] = ()
         self._hop_ticks = self._hop([])
@@ -106,6 +108,7 @@ class StreamedRunner(Runner):
             spare_bytes=HISTORY_BYTES // len(self.common),
         )
         momentum = self.momentum or [NO_MOMENTUM] * len(self.common)
+        precise = around.layout.precise_places()
         return [
             Fragment(
                 index,
@@ -114,6 +117,7 @@ class StreamedRunner(Runner):
                 around.layout.trained_in(index),
                 rules,
                 heads.get(index),
+                precise[index],
             )
             for index, values in enumerate(self.common)
         ]
@@ -198,6 +202,7 @@ class StreamedRunner(Runner):
         self._is_closing |= update.is_last
         self._share.submitted(now, index, is_empty)
         self._schedule.submitted(now, update)
+        self._guidance.note(update, self.common)
         self.node.called.discard(index)
         if self.has_finished:
             self._share.finish()
@@ -262,7 +267,9 @@ class StreamedRunner(Runner):
                 for message in arrival.messages:
                     node.receive(arrival.sender, message, now)
         self._review_profile(now)
+        self._guidance.follow(node)
         self._seal(now)
+        self._guidance.send_gradients(node)
         while True:  # as a hub, it may answer its own changes and so make room for more
             for receiver, batch in batches_of(node.run(now), self._around.layout.scale):
                 self._around.send_batch(receiver, batch)
@@ -307,17 +314,21 @@ class StreamedRunner(Runner):
             is_leaving=is_leaving,
             speed=speed,
         )
-        node.leadership.set_profile(profile)
+        node.leadership.set_profile(self._guidance.completed(profile))
         node.follow_view(now)
 
     def _seal(self, now: int) -> bool:
         """Returns whether any change has left."""
-        share_of = (lambda index: 1.0) if self.node.is_alone else self._share.of_unsealed
-        sealed = self.node.seal(share_of, now)
+        sealed = self.node.seal(self._share_of, now)
         if not self.node.outliers.is_in_doubt:  # or the steps still need their share
             for index in sealed:
                 self._share.sealed(index)
         return bool(sealed)
+
+    def _share_of(self, index: int) -> float:
+        if self.node.is_alone:
+            return 1.0
+        return self._share.of_unsealed(index) * self._guidance.ramp(self._share.step_time)
 
     def _follow_heads(self, now: int) -> None:
         node = self.node
@@ -357,9 +368,17 @@ class StreamedRunner(Runner):
             return Freshness()
         pace = self.node.view.pace
         age = 0.0 if self._shared.waits else self._schedule.age
-        is_held_up = not pace.limit and self.node.window < len(self.common)
-        return Freshness(
-            self._schedule.interval, age, pace.codec, "link" if is_held_up else pace.limit
+        return Freshness(self._schedule.interval, age, pace.codec, self._limit())
+
+    def _limit(self) -> str:
+        view = self.node.view
+        if view.pace.limit:
+            return view.pace.limit
+        if self.node.window < len(self.common):
+            return "link"
+        awaited = [other.speed.step_time for other in view.members if other.id in view.awaited]
+        return (
+            "peers" if max(awaited, default=0) > SLOW_STEP_FACTOR**2 * self._share.step_time else ""
         )
 
     # To the loop.

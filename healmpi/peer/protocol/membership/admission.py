@@ -185,6 +185,7 @@ class Admission:
             carried=carried,
             digests=self._frozen_digests,
             origin=last.origin,
+            keeps_mean=last.keeps_mean,
             training=Training.of_sender(header, last.history),
         )
         addresses = [header.sender, *last.addresses]
@@ -294,5 +295,6 @@ class Admission:
             origin=replica.origin,
             history=json.dumps(replica.training.history),
             head=head,
+            keeps_mean=replica.keeps_mean,
         )
         self._send(newcomer, piece)

@@ -73,6 +73,9 @@ class FreshnessAlert:
         elif freshness.limit == "processor":
             cause = "The processor limits them"
             cures += [FEWER_VALUES, "leave a core free, with fewer threads or loader workers"]
+        elif freshness.limit == "peers":
+            cause = "Rounds wait for slower peers"
+            cures.append("give those smaller batches")
         else:
             cause = "Steps are short beside a round trip"
         if freshness.age > OLDEST_AGE_STEPS:

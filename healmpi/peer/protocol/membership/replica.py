@@ -77,6 +77,7 @@ class Replica:
             self._address, self._shared, epoch=0, incarnation=0, total=total, rows=[], now=0
         )
         self.origin = start.origin if start else ""
+        self.keeps_mean = False
         self.training = start.training if start else Training()
         self.folder = start.folder if start else None
         self.updates = 0
@@ -90,6 +91,7 @@ class Replica:
         snapshot = entry.snapshot
         self._adopt(snapshot.training)
         self.origin = snapshot.origin
+        self.keeps_mean = snapshot.keeps_mean
         self.start = None
         self.team = entry.team
         self._branch = entry.team
@@ -108,6 +110,7 @@ class Replica:
             entry.cycle,
             snapshot.round,
             entry.heads,
+            snapshot.keeps_mean,
         )
         self.runner = self._new_runner(self._context, position, now)
         return self.runner
@@ -194,6 +197,7 @@ class Replica:
             carried=self.carried(),
             digests=self.model.frozen_digests(),
             origin=self.origin,
+            keeps_mean=self.keeps_mean,
             training=self.training.merged_with(self.team, SAVED),
             position=position if step or self._has_position else None,
         )

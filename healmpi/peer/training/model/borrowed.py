@@ -38,6 +38,7 @@ from healmpi.peer.training.model.master_weights import is_ordinary
 from healmpi.peer.training.model.optimizers import Optimizers
 from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
 from healmpi.peer.training.model.staging import Staging
+from healmpi.peer.training.model.step_adjuster import StepAdjuster
 from healmpi.peer.training.model.warmup import Warmup
 from healmpi.peer.training.model.weight_copies import WeightCopies
 from healmpi.settings import UsageError
@@ -142,6 +143,8 @@ class BorrowedModel:
         self._staging = Staging()
         self._optimizers = Optimizers(optimizer, names.parameters.values())
         self._copies = WeightCopies(trained, self._optimizers, self._staging)
+        starts = {tensor: self.places[name][0] for name, tensor in trained.items()}
+        self.adjuster = StepAdjuster(starts, self._optimizers)
         self._warmup: Warmup | None = None
         self.frozen = [*frozen]
         self._has_checked_frozen = False  # since the last step
@@ -369,6 +372,7 @@ class BorrowedModel:
         """
         self._has_checked_frozen = False
         self._copies.after_step(self._all_placed)
+        self.adjuster.after_step()
         if self._warmup is not None:
             self._warmup.after_step()
         if time.monotonic() >= self._next_look:
@@ -378,6 +382,7 @@ class BorrowedModel:
     def close(self) -> None:
         """Remove all hooks from the optimizers. `read`, `load` and `copy_with` still work."""
         self._copies.close()
+        self.adjuster.close()
         if self._warmup is not None:
             self._warmup.close()
         self._warn_of_additions()

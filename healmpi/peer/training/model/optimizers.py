@@ -24,25 +24,26 @@ class Optimizers:
 
     - given: the argument `optimizer` of Peer
     - parameters: all that the model has
+    - named: those in `given`, and all that they wrap
     - hook: tells of the steps
     """
 
     def __init__(self, given: Any, parameters: Collection[torch.Tensor]):
-        self._named = unwrapped(given)
-        if self._named and not any(_trains(optimizer, parameters) for optimizer in self._named):
+        self.named = unwrapped(given)
+        if self.named and not any(_trains(optimizer, parameters) for optimizer in self.named):
             why = (
                 "it has neither parameters of the model nor master copies of them; expected the "
                 "optimizer that trains this model, made after the model was wrapped or sharded"
             )
             raise UsageError("optimizer", type(given).__name__, why)
-        self.hook = StepHook(self._named) if self._named else STEP_HOOK
+        self.hook = StepHook(self.named) if self.named else STEP_HOOK
 
     def possible_masters(self, most_values: int) -> list[torch.Tensor]:
         """The tensors up to this size among which the loop may keep copies of the weights."""
-        if not self._named:
+        if not self.named:
             return [*living_tensors(most_values)]
         held: list[Any] = []
-        for optimizer in self._named:
+        for optimizer in self.named:
             held += parameters_of(optimizer)
             held += _attributes_of(optimizer)
             held += [value for state in states_of(optimizer).values() for value in state.values()]

@@ -16,7 +16,7 @@ class BandedTeam(Network):
     """Each step raises a value of its own by 1 in each band, so all fragments show its weight."""
 
     def __init__(self, seed, fragments):
-        super().__init__(None, seed, BANDS * WIDTH, fragments)
+        super().__init__({"rule": {"step": "mean"}}, seed, BANDS * WIDTH, fragments)
         self.learn = self._mark
         self._step_ticks = []
 

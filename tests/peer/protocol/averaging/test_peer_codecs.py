@@ -123,7 +123,7 @@ def test_peers_outlive_faulty_payloads_and_end_with_the_same_bits(codec):
 def drifting_pair(codec: str, bytes_in_s: float = 1e9) -> tuple[Network, np.ndarray]:
     """Two peers whose steps all add the same vector, and that vector."""
     drift = np.random.default_rng(0).standard_normal(20_000, np.float32)
-    team = Network({"rule": {"codec": codec}}, size=len(drift))
+    team = Network({"rule": {"codec": codec, "step": "mean"}}, size=len(drift))
 
     def learn(number: int) -> None:
         team.models[number] += drift

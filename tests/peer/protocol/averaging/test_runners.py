@@ -183,11 +183,11 @@ def test_a_fast_peer_calls_a_slow_one_into_its_rounds():
     team.run(2)
     team.models[1][-1] = 8
     team.run(2.5)
-    assert last_values(team) == pytest.approx([4, 4])
+    assert last_values(team) == pytest.approx(2 * [8 / (1 + 0.05 / 0.4)], rel=0.06)
 
 
 def test_the_hub_passes_calls_on_between_peers_that_only_dial_out():
-    team = Network({"learner": {"local_steps": 20}})
+    team = Network({"learner": {"local_steps": 20}, "rule": {"step": "mean"}})
     team.add_hub(9)
     team.add(0, [9], step_s=0.05, listens=False)
     team.add(1, [9], step_s=0.5, listens=False)

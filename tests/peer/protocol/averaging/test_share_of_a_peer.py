@@ -71,15 +71,15 @@ def test_a_pause_of_ten_seconds_and_ten_of_the_longest_steps_ends_the_weight(ste
     assert [trainer.weight_at(now) for now in (end - 1, end)] == [1, 0]
 
 
-def test_the_time_of_a_step_is_the_lower_median_of_the_last_five():
+def test_the_time_of_a_step_is_a_mean_that_ignores_a_pause_and_follows_a_new_speed():
     trainer = Trainer()
-    medians = []
+    times = []
     now = 0
-    for duration in (7, 10, 20, 30, 40, 50, 60):
+    for duration in (7, 10, 14, 500, 12, 60, 60, 60):
         now += 2 * duration
         trainer.weight_at(now, steps=2)
-        medians.append(trainer.share.step_time)
-    assert medians == [0, 10, 10, 20, 20, 30, 40]
+        times.append(trainer.share.step_time)
+    assert times == [0, 10, 12, 12, 12, 12, 60, 60]
 
 
 def test_a_loop_that_changes_no_fragment_only_watches_until_it_changes_one():

@@ -59,6 +59,7 @@ def test_staggered_peers_of_any_speed_end_with_each_step_once(options, shares, t
     write_key(tmp_path / "team.key")
     addresses = [free_address() for _ in range(PEERS)]
     options = options | {"clock.slack_ms": 500}  # so that a busy machine takes nobody for dead
+    options["rule.step"] = "mean"
     results = FORK.Queue()
     shared = addresses, tmp_path / "team.key", options, FORK.Array("i", PEERS), results
     processes = [FORK.Process(target=train, args=(place, *shared)) for place in range(PEERS)]

@@ -1,0 +1,126 @@
+"""By which factor a hub scales the mean of the changes, so that a team steps as DDP would.
+
+- The *boost* makes up for slow trainers, which would hold the model at their mean speed.
+- The *stretch* makes up for Adam, which divides by the noise of one peer's batch. DDP's batch has
+  less noise, and so its step is longer.
+
+The leader plans both from the speeds. A hub limits them by what it sees in the changes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import numpy as np
+
+from healmpi.peer.round.views import UNIT, Profile, Scaling
+
+EQUAL_SPEED_FACTOR = 1.12
+"""Steps that take up to so many times those of the fastest count as equally fast."""
+
+TOLERANCE = 1.06
+"""The planned figures stay until the measurements differ from them by this factor."""
+
+LARGEST_WEIGHT = 2
+"""Of a boosted step. Only a slow trainer with far larger batches has more than 1."""
+
+HIDDEN_NOISE = 2
+"""Momentum hides noise in the changes, so what is left counts so many times. More would help with
+a low learning rate, and harm with a high one."""
+
+LONGEST_STRETCHED = 1.25
+"""With Adam, a move may have so many times the length of the longest change. Otherwise once."""
+
+SMOOTHING = 0.3
+"""The weight of the last move in a cosine."""
+
+OPPOSING_COSINES = -0.9, -0.4
+RECOVERY = 0.02
+"""Stragglers whose changes have the first cosine with the others' halve the boost. From the second
+on they do no harm, and each of their moves brings back this part of it."""
+
+
+def planned_scaling(members: Sequence[Profile], before: Scaling) -> Scaling:
+    trainers = [member for member in members if member.weight]
+    active = [member for member in trainers if member.is_stepping or member.is_leaving]
+    if len(trainers) < 2 or not active or not all(member.scales for member in trainers):
+        return Scaling()
+    all_wait = all(member.waits for member in trainers)
+    times = [0 if all_wait else member.speed.step_time for member in active]
+    fastest = min(filter(None, times), default=0)
+    speeds = np.array([fastest / time if time else 1.0 for time in times])
+    speeds *= [member.speed.step_length or UNIT for member in active]
+    speeds /= speeds.max()
+    speeds[EQUAL_SPEED_FACTOR * speeds >= 1] = 1
+    weights = np.array([member.weight for member in active], float)
+
+    paced_weight = max(weights @ speeds, weights.max() / LARGEST_WEIGHT)
+    boost = 1 if all_wait else sum(member.weight for member in trainers) / paced_weight
+    batches = 1.0
+    if all(member.is_adaptive for member in trainers):
+        batches = max(1, (weights @ speeds) ** 2 / (weights**2 @ speeds))
+    scaling = Scaling(round(UNIT * boost), round(UNIT * batches), fastest if boost > 1 else 0)
+    is_near = all(max(pair) <= TOLERANCE * min(pair) for pair in zip(scaling, before, strict=True))
+    return before if is_near else scaling
+
+
+class MoveScaler:
+    """Scales the moves of one fragment."""
+
+    def __init__(self) -> None:
+        self._agreement: float | None = None  # the cosine of two members' changes
+        self._trust = 1.0  # the part of the boost that is used
+        self._unused_length = 0.0
+
+    def factor(
+        self,
+        scaling: Scaling,
+        shares: Sequence[float],
+        are_awaited: Sequence[bool],
+        changes: np.ndarray,
+    ) -> float:
+        """The factor of the next move, at least 1.
+
+        - changes: a sample of the values of each change, times its share [members, values]
+        """
+        lengths = np.linalg.norm(changes, axis=1)
+        total_length = float(np.linalg.norm(changes.sum(axis=0)))
+        # Without the fastest, nobody has covered the way that the boost stands for.
+        if not (any(are_awaited) and math.isfinite(total_length)):
+            return 1.0
+        boost = self._boost(scaling.boost / UNIT, np.array(are_awaited), changes)
+        factor = boost * self._stretch(scaling.batches / UNIT, lengths, total_length)
+        if not total_length:
+            return factor
+
+        # Stragglers come in bursts, so a move may also use what the last ones have left.
+        longest = float((lengths / shares).max())
+        if scaling.batches > UNIT:
+            longest *= LONGEST_STRETCHED
+        allowed = longest + self._unused_length
+        factor = max(1.0, min(factor, allowed / total_length))
+        self._unused_length = min(max(0, allowed - factor * total_length), (boost - 1) * longest)
+        return factor
+
+    def _boost(self, planned: float, are_awaited: np.ndarray, changes: np.ndarray) -> float:
+        """Less than planned if stale changes point against fresh ones, which makes a model swing."""
+        fresh = changes[are_awaited].sum(axis=0)
+        stale = changes[~are_awaited].sum(axis=0)
+        if product := float(np.linalg.norm(fresh) * np.linalg.norm(stale)):
+            kept = float(np.interp(fresh @ stale / product, OPPOSING_COSINES, (0.5, 1)))
+            self._trust = min(1, kept * self._trust + RECOVERY)
+        return 1 + self._trust * max(0, planned - 1)
+
+    def _stretch(self, batches: float, lengths: np.ndarray, total_length: float) -> float:
+        """How much longer one gradient is than the mean of so many."""
+        squares = lengths @ lengths
+        if (pairs := lengths.sum() ** 2 - squares) > 1e-6 * squares:
+            cosine = (total_length**2 - squares) / pairs
+            before = cosine if self._agreement is None else self._agreement
+            self._agreement = before + SMOOTHING * (cosine - before)
+        if self._agreement is None or batches <= 1:
+            return 1.0
+        signal = min(1, max(0, self._agreement))
+        noise = HIDDEN_NOISE * (1 - signal)
+        return math.sqrt((signal + noise) / (signal + noise / batches))
