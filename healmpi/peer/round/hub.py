@@ -16,6 +16,7 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from healmpi.config.waits import TICKS_IN_MS
 from healmpi.node import NEVER
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.fragment import FactorOf, Fragment
@@ -175,7 +176,15 @@ class FragmentHub:
             return None
         shares = [max(1, held.change.share) / WHOLE for held in ready.values()]
         are_awaited = [member in view.awaited or member in self._leaving for member in ready]
-        return functools.partial(self._scaler.factor, view.scaling, shares, are_awaited)
+        return functools.partial(
+            self._scaler.factor, view.scaling, shares, are_awaited, steps=self._most_steps()
+        )
+
+    def _most_steps(self) -> float:
+        """The longest training of any author, in steps of the fastest member."""
+        effort = max((mark.effort for mark in self._fragment.head.marks.values()), default=0)
+        times = (member.speed.step_time for member in self._view.members if member.weight)
+        return effort * TICKS_IN_MS / min(filter(None, times), default=NEVER)
 
     def _is_ahead_of_all(self) -> bool:
         """Its own changes cross no link, so nothing else keeps them from filling its uplink."""

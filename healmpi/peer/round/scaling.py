@@ -29,6 +29,9 @@ HIDDEN_NOISE = 2
 """Momentum hides noise in the changes, so what is left counts so many times. More would help with
 a low learning rate, and harm with a high one."""
 
+WARMUP_STEPS = 60
+"""The stretch grows over so many first steps of the fastest. A young model bears no long, late ones."""
+
 LONGEST_STRETCHED = 1.25
 """With Adam, a move may have so many times the length of the longest change. Otherwise once."""
 
@@ -79,10 +82,12 @@ class MoveScaler:
         shares: Sequence[float],
         are_awaited: Sequence[bool],
         changes: np.ndarray,
+        steps: float = WARMUP_STEPS,
     ) -> float:
         """The factor of the next move, at least 1.
 
         - changes: a sample of the values of each change, times its share [members, values]
+        - steps: that the fastest has made in this team
         """
         lengths = np.linalg.norm(changes, axis=1)
         total_length = float(np.linalg.norm(changes.sum(axis=0)))
@@ -90,7 +95,9 @@ class MoveScaler:
         if not (any(are_awaited) and math.isfinite(total_length)):
             return 1.0
         boost = self._boost(scaling.boost / UNIT, np.array(are_awaited), changes)
-        factor = boost * self._stretch(scaling.batches / UNIT, lengths, total_length)
+        stretch = self._stretch(scaling.batches / UNIT, lengths, total_length)
+        warmth = min(1, steps / WARMUP_STEPS) ** 2
+        factor = boost * (1 + warmth * (stretch - 1))
         if not total_length:
             return factor
 

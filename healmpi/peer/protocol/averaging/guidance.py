@@ -19,8 +19,11 @@ LOG = logging.getLogger("healmpi.peer")
 MOST_CORRECTED_VALUES = 2**24
 """A larger model gets control variates only if the user asks, since they take two copies of it."""
 
-RAMP_STEPS = 10
+RAMP_STEPS = 30
 """A straggler's first steps meet a model that is past its warm-up, so its share grows over so many."""
+
+OWN_DATA_RAMP_STEPS = 10
+"""The same if the team lacks the straggler's data meanwhile."""
 
 
 class Guidance:
@@ -62,7 +65,8 @@ class Guidance:
         optimizer = self._shared.optimizer
         has_warmup = optimizer.is_adaptive and self._shared.warmup_steps > 1
         if is_slow and optimizer.is_known and not has_warmup:
-            return min(1, max(1, self._shared.steps) / RAMP_STEPS)
+            ramp_steps = OWN_DATA_RAMP_STEPS if self._has_own_data else RAMP_STEPS
+            return min(1, max(1, self._shared.steps) / ramp_steps)
         return 1
 
     def _step_length(self, step_time: int) -> float:

@@ -104,6 +104,13 @@ def test_adams_move_grows_by_the_root_of_the_batches_if_changes_are_all_noise(ch
     assert factor == pytest.approx(stretch)
 
 
+@pytest.mark.parametrize(("steps", "stretch"), [(0, 1), (30, 1.25), (1000, 2)])
+def test_the_stretch_has_a_warm_up(steps, stretch):
+    scaling = Scaling(batches=4 * UNIT)
+    factor = MoveScaler().factor(scaling, [1 / 4] * 4, [True] * 4, np.eye(4) / 4, steps)
+    assert factor == pytest.approx(stretch)
+
+
 @pytest.mark.parametrize(
     "options",
     [
