@@ -75,6 +75,7 @@ class MoveScaler:
         self._agreement: float | None = None  # the cosine of two members' changes
         self._trust = 1.0  # the part of the boost that is used
         self._unused_length = 0.0
+        self._last_move: np.ndarray | None = None
 
     def factor(
         self,
@@ -83,11 +84,13 @@ class MoveScaler:
         are_awaited: Sequence[bool],
         changes: np.ndarray,
         steps: float = WARMUP_STEPS,
+        rounds: float = math.inf,
     ) -> float:
         """The factor of the next move, at least 1.
 
         - changes: a sample of the values of each change, times its share [members, values]
         - steps: that the fastest has made in this team
+        - rounds: for how many of its rounds the stragglers have trained for their changes
         """
         lengths = np.linalg.norm(changes, axis=1)
         total_length = float(np.linalg.norm(changes.sum(axis=0)))
@@ -106,17 +109,26 @@ class MoveScaler:
         if scaling.batches > UNIT:
             longest *= LONGEST_STRETCHED
         allowed = longest + self._unused_length
-        factor = max(1.0, min(factor, allowed / total_length))
+        factor = max(1.0, min(factor, min(allowed, rounds * longest) / total_length))
         self._unused_length = min(max(0, allowed - factor * total_length), (boost - 1) * longest)
         return factor
 
     def _boost(self, planned: float, are_awaited: np.ndarray, changes: np.ndarray) -> float:
-        """Less than planned if stale changes point against fresh ones, which makes a model swing."""
-        fresh = changes[are_awaited].sum(axis=0)
-        stale = changes[~are_awaited].sum(axis=0)
-        if product := float(np.linalg.norm(fresh) * np.linalg.norm(stale)):
-            kept = float(np.interp(fresh @ stale / product, OPPOSING_COSINES, (0.5, 1)))
+        """Less than planned if the model swings.
+
+        Then stale changes point against fresh ones, or a move against the last one with such.
+        """
+        if not are_awaited.all():
+            fresh = changes[are_awaited].sum(axis=0)
+            stale = changes[~are_awaited].sum(axis=0)
+            cosine = _cosine(fresh, stale)
+            if self._last_move is not None:
+                cosine = min(cosine, _cosine(fresh + stale, self._last_move))
+            self._last_move = fresh + stale
+            kept = float(np.interp(cosine, OPPOSING_COSINES, (0.5, 1)))
             self._trust = min(1, kept * self._trust + RECOVERY)
+            if kept < 1:
+                self._unused_length = 0.0
         return 1 + self._trust * max(0, planned - 1)
 
     def _stretch(self, batches: float, lengths: np.ndarray, total_length: float) -> float:
@@ -131,3 +143,8 @@ class MoveScaler:
         signal = min(1, max(0, self._agreement))
         noise = HIDDEN_NOISE * (1 - signal)
         return math.sqrt((signal + noise) / (signal + noise / batches))
+
+
+def _cosine(first: np.ndarray, second: np.ndarray) -> float:
+    product = np.linalg.norm(first) * np.linalg.norm(second)
+    return float(first @ second / product) if product else 0.0

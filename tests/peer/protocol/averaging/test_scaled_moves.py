@@ -14,9 +14,9 @@ STEP_TIMES = 0.4, 0.4, 0.4, 0.1
 FAST = 3
 
 
-def team_of(step, options=None, step_times=STEP_TIMES, start=0, saved=None):
+def team_of(step, options=None, step_times=STEP_TIMES, start=0, saved=None, seed=0):
     """step: returns the next values of a model."""
-    team = Network(options)
+    team = Network(options, seed)
     team.learn = lambda number: np.copyto(team.models[number], step(team.models[number]))
     for number in range(len(step_times)):
         team.add(number, [0][:number], None, start, saved=None if number else saved)
@@ -81,6 +81,13 @@ def test_many_slow_peers_do_not_keep_a_model_swinging_on_a_parabola(rate, option
     path = abs(path_of(team, 60 if options else 25))  # with local steps, a round takes 1 s
     assert path.max() <= 1
     assert path[-20:].max() < 0.01
+
+
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_a_swing_dies_down_even_if_slow_and_fast_peers_swing_together(seed):
+    options = {"learner": {"local_steps": 10}}
+    team = team_of(lambda values: values / 10, options, [0.1, *[0.8] * 7], start=1, seed=seed)
+    assert abs(path_of(team, 60)[-20:]).max() < 0.01
 
 
 @pytest.mark.parametrize("step_times", [(0.1, 0.1, 0.1), (0.1, 0.3, 0.15)])
