@@ -7,3 +7,6 @@ SUSPICION_TICKS = 3 * TICKS_IN_S
 
 HEARTBEAT_TICKS = SUSPICION_TICKS // 6
 """Time between a member's heartbeats to its leader, and between its polls of a hub."""
+
+ABSENCE_TICKS = 20 * SUSPICION_TICKS
+"""How long a member that has lost all others expects them back."""

@@ -297,7 +297,7 @@ class Session:
     def common(self) -> np.ndarray:
         """The values of the last average."""
         last = self._last_model
-        return np.concatenate(self._runner.common) if last is None else last
+        return np.concatenate(self._runner.model) if last is None else last
 
     def global_model(self) -> Any:
         return self._model.copy_with(self.common)

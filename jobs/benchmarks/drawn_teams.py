@@ -4,10 +4,11 @@
     python jobs/benchmarks/drawn_teams.py --sizes 2 4 16 --teams 6
 
 A seed draws 2 to 16 peers, speeds up to 8 times apart, links with down to a 32nd of the bandwidth
-that DDP needs, late joins and kills, equal or own data, SGD or AdamW, and a learning rate from a
-tenth of the best one to the best. The task is a transformer, a CNN, an LSTM or LoRA. The team has the
-real member and loop, in simulated time, for 200 steps of its fastest machine. Both baselines have
-the same rate and first weights. It needs scipy, and uses no network.
+that DDP needs, single links with a fifth to twice that, outages of up to 40 steps, late joins and
+kills, equal or own data, SGD or AdamW, and a learning rate from a tenth of the best one to the best.
+The task is a transformer, a CNN, an LSTM or LoRA. The team has the real member and loop, in simulated
+time, for 200 steps of its fastest machine. Both baselines have the same rate and first weights, and
+no link holds them up. It needs scipy, and uses no network.
 """
 
 from __future__ import annotations

@@ -64,6 +64,7 @@ class Record:
         self.payloads = {}  # id of a payload -> the payload, and its Content
         self.changes = 0
         self.merges = 0
+        self.shortcuts = 0
         self.scaled_moves = 0
 
 
@@ -157,6 +158,19 @@ class RecordedFragment(Fragment):
             self._seal(1.0)
         super().advance_alone(values, entry, turn)
         self.record.heads[self.head.id] = before.plus(self.last)
+        self._check_head(before.changes)
+
+    def shortcut_from(self, parent, theirs, codec):
+        real = np.frombuffer(self.record.bits[parent], np.float32)[:-1]
+        assert are_close(theirs, real), "1: a hub is wrong about a member's values"
+        shortcut = super().shortcut_from(parent, theirs, codec)
+        self.record.heads[shortcut.head.id] = self.content
+        self.record.shortcuts += 1
+        return shortcut
+
+    def take_shortcut(self, shortcut):
+        before = self.content
+        super().take_shortcut(shortcut)
         self._check_head(before.changes)
 
     def install(self, state):

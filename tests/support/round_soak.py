@@ -4,7 +4,7 @@
     bash jobs/test.sh soak rounds 1 --seed 123456    repeat this one
 
 round_record.py and round_team.py state the invariants. Each seed runs with plain and with scaled
-moves, and also runs round_fuzz.py.
+moves, and also runs round_fuzz.py. Every fifth has a lasting fault of round_ordeals.py too.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import sys
 import time
 
 import round_fuzz
+from round_ordeals import ordeal
 from round_team import MS, Team
 
 KINDS = (*["trainer"] * 6, "dials out", "dials out", "watcher", "hub")
@@ -90,11 +91,7 @@ def life(seed: int, scales: bool = False) -> Team:
         team.start(2000, "hub")
     for member in team.members.values():
         member.leaves = False
-    team.alert_detectors()
-    team.run(max(member.detection for member in team.members.values()))
-    team.expect_average()
-    team.expect_agreement()
-    team.expect_all_steps()
+    team.expect_recovery()
     return team
 
 
@@ -130,6 +127,8 @@ def main() -> int:
             round_fuzz.odd_messages(seed)
             life(seed, scales=True)
             team = life(seed)
+            if seed % 5 == 0:
+                ordeal(seed)
         except Exception as error:
             if options.seeds == 1:
                 raise
@@ -137,7 +136,7 @@ def main() -> int:
             print(f"seed {seed}: {error!r}", flush=True)
         else:
             largest = max(largest, team.size)
-            merges += sum(record.merges for record in team.records)
+            merges += team.merges
     print(
         f"{options.seeds} seeds from {options.seed}: {failed} failed; up to {largest} members, "
         f"{merges} merges, {time.process_time():.0f} s of processor time"

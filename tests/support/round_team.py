@@ -3,7 +3,7 @@
 round_record.py asserts invariants 1 to 5, and this file the others:
 
 6. No change is sealed beyond the window. Within a view, a link has at most one copy of a change,
-   and of each fragment one state and six moves from its hub: three, and three more after a loss.
+   and of each fragment one state, one shortcut and six moves from its hub: three, and three more after a loss.
 7. Once faults have ended and are detected, each member gets a new step of each trainer within the
    time of suspicion and three rounds. When all stop, they have the same heads, with all their steps.
 """
@@ -20,8 +20,9 @@ import numpy as np
 from round_record import TOLERANCE, Record, RecordedFragment
 
 from healmpi.algorithms.averages.mean import Mean
+from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.peer.round.fragment import NO_MOMENTUM, Rules
-from healmpi.peer.round.messages import Change, Control, Move, State
+from healmpi.peer.round.messages import Change, Control, Move, Shortcut, State
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import Planner
@@ -30,6 +31,7 @@ from healmpi.transport.clock import TICKS_IN_S
 
 MS = TICKS_IN_S // 1000
 SUSPICION = 3000 * MS
+ABSENCE = 60_000 * MS
 POLL = 500 * MS
 BLOCK = 256
 WHOLE_LIFE = 200  # more changes than a member makes
@@ -41,7 +43,7 @@ NESTEROV = SimpleNamespace(outer="nesterov", outer_rate=0.7, outer_momentum=0.5)
 class Member:
     """One life of a node, with its training loop and its link.
 
-    - transfer: the time of a fragment in float32 on its link
+    - transfer, download: the times of a fragment in float32 on its uplink and its downlink
     - detection: how long its failure detector takes
     - sides: the open partitions that have cut it off
     - backlog: the events that wait while it is frozen; None if it is not
@@ -53,9 +55,10 @@ class Member:
         self.id = id
         self.dials_out = kind == "dials out"
         self.weight = 0 if kind in ("watcher", "hub") else rng.choice((1, 1, 1, 3))
-        self.step_time = rng.choice((600, 800, 800, 1500)) * MS
+        self.step_time = rng.choice((600, 800, 800, 1500)) * MS * team.slowness
         self.delay = rng.choice((1, 1, 10, 60)) * MS
         self.transfer = rng.choice((0, 10, 100, 600)) * MS // (team.size * len(team.records))
+        self.download = self.transfer if id % 2 else 0
         self.detection = rng.choice((20, 500, 3000)) * MS
         self.sides = frozenset()
         self.backlog = None
@@ -64,6 +67,8 @@ class Member:
         self.has_stopped = False
         self.leaves = False
         self.link_free_at = 0
+        self.downlink_free_at = 0
+        self.downloads = collections.deque()
         self.wake = None
         self.fragments = [self._fragment(index, donor) for index in range(len(team.records))]
         self.models = [fragment.values for fragment in self.fragments]
@@ -104,7 +109,8 @@ class Member:
         if self.has_stopped or not self.weight:
             return
         team.after(round(self.step_time * team.rng.uniform(0.8, 1)), self, self.step)
-        if self.node.is_current and not (team.waits and self.owes):
+        waits = team.waits and self.owes and not self.node.is_absent
+        if self.node.is_current and not waits:
             self._train()
 
     def stop(self):
@@ -124,7 +130,8 @@ class Member:
             values[-1] = team.rng.random()
             fragment.unsealed[places] += 1
             steps = Steps(values, base, self.step_time // MS, self.has_stopped)
-            if self.node.is_alone and box.is_empty and not fragment.has_error:
+            is_alone = self.node.is_alone and not self.node.is_absent
+            if is_alone and box.is_empty and not fragment.has_error:
                 self.node.train_alone(index, steps, team.now)
             else:
                 box.add(steps)
@@ -186,7 +193,7 @@ class Member:
             weight=self.weight if is_stepping or self.owes else 0,
             is_stepping=is_stepping,
             is_leaving=self.has_stopped,
-            speed=Speed(self.step_time, 2 * self.delay, meter.lag, meter.rate),
+            speed=Speed(self.step_time, 2 * self.delay, meter.lag, meter.rate, link=meter.link),
         )
         node.leadership.set_profile(profile)
         node.follow_view(self.team.now)
@@ -213,17 +220,18 @@ class Member:
 class Team:
     """members: the living, by id. lives: the dead too. broken: pairs of ids without a connection."""
 
-    def __init__(self, rng: random.Random, size: int, scales: bool = False):
+    def __init__(self, rng: random.Random, size: int, scales: bool = False, fragments: int = 0):
         self.rng = rng
         self.size = size
-        self.width = BLOCK * (1 + size // 10)
+        self.width = BLOCK * (4 if fragments else 1 + size // 10)
+        self.slowness = 1
         self.waits = rng.random() < 0.15
-        fragments = rng.choice((1, 2, 2, 3, 5) if size < 10 else (1, 2))
+        fragments = fragments or rng.choice((1, 2, 2, 3, 5) if size < 10 else (1, 2))
         self.fragment_bytes = 4 * (2 * self.width + 1)
         self.planner = Planner(
             fragments=fragments,
             fragment_values=2 * self.width + 1,
-            most_bytes=rng.choice((1, 2, 8, 8)) * self.fragment_bytes,
+            most_bytes=rng.choice((1, 2, 8, 8)) * max(1, fragments // 4) * self.fragment_bytes,
             codec=rng.choice(CODECS),
             steps=rng.choice((1, 1, 1, 2)),
             most_hubs=rng.choice((1, 2, 64, 64)),
@@ -244,6 +252,16 @@ class Team:
         self._order = itertools.count()
         self._lane_free_at = collections.Counter()
         self._under_way = collections.Counter()
+
+    @property
+    def merges(self):
+        return sum(record.merges for record in self.records)
+
+    @property
+    def model_transfer(self):
+        """The `transfer` with which a link needs a second for the model in the team's codec."""
+        size = packed_bytes(self.planner.codec or "none", self.planner.fragment_values)
+        return 1000 * MS * self.fragment_bytes // (size * len(self.records))
 
     # Members.
 
@@ -269,6 +287,10 @@ class Team:
     def alert_detectors(self):
         for member in self.members.values():
             self.after(member.detection, member, member.detect)
+
+    def await_detection(self):
+        self.alert_detectors()
+        self.run(max(member.detection for member in self.members.values()))
 
     # Links.
 
@@ -296,9 +318,18 @@ class Team:
             lane = sender, receiver, is_control
             arrives_at = self._lane_free_at[lane] = max(self._lane_free_at[lane], leaves_at + delay)
             loads = [self._load(sender, receiver, message) for message in filter(_bytes_of, batch)]
-            self.after(
-                arrives_at - self.now, receiver, self._deliver, sender, receiver, batch, loads
-            )
+            arrive = self._deliver if is_control else self._download
+            self.after(arrives_at - self.now, receiver, arrive, sender, receiver, batch, loads)
+
+    def _download(self, sender, receiver, batch, loads):
+        duration = receiver.download * sum(map(_bytes_of, batch)) // self.fragment_bytes
+        if not duration and not receiver.downloads:
+            self._deliver(sender, receiver, batch, loads)
+            return
+        receiver.downloads.append((sender, receiver, batch, loads))
+        receiver.downlink_free_at = max(self.now, receiver.downlink_free_at) + duration
+        wait = receiver.downlink_free_at - self.now
+        self.after(wait, receiver, lambda: self._deliver(*receiver.downloads.popleft()))
 
     def _load(self, sender, receiver, message):
         """Count a message with values among those of its kind that are under way."""
@@ -325,7 +356,8 @@ class Team:
     def after(self, delay, member, action, *arguments):
         """Plan an event of a member, or with None of the network. No action: its node wakes."""
         order = next(self._order)
-        assert order < MOST_EVENTS_OF_A_MEMBER * len(self.lives), "6: a storm of messages"
+        minutes = 1 + self.now // (60_000 * MS)
+        assert order < MOST_EVENTS_OF_A_MEMBER * len(self.lives) * minutes, "6: a storm of messages"
         heapq.heappush(self._events, (self.now + delay, order, member, action, arguments))
 
     def run(self, duration):
@@ -343,26 +375,38 @@ class Team:
                 member.run()
         self.now = end
 
-    @property
-    def round_time(self):
+    def round_time(self, members):
         """The slowest step and a poll, and then the slowest way there and back, for each window."""
-        members = self.members.values()
         step = max(member.step_time for member in members)
-        way = max(4 * member.delay + len(members) * member.transfer for member in members)
+        way = max(
+            4 * member.delay + len(members) * (member.transfer + member.download)
+            for member in members
+        )
         windows = -(-len(self.records) // self.planner.most_window(self.planner.codec or "none"))
         return windows * (step + POLL) + len(self.records) * way
 
-    def _expect(self, condition, complaint):
-        deadline = self.now + SUSPICION + 3 * self.round_time
+    def _expect(self, condition, complaint, members):
+        deadline = self.now + SUSPICION + 3 * self.round_time(members)
         while not condition():
             assert self.now < deadline, complaint
             self.run(100 * MS)
 
-    def expect_average(self):
+    def expect_recovery(self):
+        self.await_detection()
+        deadline = self.now + (ABSENCE if len(self.members) == 1 else 0) + 3 * SUSPICION
+        while any(member.node.absence.keeps_steps for member in self.members.values()):
+            assert self.now < deadline, "7: a member keeps its steps for too long"
+            self.run(100 * MS)
+        if len(self.members) > 1:
+            self.expect_average()
+        self.expect_agreement()
+        self.expect_all_steps()
+
+    def expect_average(self, group=None, complaint="7: no average in time"):
+        members = group or self.members.values()
         sealed_before = [record.changes for record in self.records]
 
         def has_averaged():
-            members = self.members.values()
             trainers = [member for member in members if member.weight and not member.has_stopped]
             return all(
                 (member.fragments[index].content.changes & trainer.fragments[index].own) >> before
@@ -371,7 +415,7 @@ class Team:
                 for trainer in trainers
             )
 
-        self._expect(has_averaged, "7: no average in time")
+        self._expect(has_averaged, complaint, members)
 
     def expect_agreement(self):
         members = self.members.values()
@@ -387,7 +431,7 @@ class Team:
                 for member in members
             )
 
-        self._expect(agrees, "7: no agreement in time")
+        self._expect(agrees, "7: no agreement in time", members)
 
     def expect_all_steps(self):
         total_weight = max(1, sum(member.weight for member in self.lives))
@@ -408,4 +452,4 @@ class Team:
 def _bytes_of(message):
     if type(message) is State:
         return len(message.values)
-    return len(message.payload) if type(message) in (Change, Move) else 0
+    return len(message.payload) if type(message) in (Change, Move, Shortcut) else 0

@@ -7,14 +7,18 @@ messages.py      what members send each other; encoding.py turns that into bytes
 views.py         a view: the members, their shares, the hubs and the pace
   leadership.py  who leads, and when there is a new view
   planning.py    how the leader chooses hubs, precision and window
+  placement.py   which hub gets which fragment
+  reachability.py  which members cannot reach each other
 heads.py         the name and history of a fragment's state, and the weights of a merge
 fragment.py      the values of a head, and all arithmetic on them
   packing.py     keeps small tensors precise beside quantized ones
 client.py        sends a member's changes to the hubs, and follows their heads
   outbox.py      those changes, until the member's own head contains them
+  absence.py     keeps them during an outage
   outliers.py    which of them are left out, because the loop has diverged
   link_meter.py  how fast they return
 hub.py           gathers the changes of one fragment, and makes its next head
   scaling.py     makes that move as long as a step of DDP
+  feed.py        brings the heads to the members, also to those that lag
 control_variates.py   corrects the gradients of trainers that have their own data
 """

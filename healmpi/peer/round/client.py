@@ -7,18 +7,33 @@ shows what is missing, and no timer must guess how long a transfer takes.
 
 from __future__ import annotations
 
+import collections
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.link_meter import LinkMeter
-from healmpi.peer.round.messages import Move, Poll, PollReply, Pull, Send
+from healmpi.peer.round.messages import (
+    Change,
+    Fetch,
+    Move,
+    Poll,
+    PollReply,
+    Pull,
+    Send,
+    Shortcut,
+    State,
+)
 from healmpi.peer.round.outbox import Outbox
+from healmpi.peer.round.reachability import Pinger
 from healmpi.peer.round.views import Profile, View
 
-PULLED_BYTES = 2**21
+PULL_WINDOW_BYTES = 2**21
 """The states of so many bytes may be on their way to a member, and at least one."""
+
+PARALLEL_PULLS = 3
+"""So many always may if its link is not slow. One hub's connection would leave most of it idle."""
 
 
 @dataclass(slots=True)
@@ -29,6 +44,7 @@ class _Route:
     - heard_after: that of the last poll before the hub's last head came
     - sent_at, window_bytes: when that change left, and the bytes under way then; 0: it is repeated
     - is_level: the head is the hub's, as far as the client knows
+    - is_rounded: it is that of a shortcut
     """
 
     hub: int | None = None
@@ -37,14 +53,21 @@ class _Route:
     heard_after: int = 0
     sent_at: int = 0
     window_bytes: int = 0
+    pulled_at: int = 0
     is_level: bool = False
+    is_rounded: bool = False
 
 
 class Client:
-    """Times are ticks. wake: when `review` must be called."""
+    """Times are ticks. wake: when `review` must be called. scale: as in planning.py."""
 
     def __init__(
-        self, own: Profile, fragments: Sequence[Fragment], outboxes: Sequence[Outbox], send: Send
+        self,
+        own: Profile,
+        fragments: Sequence[Fragment],
+        outboxes: Sequence[Outbox],
+        send: Send,
+        scale: float = 1,
     ):
         self._own = own
         self._fragments = fragments
@@ -56,12 +79,24 @@ class Client:
         self._next_polls: dict[int, int] = {}  # by hub; they must not fill a slow link
         self._silent_since: dict[int, int] = {}  # by hub: about when the oldest open poll left
         self._to_pull: dict[int, None] = {}  # fragments, the longest waiting first
-        self._most_pulls = max(1, PULLED_BYTES // fragments[0].values.nbytes)
+        self._most_pulls = max(1, int(PULL_WINDOW_BYTES / scale / fragments[0].values.nbytes))
+        self.pinger = Pinger(send)
         self.meter = LinkMeter()
         self.wake = 0
 
     def is_level(self, index: int) -> bool:
         return self._routes[index].is_level
+
+    def is_rounded(self, index: int) -> bool:
+        return self._routes[index].is_rounded
+
+    def doubt_heads(self, now: int) -> None:
+        """The team has gone on without this member."""
+        for route in self._routes:
+            route.is_level = False
+            route.window_bytes = 0
+        self._next_polls = {}
+        self.wake = now
 
     def take_view(self, view: View, gone: set[int], now: int) -> None:
         self._view = view
@@ -91,22 +126,39 @@ class Client:
             route.window_bytes = 0
             self._send(route.hub, change._replace(position=self._fragments[index].position))
 
-    def note_head(self, sender: int, index: int, move: Move | None, now: int) -> None:
-        """A move, or else a state, has been installed. The outbox has not followed it yet."""
+    def note_head(self, sender: int, message: Move | Shortcut | State, now: int) -> None:
+        """The head of this message has been installed. The outbox has not followed it yet."""
+        index = message.fragment
         route = self._routes[index]
         if sender != route.hub:
             return
-        route.is_level = True
+        if route.pulled_after is not None and not isinstance(message, Move):
+            self._measure_pull(route, message, now)
+        route.is_rounded = isinstance(message, Shortcut)
+        route.is_level = not route.is_rounded
         route.heard_after = self._polls
         route.pulled_after = None
-        self._to_pull.pop(index, None)
+        if not route.is_rounded or self._own.id in self._view.slow:
+            self._to_pull.pop(index, None)
+        fragment = self._fragments[index]
         sealed = self._outboxes[index].sealed
-        if move and sealed and sealed.entry in move.entries:
-            if route.window_bytes:
-                self.meter.note_change(route.window_bytes, now - route.sent_at - move.held)
-            if not sealed.is_last:  # the next change confirms the move
-                return
-        self._send(sender, self._fragments[index].position)
+        if sealed and sealed.serial <= fragment.head.serial_of(self._own.author):
+            self._measure_change(route, sealed, message.held, now)
+            if isinstance(message, Move) and not sealed.is_last:
+                return  # the next change confirms the move
+        self._send(sender, fragment.position)
+
+    def _measure_change(self, route: _Route, change: Change, held: int, now: int) -> None:
+        if route.window_bytes:
+            duration = now - route.sent_at - held
+            self.meter.note_change(route.window_bytes, duration)
+            self.meter.note_burst(route.sent_at, len(change.payload), duration, held)
+
+    def _measure_pull(self, route: _Route, answer: Shortcut | State, now: int) -> None:
+        """For a member that sends no changes. The bytes count half, since they go only one way."""
+        if not any(member.weight for member in self._view.members if member.id == self._own.id):
+            size = len(answer.values if isinstance(answer, State) else answer.payload)
+            self.meter.note_burst(route.pulled_at, size // 2, now - route.pulled_at)
 
     def on_reply(self, sender: int, reply: PollReply, now: int) -> None:
         self._silent_since[sender] = reply.sent_at + self._poll_interval(sender)
@@ -120,17 +172,21 @@ class Client:
             if route.pulled_after is None or route.pulled_after < reply.serial:
                 route.pulled_after = None
                 route.is_level = head_id == self._fragments[index].head.id
-                # While heads arrive, the hub sends the next ones unasked.
-                if not route.is_level and route.heard_after < reply.serial:
+                route.is_rounded &= not route.is_level
+                # While exact heads arrive, the hub sends the next ones unasked.
+                if route.is_rounded or (not route.is_level and route.heard_after < reply.serial):
                     self._to_pull[index] = None
 
-    def on_fetch(self, sender: int, index: int, head_id: int, now: int) -> None:
+    def on_fetch(self, sender: int, fetch: Fetch, now: int) -> None:
+        index = fetch.fragment
         if sender != self._routes[index].hub:
             return
         fragment = self._fragments[index]
-        moves = fragment.moves_after(head_id)
+        moves = fragment.moves_after(fetch.id)
         if moves is None:
-            self._send(sender, fragment.state)
+            change = self._outboxes[index].repeatable(fetch.serial)
+            position = fragment.position
+            self._send(sender, change._replace(position=position) if change else fragment.state)
         for move in moves or ():
             self._send(sender, move)
         self._routes[index].pulled_after = self._polls
@@ -138,34 +194,47 @@ class Client:
 
     def review(self, now: int) -> None:
         if self._to_pull:
-            self._pull()
+            self._pull(now)
         if now >= self.wake:
             self.wake = now + HEARTBEAT_TICKS
-            self.meter.review(self._view.hubs)
-            self._poll(now)
+            hubs = [hub for hub in self._view.hubs if hub != self._own.id]
+            self.meter.review(hubs)
+            self._poll(hubs, now)
 
-    def _pull(self) -> None:
+    def _pull(self, now: int) -> None:
         pulled = sum(route.pulled_after is not None for route in self._routes)
-        for index in [*self._to_pull][: max(0, self._most_pulls - pulled)]:
+        parallel = (
+            1 if self._own.id in self._view.slow else min(PARALLEL_PULLS, len(self._view.hubs))
+        )
+        room = max(self._most_pulls, parallel) - pulled
+        if room <= 0:
+            return
+        for index in sorted(self._to_pull, key=self._blocks_window, reverse=True)[:room]:
             del self._to_pull[index]
             route = self._routes[index]
             assert route.hub is not None
             route.pulled_after = self._polls
+            route.pulled_at = now
             self._send(route.hub, Pull(index, self._fragments[index].head))
+
+    def _blocks_window(self, index: int) -> bool:
+        return bool(self._outboxes[index].sealed) and not self.is_rounded(index)
 
     def _poll_interval(self, hub: int) -> int:
         return min(self.meter.lag_to(hub), SUSPICION_TICKS)
 
-    def _poll(self, now: int) -> None:
+    def _poll(self, hubs: Sequence[int], now: int) -> None:
         self._polls += 1
-        hubs = self._view.hubs
         self._silent_since = {hub: self._silent_since.get(hub, now) for hub in hubs}
-        for place, hub in enumerate(hubs):
-            if hub != self._own.id and now >= self._next_polls.get(hub, 0):
+        silent = [hub for hub in hubs if now >= self._silent_since[hub] + SUSPICION_TICKS]
+        self.pinger.review(silent, self._view.authors)
+        positions = collections.defaultdict(list)
+        for route, fragment in zip(self._routes, self._fragments, strict=True):
+            positions[route.hub].append(fragment.position)
+        for hub in hubs:
+            if now >= self._next_polls.get(hub, 0):
                 self._next_polls[hub] = now + self._poll_interval(hub)
-                if (silence := now - self._silent_since[hub]) >= SUSPICION_TICKS:
-                    self.meter.note_silence(hub, silence)
-                served = self._fragments[place :: len(hubs)]
-                positions = tuple(fragment.position for fragment in served)
-                poll = Poll(self._polls, now, self._view.number, self._own.author, positions)
-                self._send(hub, poll)
+                if hub in silent:
+                    self.meter.note_silence(hub, now - self._silent_since[hub])
+                served = tuple(positions[hub])
+                self._send(hub, Poll(self._polls, now, self._view.number, self._own.author, served))

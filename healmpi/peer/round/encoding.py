@@ -2,13 +2,16 @@
 
 A batch has four bytes for the length of a JSON list, that list, and the arrays of the messages. In
 the list, a message is the index of its class and its fields. An array stands there as its length,
-and a mapping as its pairs. The annotations of the classes say what is accepted.
+and a mapping as its pairs. The annotations of the classes say what is accepted. A long list with a
+view is compressed with zlib.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
@@ -16,7 +19,8 @@ import numpy as np
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.round.heads import Head
-from healmpi.peer.round.messages import Message
+from healmpi.peer.round.messages import Handover, Message
+from healmpi.peer.round.views import View
 
 CLASSES = get_args(Message)
 
@@ -24,12 +28,18 @@ WORD_BYTES = 4
 LONGEST_TEXT = 2**22
 LARGEST = 2**60 - 1
 
+LONGEST_PLAIN_VIEW = 1024
+ZLIB_START = b"x"
+
 
 def encode(messages: Sequence[Message]) -> tuple[Any, ...]:
     """A row of buffers. The arrays are among them, and are not copied."""
     arrays: list[np.ndarray] = []
     rows = [(CLASSES.index(type(message)), _plain(message, arrays)) for message in messages]
     text = json.dumps(rows, separators=(",", ":")).encode()
+    has_view = any(isinstance(message, View | Handover) for message in messages)
+    if has_view and len(text) > LONGEST_PLAIN_VIEW:
+        text = zlib.compress(text)
     text += b" " * (-len(text) % WORD_BYTES)
     return len(text).to_bytes(WORD_BYTES, "little") + text, *filter(len, arrays)
 
@@ -57,12 +67,21 @@ def decode(data: Any) -> list[Message]:
     length = int.from_bytes(rest.take(WORD_BYTES).tobytes(), "little")
     _require(length <= LONGEST_TEXT)
     messages = []
-    for row in _as_list(parse_json(rest.take(length).tobytes().decode("ascii"))):
+    for row in _as_list(parse_json(_text_in(rest.take(length).tobytes()))):
         index, fields = _as_list(row)
         _require(_count(index, rest) < len(CLASSES))
         messages.append(_reader_of(CLASSES[index])(fields, rest))
     _require(not len(rest.left))
     return messages
+
+
+def _text_in(data: bytes) -> str:
+    if data.startswith(ZLIB_START):
+        stream = zlib.decompressobj()
+        with contextlib.suppress(zlib.error):
+            data = stream.decompress(data, LONGEST_TEXT)
+        _require(stream.eof)
+    return data.decode("ascii")
 
 
 def encode_head(head: Head) -> str:

@@ -8,6 +8,7 @@ directions (DoubleSqueeze: Tang et al. 2019, arXiv 1905.05957).
 from __future__ import annotations
 
 import collections
+import itertools
 import zlib
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -20,7 +21,7 @@ from healmpi.algorithms.codecs import changes as codecs
 from healmpi.algorithms.codecs.codec import NONE
 from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
 from healmpi.peer.round.heads import WHOLE, Entry, Head, merged
-from healmpi.peer.round.messages import Change, Move, Position, State
+from healmpi.peer.round.messages import Change, Move, Position, Shortcut, State
 from healmpi.peer.round.packing import NO_PLACES, Packer
 from healmpi.peer.round.views import Codec
 
@@ -28,7 +29,8 @@ ID_BITS = 48
 
 LOGGED_MOVES = 32
 LOGGED_SHARE = 0.2
-"""The last moves are kept for members that miss some, up to this share of the fragment's bytes."""
+"""The last moves are kept for members that miss some, up to this share of the fragment's bytes.
+A hub keeps more (feed.py)."""
 
 NO_MOMENTUM = np.zeros(0, np.float32)
 
@@ -80,7 +82,7 @@ class Fragment:
         self.packer = Packer(trained, precise)
         self._rules = rules
         self._error: np.ndarray | None = None
-        self._log = collections.deque[Move](maxlen=LOGGED_MOVES)
+        self._log = collections.deque[Move]()
 
     @property
     def position(self) -> Position:
@@ -272,10 +274,49 @@ class Fragment:
                 return moves[::-1]
         return None
 
-    def trim_log(self) -> None:
-        excess = sum(len(move.payload) for move in self._log) - self.history_bytes
-        while excess > 0:
-            excess -= len(self._log.popleft().payload)
+    def moves_within(self, share: float) -> int:
+        """How many of the last moves fit into this share of its bytes, or into `history_bytes`."""
+        room = max(self.history_bytes, share * self.values.nbytes)
+        totals = itertools.accumulate(len(move.payload) for move in reversed(self._log))
+        return min(LOGGED_MOVES, sum(total <= room for total in totals))
+
+    def trim_log(self, kept: int) -> None:
+        while len(self._log) > kept:
+            self._log.popleft()
+
+    # Shortcuts (feed.py). There are none with an outer momentum.
+
+    def values_at(self, id: int) -> np.ndarray | None:
+        """The trained values of an earlier head, apart from their last bits; None if unknown."""
+        if (moves := self.moves_after(id)) is None:
+            return None
+        negated = -self.values[: self.trained]
+        for move in moves:
+            packed, _ = self._split(move.codec, move.payload)
+            self.packer.add_unpacked(move.codec, packed, negated, negated)
+        return -negated
+
+    def shortcut_from(self, parent: int, theirs: np.ndarray, codec: Codec) -> Shortcut:
+        """For a member with these trained values. They are changed to those that it will have."""
+        packed = self.packer.pack(codec, self.values[: self.trained] - theirs)
+        self.packer.add_unpacked(codec, packed, theirs, theirs)
+        head = self.head._replace(id=self._rules.random_bits(ID_BITS))
+        payload = self._payload(codec, packed, self.values[self.trained :])
+        return Shortcut(self.index, parent, head, codec, payload)
+
+    def accepts_shortcut(self, shortcut: Shortcut) -> bool:
+        head = shortcut.head
+        is_next = shortcut.parent == self.head.id and head.contains(self.head)
+        is_sound = self.accepts(shortcut.codec, shortcut.payload)
+        return is_next and is_sound and head.is_within_reach_of(self.head)
+
+    def take_shortcut(self, shortcut: Shortcut) -> None:
+        trained = self.trained
+        values = np.empty_like(self.values)
+        packed, values[trained:] = self._split(shortcut.codec, shortcut.payload)
+        self.packer.add_unpacked(shortcut.codec, packed, self.values[:trained], values[:trained])
+        values.flags.writeable = False
+        self._replace(shortcut.head, values, self.momentum)
 
 
 def id_of(values: np.ndarray, momentum: np.ndarray = NO_MOMENTUM) -> int:

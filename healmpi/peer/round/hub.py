@@ -2,6 +2,7 @@
 
 A new hub first hears every member's head, and fetches one that is ahead of its own. That only
 avoids forks. Whenever a member turns out to have changes that the hub lacks, it fetches and merges.
+If those are only the member's own last ones, it gets them as changes, and needs no merge.
 
 If all loops wait, a change that has missed its turn gets a move at once. Otherwise two members could
 wait for each other at two hubs, or take their steps alternately from then on.
@@ -12,13 +13,14 @@ Every member has a FragmentHub for each fragment, since a client may learn of a 
 from __future__ import annotations
 
 import functools
-from collections.abc import Container
-from dataclasses import dataclass
+import statistics
+from collections.abc import Container, Sequence
 from typing import NamedTuple
 
 from healmpi.config.waits import TICKS_IN_MS
 from healmpi.node import NEVER
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
+from healmpi.peer.round.feed import Feed
 from healmpi.peer.round.fragment import FactorOf, Fragment
 from healmpi.peer.round.heads import WHOLE, Head
 from healmpi.peer.round.messages import (
@@ -33,9 +35,6 @@ from healmpi.peer.round.messages import (
 )
 from healmpi.peer.round.scaling import MoveScaler
 from healmpi.peer.round.views import Scaling, View
-
-UNCONFIRMED_MOVES = 3
-"""At most so many moves are under way to a member, so no queue grows before a slow link."""
 
 HANDOVER_TICKS = 20 * SUSPICION_TICKS
 """How long a new hub waits for a former one that lives. Its last moves may be in a long queue."""
@@ -53,20 +52,10 @@ class _Report(NamedTuple):
     number: int
 
 
-@dataclass(slots=True)
-class _Follower:
-    """The ids of a member's last heads, the number of the last one sent, and of the one it has."""
-
-    ids: list[int]
-    number: int
-    confirmed: int
-
-
 class FragmentHub:
     """Times are ticks. calls: the first change of a round calls the other trainers.
 
     - is_serving, is_settled: the view names this hub; and it has heard the members since
-    - copied: the highest number of its heads that another member is known to have
     - wake: when `next_move` must be called
     """
 
@@ -79,7 +68,7 @@ class FragmentHub:
         self._scaler = MoveScaler()
         self.is_serving = False
         self.is_settled = False
-        self.copied = 0
+        self.feed = Feed(fragment, send)
         self.wake = NEVER
         self._first_view = 0
         self._named_at = 0
@@ -94,7 +83,6 @@ class FragmentHub:
         self._held: dict[int, _Held] = {}
         self._waits: dict[int, int] = {}  # of the changes in the last move
         self._reports: dict[int, _Report] = {}
-        self._followers: dict[int, _Follower] = {}
 
     def take_view(self, view: View, gone: set[int], now: int) -> None:
         """gone: the members of the last view that have left or restarted."""
@@ -107,19 +95,18 @@ class FragmentHub:
             self._former = self._view.hub_of(self._fragment.index)
             self._source = None
             if not is_serving:
-                self._followers = {}
                 self._held = {}
         self._view = view
+        self.feed.take_view(view, gone, view.part_of(self._id) if is_serving else 0)
         self._ids = {member.author: member.id for member in view.members}
         self._leaving = {other.id for other in view.members if other.is_leaving and other.weight}
         self._all_wait = all(other.waits for other in view.members if other.weight)
         self._finished -= gone
         if self._source in gone:
             self._source = None
-        strangers = {*self._reports, *self._followers, *self._held} - view.authors.keys()
+        strangers = {*self._reports, *self._held} - view.authors.keys()
         for member in gone | strangers:
             self._reports.pop(member, None)
-            self._followers.pop(member, None)
             self._held.pop(member, None)
         self.wake = now
 
@@ -131,6 +118,9 @@ class FragmentHub:
         self.on_position(sender, change.position)
         if change.serial <= self._fragment.head.serial_of(change.entry.author):
             return
+        held = self._held.get(sender)
+        if held and self._is_next(held.change) and not self._is_next(change):
+            return
         awaited = self._view.awaited
         if self._calls and sender in awaited and self._held.keys().isdisjoint(awaited):
             for member in self._view.members:
@@ -141,6 +131,9 @@ class FragmentHub:
         self._held[sender] = _Held(change, now)
         self.wake = now
 
+    def _is_next(self, change: Change) -> bool:
+        return change.serial == self._fragment.head.serial_of(change.entry.author) + 1
+
     def next_move(self, now: int) -> Move | None:
         """The move that is due, if any. The owner applies it, and calls `follow_head`."""
         self.wake = NEVER
@@ -150,7 +143,7 @@ class FragmentHub:
         ready = {
             member: held
             for member, held in sorted(self._held.items())
-            if held.change.serial == head.serial_of(held.change.entry.author) + 1
+            if self._is_next(held.change)
         }
         if not ready or (ready.keys() == {self._id} and self._is_ahead_of_all()):
             return None
@@ -160,7 +153,10 @@ class FragmentHub:
             if held.change.turn <= head.turn and member not in self._leaving
             if not held.change.is_last
         }
-        if late and self._all_wait:
+        if self._source in ready:  # it cannot follow this hub before its change is in the head
+            ready = {self._source: ready[self._source]}
+            self._source = None
+        elif late and self._all_wait:
             ready = late
         elif now < (due_at := self._due_at(ready)):
             self.wake = due_at
@@ -176,8 +172,11 @@ class FragmentHub:
             return None
         shares = [max(1, held.change.share) / WHOLE for held in ready.values()]
         are_awaited = [member in view.awaited or member in self._leaving for member in ready]
+        is_late = any(held.change.is_late for held in ready.values())
+        steps = 0 if is_late else self._most_steps()
+        rounds = _stale_rounds([held.change for held in ready.values()], are_awaited)
         return functools.partial(
-            self._scaler.factor, view.scaling, shares, are_awaited, steps=self._most_steps()
+            self._scaler.factor, view.scaling, shares, are_awaited, steps=steps, rounds=rounds
         )
 
     def _most_steps(self) -> float:
@@ -188,7 +187,7 @@ class FragmentHub:
 
     def _is_ahead_of_all(self) -> bool:
         """Its own changes cross no link, so nothing else keeps them from filling its uplink."""
-        return len(self._view.members) > 1 and self._fragment.head.number > self.copied + 1
+        return len(self._view.members) > 1 and self._fragment.head.number > self.feed.copied + 1
 
     def _due_at(self, ready: dict[int, _Held]) -> int:
         awaited = {*self._view.awaited} - self._finished
@@ -223,36 +222,15 @@ class FragmentHub:
         }
         if self.is_serving:
             self.wake = now
-            for member in [*self._followers]:
-                self._feed(member)
+        self.feed.follow_head(self._waits)
         self._waits = {}
 
     def on_position(self, sender: int, position: Position) -> None:
         if sender == self._id:
             return
-        is_known = self._fragment.moves_after(position.id) is not None
-        if is_known and sender not in self._followers:
-            self._followers[sender] = _Follower([position.id], position.number, position.number)
-        follower = self._followers.get(sender)
-        if follower and (is_known or position.id in follower.ids):
-            follower.confirmed = max(follower.confirmed, min(position.number, follower.number))
-            if self._id in self._held and self._is_ahead_of_all():
-                self.wake = 0
-            self.copied = max(self.copied, min(position.number, self._fragment.head.number))
-            if self.is_serving:
-                self._feed(sender)
-
-    def _feed(self, member: int) -> None:
-        follower = self._followers[member]
-        moves = self._fragment.moves_after(follower.ids[-1])
-        if moves is None:  # it will pull
-            del self._followers[member]
-            return
-        room = max(0, follower.confirmed + UNCONFIRMED_MOVES - follower.number)
-        for move in moves[:room]:
-            self._send(member, move._replace(held=self._waits.get(member, 0)))
-            follower.ids = [*follower.ids[-UNCONFIRMED_MOVES:], move.id]
-            follower.number += 1
+        if self._id in self._held and self._is_ahead_of_all():
+            self.wake = 0
+        self.feed.on_position(sender, position)
 
     # Recovery.
 
@@ -297,37 +275,39 @@ class FragmentHub:
 
     def on_pull(self, sender: int, theirs: Head, now: int) -> None:
         """A pull that gets no answer is repeated after the next poll."""
-        fragment = self._fragment
-        head = fragment.head
         if not self.is_serving:
             return
-        if not head.contains(theirs):
-            self._followers.pop(sender, None)
-            may_fetch = self._source == sender or not self._is_fetching(now)
-            if may_fetch and sender in self._view.authors:
-                if self._source != sender:
-                    self._fetch_deadline = now + HANDOVER_TICKS + 2 * self._longest_lag([sender])
-                self._source = sender
-                self._send(sender, Fetch(fragment.index, head.id))
+        if not self._fragment.head.contains(theirs):
+            self.feed.drop(sender)
+            self._fetch(sender, theirs, now)
             return
         self.end_fetch(sender, now)
         if report := self._reports.get(sender):
             self._reports[sender] = report._replace(number=0)
-        if fragment.moves_after(theirs.id) is not None:
-            self._followers[sender] = _Follower([theirs.id], theirs.number, theirs.number)
-            self._feed(sender)
-        else:
-            # No move follows before the state has arrived.
-            confirmed = head.number - UNCONFIRMED_MOVES
-            self._followers[sender] = _Follower([head.id], head.number, confirmed)
-            self._send(sender, fragment.state)
+        self.feed.on_pull(sender, theirs)
 
-    def forget_copies(self) -> None:
-        """A state has replaced the head, and its numbers are those of another history."""
-        self.copied = 0
-        self._followers = {}
+    def _fetch(self, sender: int, theirs: Head, now: int) -> None:
+        head = self._fragment.head
+        author = self._view.authors.get(sender)
+        may_fetch = self._source == sender or not self._is_fetching(now)
+        if author is None or not may_fetch:
+            return
+        if self._source != sender:
+            self._fetch_deadline = now + HANDOVER_TICKS + 2 * self._longest_lag([sender])
+        self._source = sender
+        lacks_only_its_own = self.is_settled and theirs.authors_beyond(head) == [author]
+        serial = head.serial_of(author) + 1 if lacks_only_its_own else 0
+        self._send(sender, Fetch(self._fragment.index, head.id, serial))
 
     def end_fetch(self, sender: int, now: int) -> None:
         if self._source == sender:
             self._source = None
             self.wake = now
+
+
+def _stale_rounds(changes: Sequence[Change], are_awaited: Sequence[bool]) -> float:
+    """The time of training in the stragglers' changes, as a multiple of that in the others'."""
+    efforts: dict[bool, list[int]] = {True: [], False: []}
+    for change, is_awaited in zip(changes, are_awaited, strict=True):
+        efforts[is_awaited].append(change.entry.effort)
+    return max(1, statistics.fmean(efforts[False] or [0]) / max([1, *efforts[True]]))

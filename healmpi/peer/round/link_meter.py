@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import bisect
+import collections
 import math
 import statistics
 from collections.abc import Collection, Mapping
@@ -22,13 +24,26 @@ MOST_GROWTH = 16
 MOST_EXCESS = 4
 """The rate counts as at most so many times a measurement, so that it falls fast."""
 
+PEAK_REVIEWS = 8
+"""A link counts with its best burst in so many reviews."""
+
+OPEN_BURSTS = 32
+
 
 class LinkMeter:
-    """`round_trip`, `rate` and `lag` are those of views.py:Speed."""
+    """`round_trip`, `rate`, `link` and `lag` are those of views.py:Speed.
+
+    - held: how long the member's changes wait at the hubs
+    """
 
     def __init__(self) -> None:
         self.round_trip = 0
         self.rate = 0
+        self.link = 0
+        self.held = 0
+        self._bursts: dict[int, list[int]] = {}  # the sorted transfer times, by when they began
+        self._peak = 0
+        self._peaks = collections.deque[int](maxlen=PEAK_REVIEWS)
         self._bytes = 0
         self._ticks = 0
         self._lags: dict[int, float] = {}  # by hub
@@ -61,12 +76,31 @@ class LinkMeter:
     def note_change(self, window_bytes: int, duration: int) -> None:
         """A change has travelled for this time, while so many bytes of changes were under way."""
         self._bytes += window_bytes
-        self._ticks += max(
-            SHORTEST_TRANSFER_TICKS, duration - self.round_trip, duration // MOST_LATENCY
-        )
+        self._ticks += self._transfer_in(duration)
+
+    def note_burst(self, sent_at: int, size: int, duration: int, held: int = 0) -> None:
+        """One of the changes that have left together has travelled for this time."""
+        self.held += round(SMOOTHING**2 * (held - self.held))
+        transfers = self._bursts.setdefault(sent_at, [])
+        bisect.insort(transfers, self._transfer_in(duration))
+        rates = (TICKS_IN_S * count * size // time for count, time in enumerate(transfers, 1))
+        self._peak = max(self._peak, *rates)
+        if len(self._bursts) > OPEN_BURSTS:
+            del self._bursts[min(self._bursts)]
+
+    def _transfer_in(self, duration: int) -> int:
+        return max(SHORTEST_TRANSFER_TICKS, duration - self.round_trip, duration // MOST_LATENCY)
 
     def review(self, hubs: Collection[int]) -> None:
         self._lags = {hub: lag for hub, lag in self._lags.items() if hub in hubs}
+        if not hubs:  # nothing would correct an old figure
+            self._peaks.clear()
+            self.link = 0
+        if self._peak:
+            self._peaks.append(self._peak)
+            self._peak = 0
+            if 2 * len(self._peaks) >= PEAK_REVIEWS:
+                self.link = max(self._peaks)
         if self._ticks:
             measured = TICKS_IN_S * self._bytes / self._ticks
             former = min(self.rate or measured, MOST_EXCESS * measured)

@@ -31,6 +31,12 @@ class Handover(NamedTuple):
     view: View
 
 
+class Ping(NamedTuple):
+    """Asks whether a silent member can be reached."""
+
+    is_reply: bool = False
+
+
 class Call(NamedTuple):
     """A hub says that another trainer has begun the round that follows this head."""
 
@@ -60,6 +66,7 @@ class Change(NamedTuple):
 
     - share: of WHOLE, rounded up. The buffers in the payload are values, and still lack it
     - repays: it makes up for a merge (outbox.py), so its move must not be scaled
+    - is_late: it has the steps of an absence, so its move must not be stretched
     """
 
     position: Position
@@ -71,6 +78,7 @@ class Change(NamedTuple):
     payload: np.ndarray
     share: int = WHOLE
     repays: bool = False
+    is_late: bool = False
 
 
 class Move(NamedTuple):
@@ -146,10 +154,25 @@ class Pull(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """A hub whose head has this id wants the client's, which has further changes."""
+    """A hub whose head has this id wants the client's, which has further changes.
+
+    - serial: of the client's own first one, if the hub lacks no others, and so needs no merge
+    """
 
     fragment: int
     id: int
+    serial: int = 0
+
+
+class Shortcut(NamedTuple):
+    """The rounded difference from the head `parent` to the hub's. Its head has an id of its own."""
+
+    fragment: int
+    parent: int
+    head: Head
+    codec: Codec
+    payload: np.ndarray
+    held: int = 0
 
 
 class State(NamedTuple):
@@ -159,13 +182,14 @@ class State(NamedTuple):
     head: Head
     values: np.ndarray
     momentum: np.ndarray
+    held: int = 0
 
 
 Coordination = Heartbeat | Handover | View | Call
 Recovery = Poll | PollReply | Pull | Fetch | State
 ControlVariates = GradientRequest | Gradient | Correction
-Message = Coordination | Position | Change | Move | Recovery | ControlVariates
-Control = Coordination | GradientRequest
+Message = Coordination | Position | Change | Move | Recovery | ControlVariates | Ping | Shortcut
+Control = Coordination | GradientRequest | Ping
 
 Send = Callable[[int, Message], None]
 """Queues a message for the member with this id, which may be the sender."""

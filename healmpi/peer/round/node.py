@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from healmpi.peer.round import messages
+from healmpi.peer.round.absence import Absence
 from healmpi.peer.round.client import Client
 from healmpi.peer.round.control_variates import GradientExchange, codec_for
 from healmpi.peer.round.fragment import Fragment
@@ -54,6 +55,8 @@ class RoundNode:
         self._waits = profile.waits
         self._turn = 0
         self._never_level = set() if profile.is_current else {*range(len(fragments))}
+        self._behind = {*self._never_level}
+        self.absence = Absence()
         self._requests: set[tuple[int, type, int]] = set()  # since the last `run`
         self.view = View()
         self.renewed: set[int] = set()
@@ -66,7 +69,7 @@ class RoundNode:
         self.outboxes = [Outbox(fragment, profile.author) for fragment in fragments]
         self.outliers = OutlierFilter(profile.id, fragments, self.outboxes)
         self.leadership = Leadership(profile, planner, self._send, now)
-        self.client = Client(profile, fragments, self.outboxes, self._send)
+        self.client = Client(profile, fragments, self.outboxes, self._send, planner.scale)
         calls = planner.is_sparse and not planner.is_fixed
         self._hubs = [
             FragmentHub(profile.id, fragment, self._send, calls) for fragment in fragments
@@ -79,8 +82,17 @@ class RoundNode:
     @property
     def wake(self) -> int:
         """When `run` must be called even if nothing arrives."""
-        hubs = (hub.wake for hub in self._serving.values())
-        return min(self.leadership.wake, self.client.wake, *hubs)
+        hubs = (hub.wake for hub in self._working.values())
+        return min(self.leadership.wake, self.client.wake, self.absence.ends_at, *hubs)
+
+    @property
+    def _working(self) -> dict[int, FragmentHub]:
+        return {} if self.is_absent else self._serving
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether it is alone, and keeps its steps for the others' return."""
+        return self.absence.keeps_steps and self.is_alone
 
     @property
     def is_alone(self) -> bool:
@@ -98,12 +110,13 @@ class RoundNode:
 
     def has_delivered(self, index: int) -> bool:
         """Whether another member, if there is any, has all its changes of a fragment."""
-        if not (self.outboxes[index].is_empty and self.is_level(index)):
+        follows = self.is_level(index) or self.client.is_rounded(index)
+        if not (self.outboxes[index].is_empty and follows):
             return False
         if self.is_alone or index not in self._serving:
             return True
         last = self.fragments[index].head.mark_of(self._author)
-        return self._hubs[index].copied >= last.number
+        return self._hubs[index].feed.copied >= last.number
 
     @property
     def window(self) -> int:
@@ -114,6 +127,8 @@ class RoundNode:
             return self._planner.most_window(self._last_codec)
         if self._id in self.view.awaited or not own.speed.rate:
             return max(1, pace.window)
+        if own.speed.link and (own.is_behind or self._id in self.view.slow):
+            return self._planner.window_when_late(own.speed, pace.codec, self.client.meter.held)
         return self._planner.window_for(own.speed, pace.codec)
 
     def by_turn(self) -> list[int]:
@@ -133,6 +148,10 @@ class RoundNode:
         if not (self.view.number and any(box.unsent for box in self.outboxes)):
             return []
         self.outliers.screen(now)
+        if self.absence.keeps_steps:
+            for box in self.outboxes:
+                box.is_late = True
+            return []
         room = self.window - sum(box.sealed is not None for box in self.outboxes)
         sealed: list[int] = []
         for index in self._sealing_order():
@@ -212,25 +231,45 @@ class RoundNode:
         self.follow_view(now)
         while self._queues.to_itself:
             self.receive(self._id, self._queues.to_itself.popleft(), now)
-        for index, hub in self._serving.items():
+        for index, hub in self._working.items():
             while hub.wake <= now and (move := hub.next_move(now)):
                 self.fragments[index].apply(move)
                 self.outliers.note_move(index, move.entries)
                 self._follow_head(index, now)
                 self._exchanges[index].after_move(self.view)
         self.client.review(now)
-        self._never_level = {index for index in self._never_level if not self.is_level(index)}
+        self._behind = {index for index in self._behind if not self.is_level(index)}
+        self._never_level &= self._behind
+        self._renew_profile()
         self._requests.clear()
         outgoing = self._queues.outgoing
         self._queues.outgoing = []
         return outgoing
 
+    def _renew_profile(self) -> None:
+        profile = self.leadership.profile
+        is_behind = bool(self._behind)
+        unreached = self.client.pinger.unreached
+        if (is_behind, unreached) != (profile.is_behind, profile.unreached):
+            self.leadership.set_profile(profile._replace(is_behind=is_behind, unreached=unreached))
+
     def follow_view(self, now: int) -> None:
         """Take the leader's view, or as the leader make one."""
         self.leadership.review(now)
+        self._take_view(now)
+        self.absence.review(self.leadership.profile, now)
+
+    def _take_view(self, now: int) -> None:
         view = self.leadership.view
         if view is self.view:
             return
+        # An outer optimizer would take the steps of a whole absence for those of one round.
+        if not len(self.fragments[0].momentum):
+            self.absence.take_view(self.leadership.profile, self.view, view, now)
+        if view.is_behind(self._id) and not self.view.is_behind(self._id):
+            self._behind = {*range(len(self.fragments))}
+            self.client.doubt_heads(now)
+            self._renew_profile()
         gone = {member for member, _ in self.view.authors.items() - view.authors.items()}
         self.view = view
         for hub in self._hubs:
@@ -250,7 +289,9 @@ class RoundNode:
                 self.leadership.on_handover(view, now)
             case View():
                 self.leadership.on_view(sender, message, now)
-                self.follow_view(now)
+                self._take_view(now)
+            case messages.Ping():
+                self.client.pinger.on_ping(sender, message)
             case messages.Poll():
                 self._on_poll(sender, message, now)
             case messages.PollReply():
@@ -266,6 +307,8 @@ class RoundNode:
                     self.called.add(index)
             case messages.Pull() | messages.Fetch():
                 self._on_request(sender, message, now)
+            case messages.Shortcut(index) if sender == self.view.hub_of(index):
+                self._on_shortcut(sender, message, now)
             case messages.State():
                 self._on_state(sender, message, now)
             case messages.Gradient(index):
@@ -286,7 +329,7 @@ class RoundNode:
         if isinstance(request, messages.Pull):
             self._hubs[request.fragment].on_pull(sender, request.head, now)
         else:
-            self.client.on_fetch(sender, request.fragment, request.id, now)
+            self.client.on_fetch(sender, request, now)
 
     def _on_change(self, sender: int, change: messages.Change, now: int) -> None:
         index = change.position.fragment
@@ -310,7 +353,17 @@ class RoundNode:
         if move.parent == fragment.head.id and fragment.accepts(move.codec, move.payload):
             fragment.apply(move)
             self.outliers.note_move(index, move.entries)
-            self.client.note_head(sender, index, move, now)
+            self.client.note_head(sender, move, now)
+            self._follow_head(index, now)
+
+    def _on_shortcut(self, sender: int, shortcut: messages.Shortcut, now: int) -> None:
+        index = shortcut.fragment
+        if self.fragments[index].accepts_shortcut(shortcut):
+            self.fragments[index].take_shortcut(shortcut)
+            self.outliers.note_state(index)
+            self._never_level.discard(index)
+            self._behind.add(index)
+            self.client.note_head(sender, shortcut, now)
             self._follow_head(index, now)
 
     def _on_state(self, sender: int, state: messages.State, now: int) -> None:
@@ -325,20 +378,22 @@ class RoundNode:
         if is_wanted and fragment.accepts_state(state):
             fragment.install(state)
             self.outliers.note_state(index)
-            self._hubs[index].forget_copies()
-            self.client.note_head(sender, index, None, now)
+            self._hubs[index].feed.forget_copies()
+            self.client.note_head(sender, state, now)
             self._follow_head(index, now)
 
     def _follow_head(self, index: int, now: int) -> None:
         fragment = self.fragments[index]
         box = self.outboxes[index]
         sealed = box.sealed
-        box.follow_head()
+        is_hub = index in self._serving and not self.is_alone
+        box.follow_head(
+            max(0, fragment.head.number - self._hubs[index].feed.copied) if is_hub else 0
+        )
         if sealed and box.sealed and box.sealed.serial != sealed.serial:
             self.client.send_changes([index], now)
         self._follow_turn(fragment.head.turn)
         self._hubs[index].follow_head(now)
-        fragment.trim_log()
         self.renewed.add(index)
         if not (self.is_alone or index in self._never_level):
             self.averaged.add(index)

@@ -28,6 +28,9 @@ from healmpi.peer.round.views import Codec
 
 MOST_RECENT = 128
 
+MOST_UNSHARED = 2
+"""A hub that is cut off may put so many of its changes into heads that reach nobody."""
+
 SMALLER_SHARE = 0.99
 """A change with less than this part of the present share is from before a loss."""
 
@@ -77,6 +80,7 @@ class Outbox:
     """See above. There is at most one sealed change; further steps add up in `unsent`.
 
     - is_screened: outliers.py has decided on all of `unsent`
+    - is_late: `unsent` has the steps of an absence
     """
 
     def __init__(self, fragment: Fragment, author: int):
@@ -84,6 +88,7 @@ class Outbox:
         self._author = author
         self.unsent: Steps | None = None
         self.is_screened = False
+        self.is_late = False
         self.sealed: Change | None = None
         self._sealed_share = 1.0
         self._has_ended = False
@@ -148,12 +153,24 @@ class Outbox:
             payload=fragment.pack(codec, self.unsent.values, self.unsent.base, share),
             share=math.ceil(share * WHOLE),
             repays=repays,
+            is_late=self.is_late,
         )
+        self.is_late = False
         self._sealed_share = share
         self.unsent = None
 
-    def follow_head(self) -> None:
-        """Drop the sealed change if the new head contains it, and make up for its merges."""
+    def repeatable(self, serial: int) -> Change | None:
+        """A recent change, if it and all later ones can simply be sent to another hub."""
+        count = self._fragment.head.serial_of(self._author) + 1 - serial
+        last = [record.change for record in self._recent if record.change.serial >= serial]
+        are_usual = all(change.share < WHOLE and not change.repays for change in last)
+        return last[0] if 0 < len(last) == count <= MOST_UNSHARED and are_usual else None
+
+    def follow_head(self, unshared: int = 0) -> None:
+        """Drop the sealed change if the new head contains it, and make up for its merges.
+
+        - unshared: the number of heads that no other member is known to have
+        """
         mark = self._fragment.head.mark_of(self._author)
         if not mark.serial:  # the head may have forgotten the author
             self._recent = []
@@ -164,7 +181,7 @@ class Outbox:
         if mark.dilutions != self._balanced and self.sealed is None:
             self._plan_correction(mark)
         if mark.dilutions == self._balanced:
-            self._trim()
+            self._trim(kept=min(unshared, MOST_UNSHARED))
 
     def _plan_correction(self, mark: Mark) -> None:
         if not any(record.shortfall(mark) for record in self._recent):
@@ -189,14 +206,15 @@ class Outbox:
         self._balanced = mark.dilutions
         self._trim()
 
-    def _trim(self) -> None:
+    def _trim(self, kept: int = 0) -> None:
         """Drop the oldest changes. Those from before a loss may keep half of the room."""
         recent = self._recent
         excess = sum(len(record.change.payload) for record in recent) - self._fragment.history_bytes
-        while excess > 0 or len(recent) > MOST_RECENT:
+        while (excess > 0 and len(recent) > kept) or len(recent) > MOST_RECENT:
             least = SMALLER_SHARE * recent[-1].share
             place = next(place for place, record in enumerate(recent) if record.share >= least)
-            dropped = recent.pop(place if 2 * place <= len(recent) else 0)
+            is_spared = 2 * place <= len(recent) and place < len(recent) - kept
+            dropped = recent.pop(place if is_spared else 0)
             excess -= len(dropped.change.payload)
 
     def expected(self) -> np.ndarray:

@@ -7,12 +7,15 @@ return within a part of a step, and the precision falls until the whole model fi
 from __future__ import annotations
 
 import math
+import operator
 import statistics
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.node import TICKS_IN_S
+from healmpi.peer.round.placement import placed
 from healmpi.peer.round.scaling import planned_scaling
 from healmpi.peer.round.views import Codec, Limit, Profile, Speed, TeamPace, View
 
@@ -43,6 +46,13 @@ FLOAT32_S = 1
 TOLERANCE = 1.25
 """A pace is kept until the measurements differ from it by this factor."""
 
+WINDOW_BAND = 0.75, 1.1
+"""The same for the window. It grows sooner, since a small one makes the links seem slow."""
+
+NOISE = 2
+SCALING_NOISE = 1.15
+"""A difference up to this factor must also last for a while."""
+
 SLOW_STEP_FACTOR = 1.6
 SLOW_LINK_FACTOR = 3
 """Nobody waits for a member whose steps, or whose lag, are so many times the usual ones.
@@ -53,6 +63,32 @@ With scaled moves, the usual steps are those of the fastest.
 WAITING_TICKS = 10 * TICKS_IN_S
 WAITING_STEPS = 10
 """How long hubs wait for a live trainer if all loops wait for their averages."""
+
+
+class Threshold(NamedTuple):
+    """The multiples of the usual link at which a member enters a class, and leaves it again."""
+
+    entry: float
+    exit: float
+
+    def members(self, ratios: Mapping[int, float], before: Container[int]) -> tuple[int, ...]:
+        is_beyond = operator.gt if self.entry > 1 else operator.lt
+        return tuple(
+            member
+            for member, ratio in ratios.items()
+            if is_beyond(ratio, self.exit if member in before else self.entry)
+        )
+
+
+SLOW = Threshold(0.35, 0.55)
+"""Nobody waits for such a link."""
+
+WEAK = Threshold(0.55, 0.85)
+"""It serves no fragments, which nearly halves its load."""
+
+STRONG = Threshold(2.2, 0.9)
+STRONG_LOAD = 3
+"""It serves so many times as many as the others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +128,9 @@ class Planner:
         trainers = [member for member in members if member.weight and not member.is_leaving]
         stepping = [member for member in trainers if member.is_stepping]
         step_time = _usual(member.speed.step_time for member in stepping)
-        near = {member.id for member in self._well_connected(stepping, step_time)}
+        view = self._with_hubs(self._with_links(members, before), step_time, before)
+        level = [member for member in stepping if not (member.is_behind or member.id in view.slow)]
+        near = {member.id for member in self._well_connected(level or stepping, step_time)}
         pace_time = step_time
         if all(member.scales for member in trainers):
             times = (member.speed.step_time for member in stepping if member.id in near)
@@ -104,17 +142,51 @@ class Planner:
             for member in trainers
             if all_wait or (member.id in near and member.speed.step_time <= longest_step)
         ]
-        hubs = self._hubs(members, step_time, before.hubs)
         if len(members) == 1:
             pace = TeamPace(window=self.most_window("none"))
         elif awaited or len(before.members) < 2:
-            pace = self._pace(awaited, hubs, all_wait, before.pace)
+            pace = self._pace(awaited, view.hubs, all_wait, before.pace)
         else:
             pace = before.pace
         scaling = planned_scaling(members, before.scaling)
-        return View(0, tuple(members), hubs, tuple(member.id for member in awaited), pace, scaling)
+        awaited_ids = tuple(member.id for member in awaited)
+        return view._replace(awaited=awaited_ids, pace=pace, scaling=scaling)
 
     # Hubs.
+
+    def _with_links(self, members: Sequence[Profile], before: View) -> View:
+        """A view with the classes of links. Beyond the whole model in a step, all are equal."""
+        if len(members) <= 2:  # both measure the same links
+            return View(members=tuple(members))
+        speeds = [member.speed for member in members if member.weight]
+        step_time = min(filter(None, (speed.step_time for speed in speeds)), default=0)
+        round_time = max(self.steps * step_time, self.period, before.pace.pause)
+        allowed = max(RETURN_STEPS * round_time, self.slack, SHORTEST_STEP_TICKS)
+        ample = TICKS_IN_S * self.fragments * self._bytes(before.pace.codec) / allowed
+        usual = statistics.median_high([speed.link for speed in speeds if speed.link] or [0])
+        ratios = {
+            member.id: min(ample, member.speed.link) / min(ample, usual)
+            for member in members
+            if member.speed.link and usual
+        }
+        # A slow loop sends larger bursts, which flatter its link.
+        in_step = {hub: ratios[hub] for hub in before.hubs if hub in ratios.keys() & before.awaited}
+        for hub in ratios.keys() & before.hubs:  # the more it serves, the slower its link seems
+            ratios[hub] *= max(1, before.part_of(hub) * min(len(before.members), self.fragments))
+        return View(
+            members=tuple(members),
+            slow=SLOW.members(ratios, before.slow),
+            weak=WEAK.members(ratios, before.weak) if self.by_capacity else (),
+            strong=STRONG.members(in_step, before.strong) if self.by_capacity else (),
+        )
+
+    def _with_hubs(self, view: View, step_time: int, before: View) -> View:
+        hubs = self._hubs(view, step_time, before.hubs)
+        if {*hubs} == {*before.hubs} and view.strong == before.strong:
+            return view._replace(hubs=before.hubs, placement=before.placement)
+        loads = {hub: STRONG_LOAD if hub in view.strong else 1 for hub in hubs}
+        former = [*map(before.hub_of, range(self.fragments))]
+        return view._replace(hubs=hubs, placement=placed(loads, former))
 
     def _well_connected(self, members: Sequence[Profile], step_time: int) -> list[Profile]:
         lags = [member.speed.lag for member in members if member.speed.lag]
@@ -122,15 +194,18 @@ class Planner:
         longest = SLOW_LINK_FACTOR * usual_lag + step_time + self.slack
         return [member for member in members if member.speed.lag <= longest]
 
-    def _hubs(
-        self, members: Sequence[Profile], step_time: int, before: Sequence[int]
-    ) -> tuple[int, ...]:
+    def _hubs(self, view: View, step_time: int, before: Sequence[int]) -> tuple[int, ...]:
+        members = view.members
+        unreached = {other for member in members for other in member.unreached}
         able = [member for member in members if not member.dials_out] or members
+        able = [member for member in able if member.id not in unreached] or able
         able = [member for member in able if member.is_current] or able
+        able = [member for member in able if not member.is_behind] or able
         chosen = [member for member in able if member.is_elected]
         count = self.most_hubs
         if not chosen:
             chosen = self._well_connected(able, step_time) if self.by_capacity else [*able]
+            chosen = [member for member in chosen if member.id not in view.weak] or chosen
             if not step_time:  # nobody trains, and other hubs would only delay the last changes
                 chosen = [member for member in able if member in chosen or member.id in before]
             # A second hub shows whether a long lag is due to the first one.
@@ -139,7 +214,7 @@ class Planner:
         others = [member.id for member in chosen if not member.is_dedicated]
         others.sort(key=lambda member: member not in before)
         hubs = [*dedicated, *others][: min(self.most_hubs, max(count, len(dedicated)))]
-        return _in_former_places(hubs, before)
+        return tuple(hubs)
 
     # The pace.
 
@@ -200,6 +275,11 @@ class Planner:
         count = round(self._returning_bytes(speed) / self._bytes(codec))
         return max(1, min(count, self.most_window(codec)))
 
+    def window_when_late(self, speed: Speed, codec: Codec, held: int) -> int:
+        """That of a slow link, whose changes wait so long at the hubs for the others' next round."""
+        busy_bytes = speed.link * (speed.step_time + speed.round_trip + held) / TICKS_IN_S
+        return min(1 + round(busy_bytes / self._bytes(codec)), self.most_window(codec))
+
     def is_fast(self, speed: Speed) -> bool:
         """Whether the whole model as float32 returns soon, as far as is known."""
         return not 0 < FLOAT32_S * speed.rate < self.fragments * self._bytes("none")
@@ -219,22 +299,22 @@ class Planner:
     def _is_near(self, pace: TeamPace, before: TeamPace) -> bool:
         return (
             (pace.codec, pace.limit) == (before.codec, before.limit)
-            and _are_near(pace.window, before.window, TOLERANCE)
+            and WINDOW_BAND[0] <= pace.window / max(1, before.window) <= WINDOW_BAND[1]
             and _are_near(pace.pause, before.pause, TOLERANCE)
             and _are_near(pace.gathering, before.gathering, TOLERANCE**2)
         )
 
 
-def _in_former_places(hubs: Sequence[int], before: Sequence[int]) -> tuple[int, ...]:
-    """New hubs take the places of former ones, so that few fragments move."""
-    new = [hub for hub in hubs if hub not in before]
-    placed = []
-    for hub in before:
-        if hub in hubs:
-            placed.append(hub)
-        elif new:
-            placed.append(new.pop())
-    return *placed, *new
+def is_urgent(planned: View, before: View) -> bool:
+    """Whether two plans for the same members differ by more than noise may cause."""
+    if (planned.awaited, planned.slow) != (before.awaited, before.slow):
+        return True
+    pairs = zip(planned.scaling[:2], before.scaling[:2], strict=True)
+    return not (
+        _are_near(planned.pace.window, before.pace.window, NOISE)
+        and _are_near(planned.pace.gathering, before.pace.gathering, NOISE)
+        and all(_are_near(*pair, SCALING_NOISE) for pair in pairs)
+    )
 
 
 def _usual(figures: Iterable[int]) -> int:

@@ -20,6 +20,7 @@ class Speed(NamedTuple):
     - rate: the bytes of changes that go to the hubs and return in a second
     - period: the time between two rounds that its processor can afford
     - step_length: in UNIT, the part of their length that its steps have while its optimizer is fresh
+    - link: like `rate`, but at best, so that a slow hub does not lower it
     """
 
     step_time: int = 0
@@ -28,6 +29,7 @@ class Speed(NamedTuple):
     rate: int = 0
     period: int = 0
     step_length: int = 0
+    link: int = 0
 
 
 class Profile(NamedTuple):
@@ -44,6 +46,9 @@ class Profile(NamedTuple):
     - is_leaving: its changes are urgent
     - scales, is_adaptive: it wants scaled moves (scaling.py); its optimizer is of Adam's kind
     - has_own_data, can_correct: the team needs control variates; its loop can take them
+    - is_behind: it is catching up, so it is no hub, and nobody waits for it
+    - unreached: the members that it cannot reach
+    - term: is raised by a member that takes over from a leader which not all can reach
     """
 
     id: int
@@ -61,12 +66,15 @@ class Profile(NamedTuple):
     is_adaptive: bool = False
     has_own_data: bool = False
     can_correct: bool = False
+    is_behind: bool = False
+    unreached: tuple[int, ...] = ()
+    term: int = 0
     speed: Speed = Speed()
 
     @property
-    def rank(self) -> tuple[bool, int, int]:
+    def rank(self) -> tuple[bool, int, int, int]:
         """The member with the lowest rank leads."""
-        return self.dials_out, self.joined, self.id
+        return self.dials_out, -self.term, self.joined, self.id
 
     @property
     def role(self) -> tuple[object, ...]:
@@ -107,8 +115,9 @@ class View(NamedTuple):
     """A newcomer's view has the number 0, and is empty.
 
     - members: by rank, so the first one has made the view
-    - hubs: they take the fragments in turn
+    - hubs, placement: their ids, and that of each fragment's. By default they take turns
     - awaited: the trainers for which hubs wait. Slower ones join a later round
+    - slow, weak, strong: the members whose links are far slower, slower and faster than usual
     """
 
     number: int = 0
@@ -117,6 +126,10 @@ class View(NamedTuple):
     awaited: tuple[int, ...] = ()
     pace: TeamPace = TeamPace()
     scaling: Scaling = Scaling()
+    placement: tuple[int, ...] = ()
+    slow: tuple[int, ...] = ()
+    weak: tuple[int, ...] = ()
+    strong: tuple[int, ...] = ()
 
     @property
     def leader(self) -> int | None:
@@ -140,4 +153,13 @@ class View(NamedTuple):
         return len(trainers) > 1 and all(member.can_correct for member in trainers)
 
     def hub_of(self, fragment: int) -> int | None:
-        return self.hubs[fragment % len(self.hubs)] if self.hubs else None
+        hubs = self.placement or self.hubs
+        return hubs[fragment % len(hubs)] if hubs else None
+
+    def part_of(self, hub: int) -> float:
+        """The part of the model that a hub serves."""
+        hubs = self.placement or self.hubs
+        return hubs.count(hub) / len(hubs)
+
+    def is_behind(self, member: int) -> bool:
+        return any(other.is_behind for other in self.members if other.id == member)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.simulation.network import ticks
 from healmpi.peer.simulation.team import SimulatedTeam
 
 TCP_PAYLOAD_PART = 1448 / 1514
@@ -56,9 +58,17 @@ class TeamOnMachines(SimulatedTeam):
         self.transports[number].delay_s = self._machines.round_trip_ms / 1000 / 4
         self.transports[number].bytes_in_s *= max(1, self.scale)
 
-    def limit_link(self, number: int) -> None:
-        self.transports[number].bytes_in_s = self._machines.bytes_in_s
-        self.transports[number].download_bytes_in_s = self._machines.bytes_in_s
+    def limit_link(self, number: int, factor: float = 1) -> None:
+        self.transports[number].bytes_in_s = factor * self._machines.bytes_in_s
+        self.transports[number].download_bytes_in_s = factor * self._machines.bytes_in_s
+
+    def cut_off(self, number: int, seconds: float) -> None:
+        """Take a machine's link down for this time. What is under way is lost."""
+        for sender, receiver in itertools.permutations(self.transports, 2):
+            if number in (sender, receiver):
+                self.transports[sender].lose_packets(receiver)
+        self.offline.add(number)
+        self.at(self.now + ticks(seconds), self.offline.discard, number)
 
     def begin_steps(self, number: int) -> None:
         self.step_s[number] = self._machines.step_s

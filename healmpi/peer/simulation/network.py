@@ -35,6 +35,8 @@ class SimulatedNetwork:
     - now: the time in ticks
     - transports: of the processes that exist, by number
     - apart: the numbers that a partition cuts off from the others
+    - cuts: the pairs of numbers that cannot reach each other
+    - offline: those that reach nobody
     - frozen: those whose process stands still
     - loss: the share of the messages that vanish
     - alter: what becomes of bytes on their way
@@ -46,6 +48,8 @@ class SimulatedNetwork:
         self.now = 0
         self.transports: dict[int, SimulatedLink] = {}
         self.apart: set[int] = set()
+        self.cuts: list[set[int]] = []
+        self.offline: set[int] = set()
         self.frozen: set[int] = set()
         self.loss = 0.0
         self.alter: Callable[[bytes], bytes] = lambda data: data
@@ -97,6 +101,7 @@ class SimulatedLink:
     - delay_s: the mean latency that it adds to all that it sends or receives
     - bytes_in_s, download_bytes_in_s: the bandwidths of its uplink and its downlink
     - bytes_sent: on the lane for large messages
+    - model_bytes, other_bytes: what its messages with and without values count on a link
     - connections: by the number of the other end, the bytes that wait, their lanes and link bytes
     - is_killed: what it has sent and has not arrived is lost
     """
@@ -126,6 +131,8 @@ class SimulatedLink:
         self.bytes_in_s = 1e9
         self.download_bytes_in_s = math.inf
         self.bytes_sent = 0
+        self.model_bytes = 0.0
+        self.other_bytes = 0.0
         self.connections: dict[int, list[tuple[bytes, int, float]]] = {}
         self._arrived = collections.deque[bytes]()
         self._addresses: dict[int, str] = {}
@@ -156,6 +163,10 @@ class SimulatedLink:
             altered = self._network.alter(joined)
             value_bytes = 0 if type(data) is bytes else len(joined) - len(data[0])
             link_bytes = len(altered) + (self._network.scale - 1) * value_bytes
+            if value_bytes:
+                self.model_bytes += link_bytes
+            else:
+                self.other_bytes += link_bytes
             waiting.append((altered, lane, link_bytes))
             if self._reaches(target):
                 self._upload(target)
@@ -205,9 +216,12 @@ class SimulatedLink:
         waiting = itertools.chain(*self._queues.values())
         return sum(packet.link_bytes for packet in waiting) / self.bytes_in_s
 
+    def lose_packets(self, target: int) -> None:
+        self._resets[target] += 1
+
     def reset(self, target: int) -> None:
         """Lose all that is under way to another process, and the connection to it."""
-        self._resets[target] += 1
+        self.lose_packets(target)
         if target in self.connections:
             self._heard_at.pop(target, None)
             self._unreported_resets.add(target)
@@ -216,6 +230,9 @@ class SimulatedLink:
         network = self._network
         is_on_this_side = (target in network.apart) == (self._number in network.apart)
         if target not in network.transports or target in network.frozen or not is_on_this_side:
+            return False
+        pair = {self._number, target}
+        if pair in network.cuts or pair & network.offline:
             return False
         other = network.transports[target]
         return other.listens or (self.listens and self._number in other.connections)

@@ -120,7 +120,9 @@ def _row(outcome: Outcome) -> dict[str, str]:
         "training": f"{setting.task}, {setting.optimizer} x {setting.rate:.2f}",
         "peers": str(len(machines)),
         "their speed": f"{sum(1 / machine.slowness for machine in machines):.1f}",
-        "faults": str(sum(machine.lives != Machine().lives for machine in machines)),
+        "faults": str(
+            sum((machine.lives != Machine().lives) + len(machine.outages) for machine in machines)
+        ),
         "link": f"1/{setting.divisor:.0f}",
         "alone": f"{outcome.alone:.3f} ± {outcome.noise:.3f}",
         "DDP": f"{outcome.ddp.loss:.3f}",

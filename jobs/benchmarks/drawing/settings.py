@@ -12,10 +12,17 @@ STEPS = 200
 
 
 class Machine(NamedTuple):
-    """slowness: the time of its steps. lives: from when to when it runs; all but the last are killed."""
+    """One machine of a team.
+
+    - slowness: the time of its steps
+    - lives: from when to when it runs; all but the last are killed
+    - link, outages: its bandwidth as a multiple of the usual one, and from when to when it has none
+    """
 
     slowness: float = 1
     lives: tuple[tuple[float, float], ...] = ((0, STEPS),)
+    link: float = 1
+    outages: tuple[tuple[float, float], ...] = ()
 
     @property
     def step_times(self) -> list[float]:
@@ -31,7 +38,7 @@ class Setting(NamedTuple):
     """One team.
 
     - rate: its learning rate, as a multiple of the best one of one process
-    - divisor: each link has this fraction of the bandwidth that DDP needs
+    - divisor: a usual link has this fraction of the bandwidth that DDP needs
     """
 
     seed: int
@@ -59,7 +66,7 @@ def drawn(seed: int) -> Setting:
     fault_share = rng.choice((0, 0.5))
     first, *others = slownesses  # the first one stays, so that the team lives
     machines = [Machine(first), *(Machine(one, _lives(rng, fault_share)) for one in others)]
-    return Setting(
+    setting = Setting(
         seed=seed,
         task=rng.choice([*TASKS]),
         optimizer=rng.choice(("SGD", "AdamW", "AdamW")),
@@ -69,6 +76,16 @@ def drawn(seed: int) -> Setting:
         divisor=log_uniform(1, 32),
         round_trip_ms=log_uniform(1, 40),
     )
+    unequal_share = rng.choice((0, 0.3))
+    outage_share = rng.choice((0, 0.3))
+    for number in range(count):
+        if rng.random() < unequal_share:
+            machines[number] = machines[number]._replace(link=log_uniform(0.2, 2))
+        if rng.random() < outage_share:
+            start = rng.uniform(0.1, 0.6) * STEPS
+            outage = start, start + rng.uniform(0.02, 0.2) * STEPS
+            machines[number] = machines[number]._replace(outages=(outage,))
+    return setting._replace(machines=tuple(machines))
 
 
 def _lives(rng: random.Random, fault_share: float) -> tuple[tuple[float, float], ...]:

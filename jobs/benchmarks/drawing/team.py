@@ -65,13 +65,17 @@ class DrawnTeam(TeamOnMachines):
                 self.at(self.now + ticks(start * STEP_S), self._begin, number)
                 if end < STEPS:
                     self.at(self.now + ticks(end * STEP_S), self.kill, number)
+            for start, end in machine.outages:
+                self.at(
+                    self.now + ticks(start * STEP_S), self.cut_off, number, (end - start) * STEP_S
+                )
         self.run(STEPS * STEP_S)
         return self._end()
 
     def _begin(self, number: int) -> None:
         if number not in self.members:
             self.start_peer(number)
-        self.limit_link(number)
+        self.limit_link(number, self._setting.machines[number].link)
         self.step_s[number] = STEP_S * self._setting.machines[number].slowness
 
     def _end(self) -> Score:

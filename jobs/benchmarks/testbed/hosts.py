@@ -209,8 +209,8 @@ class Hosts:
         """Limit the link of a host in each direction. Packets wait in a queue, and none is lost."""
         shaper = f"root tbf rate {mbit_per_s}mbit burst 16kb limit 100mb".split()
         for where, link in (host, "eth0"), (SWITCH, host):
-            add = ["tc", "qdisc", "add", "dev", link]
-            subprocess.run([*self.on(where), *add, *shaper], check=True)
+            change = ["tc", "qdisc", "replace", "dev", link]
+            subprocess.run([*self.on(where), *change, *shaper], check=True)
 
     def delay(self, host: str, ms: float) -> None:
         """Delay all packets from and to a host. Can be called once for each host."""

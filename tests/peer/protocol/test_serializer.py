@@ -109,7 +109,7 @@ def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
 
 def test_the_messages_of_a_batch_have_their_documented_numbers():
     names = "Heartbeat Handover View Call Position Change Move Poll PollReply Pull Fetch State"
-    names += " GradientRequest Gradient Correction"
+    names += " GradientRequest Gradient Correction Ping Shortcut"
     assert [kind.__name__ for kind in typing.get_args(round_messages.Message)] == names.split()
 
 

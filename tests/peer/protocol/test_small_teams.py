@@ -180,7 +180,7 @@ def test_a_frozen_peer_is_dropped_after_about_3_s_and_the_last_trains_alone(capl
 def test_the_sides_of_a_partition_are_weighted_by_their_sizes():
     team = plain(3)
     team.apart = {2}
-    team.run(8)
+    team.run(68)
     for number, value in enumerate([3, 3, 9]):
         team.models[number][-1] = value
     team.run(8)

@@ -91,6 +91,8 @@ def test_slow_and_paused_trainers_are_awaited_only_if_all_wait():
     [
         ({"dials_out": True}, {}, (0, 1)),
         ({"is_current": False}, {}, (0, 1)),
+        ({"is_behind": True}, {}, (0, 1)),
+        ({"unreached": (1,)}, {}, (0, 2)),
         ({"is_elected": True}, {}, (2,)),
         ({"is_dedicated": True}, {"most_hubs": 2}, (2, 0)),
         ({}, {"hub_share": 0.3}, (0,)),
@@ -103,7 +105,37 @@ def test_roles_and_options_decide_who_is_a_hub(role, options, hubs):
 
 def test_a_new_hub_takes_the_place_of_a_lost_one():
     planner = replace(PLANNER, most_hubs=3)
-    assert planner.plan([*map(trainer, (0, 2, 3))], view_of(planner)).hubs == (0, 3, 2)
+    before = view_of(planner)
+    after = planner.plan([*map(trainer, (0, 2, 3))], before)
+    assert after.placement == tuple(3 if hub == 1 else hub for hub in before.placement)
+
+
+@pytest.mark.parametrize("count", [3, 4, 7, 16])
+def test_the_loss_of_a_hub_moves_only_its_fragments_and_its_return_only_those_it_gets(count):
+    members = [*map(trainer, range(count))]
+    whole = PLANNER.plan(members, View())
+    without = PLANNER.plan(members[1:], whole)
+    again = PLANNER.plan(members, without)
+    for view in whole, again:
+        pairs = zip(view.placement, without.placement, strict=True)
+        assert {hub for hub, other in pairs if hub != other} == {0}
+        assert {*map(view.placement.count, range(count))} <= {16 // count, -(-16 // count)}
+
+
+@pytest.mark.parametrize(
+    ("usual", "factor", "fragments", "is_awaited"),
+    [
+        (10**5, 0.2, 0, False),
+        (10**5, 0.5, 0, True),
+        (10**5, 0.8, 4, True),
+        (10**5, 3, 8, True),
+        (10**9, 0.2, 4, True),
+    ],
+)
+def test_a_hub_carries_what_its_link_allows(usual, factor, fragments, is_awaited):
+    members = [trainer(number, link=usual if number else factor * usual) for number in range(4)]
+    view = PLANNER.plan(members, view_of())
+    assert (view.placement.count(0), 0 in view.awaited) == (fragments, is_awaited)
 
 
 def test_a_rate_leaves_out_the_round_trip_and_grows_slowly():

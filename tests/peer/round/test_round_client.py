@@ -4,7 +4,7 @@ import pytest
 from round_parts import Sent, floats, fragment_of, trainer, view_of
 
 from healmpi.peer.round.client import Client
-from healmpi.peer.round.messages import Change, Poll, PollReply, Pull, Receipt, State
+from healmpi.peer.round.messages import Change, Fetch, Poll, PollReply, Pull, Receipt, State
 from healmpi.peer.round.outbox import Outbox, Steps
 
 
@@ -56,7 +56,7 @@ def test_a_pull_is_repeated_only_after_a_later_poll():
 
 def test_nothing_is_pulled_while_heads_arrive():
     driven = Driven()
-    driven.client.note_head(0, 0, None, 0)
+    driven.client.note_head(0, fragment_of(0).state, 0)
     assert driven.reply(1).receivers(Pull) == []
     assert not driven.client.is_level(0)
 
@@ -71,5 +71,5 @@ def test_a_new_hub_is_polled_at_once():
 def test_only_the_hub_can_fetch_the_state():
     driven = Driven()
     for sender in 0, 2:
-        driven.client.on_fetch(sender, 0, 77, 0)
+        driven.client.on_fetch(sender, Fetch(0, 77), 0)
     assert driven.sent.receivers(State) == [0]

@@ -1,7 +1,10 @@
 """The bytes of the round's messages."""
 
+import zlib
+
 import pytest
 from round_fuzz import bytes_of, damaged_batches, framed
+from round_parts import view_of
 
 from healmpi.peer.round.encoding import decode
 from healmpi.peer.round.messages import Call
@@ -34,3 +37,16 @@ def test_wrong_batches_are_refused(data):
 def test_random_batches_come_back_and_damaged_ones_do_no_harm():
     for seed in range(30):
         damaged_batches(seed)
+
+
+def test_a_long_view_travels_compressed():
+    view = view_of(*range(100))
+    assert decode(bytes_of([view])) == [view]
+    assert len(bytes_of([view])) < 20 * 100
+
+
+@pytest.mark.parametrize("damage", ["too long", "cut short", "no zlib"])
+def test_a_bad_compressed_text_is_refused(damage):
+    text = zlib.compress(b"[]" + b" " * 2**23)
+    with pytest.raises(ValueError):
+        decode(framed({"too long": text, "cut short": text[:100], "no zlib": b"xyz"}[damage]))

@@ -62,6 +62,6 @@ def test_a_fork_becomes_the_weighted_mean_which_the_other_side_takes_as_it_is():
 def test_the_log_keeps_the_last_moves_that_fit():
     fragment = fragment_of(0, spare_bytes=8)
     moves = [advance(fragment, change_of(fragment, 1, 1)) for _ in range(3)]
-    fragment.trim_log()
+    fragment.trim_log(fragment.moves_within(0))
     assert fragment.moves_after(moves[0].id) == moves[1:]
     assert fragment.moves_after(moves[0].parent) is None

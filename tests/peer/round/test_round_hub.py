@@ -109,9 +109,9 @@ def test_a_fork_is_no_copy_of_the_hubs_head():
         driven.change(0)
         driven.move(2 * SUSPICION_TICKS)
     driven.hub.on_position(1, Position(0, id=77, number=1))
-    assert driven.hub.copied == 0
+    assert driven.hub.feed.copied == 0
     driven.poll(1)
-    assert driven.hub.copied == 2
+    assert driven.hub.feed.copied == 2
 
 
 def test_a_newcomer_gets_the_state():
@@ -155,7 +155,7 @@ def test_a_change_under_another_members_author_is_ignored():
 def test_no_member_has_copied_heads_that_do_not_exist():
     driven = Driven()
     driven.hub.on_position(1, driven.fragment.position._replace(number=2**60 - 1))
-    assert driven.hub.copied == 0
+    assert driven.hub.feed.copied == 0
 
 
 def test_a_new_hub_waits_a_minute_for_a_head_that_never_comes():

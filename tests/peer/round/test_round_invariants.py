@@ -6,13 +6,16 @@ import textwrap
 
 import pytest
 from round_fuzz import odd_messages
+from round_ordeals import FAULTS, absence, cut_pair, ordeal
 from round_soak import life
 
+from healmpi.peer.round.absence import Absence
 from healmpi.peer.round.client import Client
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.hub import FragmentHub
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Outbox
+from healmpi.peer.round.reachability import Pinger
 
 HARD_SEEDS = {
     47: "a client pulls while moves are on their way",
@@ -48,7 +51,7 @@ DEFECTS = [
     (6, RoundNode.seal, "len(sealed) < room", "True"),
     (6, Client.on_reply, "route.sent_after < reply.serial", "True"),
     (7, Client.on_reply, "self._send_change(index)", "pass"),
-    (7, FragmentHub.on_pull, "self._source == sender or not self._is_fetching(now)", "False"),
+    (7, FragmentHub._fetch, "self._source == sender or not self._is_fetching(now)", "False"),
 ]
 
 
@@ -83,3 +86,19 @@ def test_the_simulation_finds_a_defect(monkeypatch, invariant, method, right, wr
 def test_the_invariants_hold_with_scaled_moves(first_seed):
     teams = [life(seed, scales=True) for seed in range(first_seed, first_seed + 10)]
     assert any(record.scaled_moves for team in teams for record in team.records)
+
+
+@pytest.mark.parametrize("fault", dict.fromkeys(FAULTS))
+def test_a_team_averages_during_a_lasting_fault(fault):
+    ordeal(1, fault, seconds=20)
+
+
+@pytest.mark.parametrize(
+    ("invariant", "fault", "part", "method"),
+    [(8, cut_pair, Pinger, "review"), (9, absence, Absence, "take_view")],
+)
+def test_a_lasting_fault_finds_a_defect(monkeypatch, invariant, fault, part, method):
+    monkeypatch.setattr(part, method, lambda *_: None)
+    with pytest.raises(AssertionError, match=f"^{invariant}: "):
+        for seed in range(20):
+            ordeal(seed, fault, seconds=20)

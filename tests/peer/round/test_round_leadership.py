@@ -33,7 +33,8 @@ def test_a_follower_gets_a_view_beyond_its_own_until_it_has_it():
     for number in 7, 7, 8:
         member.on_heartbeat(2, Heartbeat(trainer(2), 1, number), 0)
         member.review(0)
-    assert [view.number for _, view in sent.take(View)] == [8, 8]
+    views = [(view.number, view.is_behind(2)) for _, view in sent.take(View)]
+    assert views == [(8, True), (8, True), (9, False)]
 
 
 def test_an_absurd_number_of_a_view_is_neither_outbid_nor_followed():

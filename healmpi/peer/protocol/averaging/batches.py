@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from healmpi.peer.round.heads import Head
 from healmpi.peer.round.messages import (
     Change,
     Control,
@@ -13,6 +14,7 @@ from healmpi.peer.round.messages import (
     Message,
     Move,
     Pull,
+    Shortcut,
     State,
 )
 from healmpi.peer.round.views import View
@@ -64,8 +66,13 @@ def _size_of(message: Message, scale: float) -> int:
         case Move():
             return round(scale * len(message.payload)) + ENTRY_BYTES * len(message.entries)
         case Pull():
-            marks = message.head.marks.values()
-            return ENTRY_BYTES * sum(1 + len(mark.dilutions) for mark in marks)
+            return _size_of_head(message.head)
+        case Shortcut():
+            return round(scale * len(message.payload)) + _size_of_head(message.head)
         case State():  # its values are used in place, and would keep the whole batch in memory
             return BATCH_BYTES
     return ENTRY_BYTES
+
+
+def _size_of_head(head: Head) -> int:
+    return ENTRY_BYTES * sum(1 + len(mark.dilutions) for mark in head.marks.values())

@@ -134,7 +134,7 @@ class Runner:
         self._quiet_until: dict[int, int] = {}  # by the id of a member with outliers
         around.shared.offers = [Offer(self._epoch, 0, values) for values in self.common]
 
-    # For the member. The user's thread may read `common`, `is_hub` and `round`.
+    # For the member. The user's thread may read `model`, `is_hub` and `round`.
 
     @property
     def has_company(self) -> bool:
@@ -158,6 +158,18 @@ class Runner:
     def view(self) -> Sequence[int]:
         """The ids that its node knows."""
         raise NotImplementedError
+
+    @property
+    def model(self) -> list[np.ndarray]:
+        """`common`, with the steps that the peer has kept while it was cut off."""
+        return [*self.common]
+
+    def expect_newcomer(self, now: int) -> None:
+        """A trainer downloads `common`."""
+
+    def has_member(self, member: int) -> bool:
+        """Whether the team is known to have this member, even if this one cannot reach it."""
+        return False
 
     def head_of(self, index: int) -> Head | None:
         """That of a fragment of `common`, if the round has heads."""
@@ -240,6 +252,11 @@ class Runner:
     def heard_at(self) -> int:
         """When the common model last changed, if that shows that the end draws near."""
         return 0
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether a member is still fetching the common model."""
+        return False
 
     @property
     def versions(self) -> list[int]:

@@ -16,10 +16,12 @@ from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.config.waits import TICKS_IN_MS, given_slack
 from healmpi.messages import Message
 from healmpi.node import NEVER
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.batches import batches_of
 from healmpi.peer.protocol.averaging.guidance import Guidance
 from healmpi.peer.protocol.averaging.hub_election import HubElection, pace_for
+from healmpi.peer.protocol.averaging.link_alerts import LinkAlerts
 from healmpi.peer.protocol.averaging.runner import (
     Arrival,
     Delivery,
@@ -33,6 +35,7 @@ from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
 from healmpi.peer.round.heads import Head
+from healmpi.peer.round.leadership import pause_after
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import SLOW_STEP_FACTOR, Planner
@@ -47,7 +50,7 @@ LONGEST_ROUND_TICKS = 600 * TICKS_IN_S
 
 AUTHOR_BITS = 44
 
-HISTORY_BYTES = 2**24
+SPARE_BYTES = 2**24
 """However small a model is, its recent moves may take so much memory, and so may its changes."""
 
 LEAST_EFFORT = 1
@@ -86,6 +89,7 @@ class StreamedRunner(Runner):
             around.plan.cadence, len(self.common), now, around.shared.steps
         )
         self._guidance = Guidance(around, standing)
+        self._alerts = LinkAlerts(around, now)
         self._election: HubElection | None = None
         self._neighbours: Sequence[int] = ()
         self._hop_ticks = self._hop([])
@@ -96,6 +100,7 @@ class StreamedRunner(Runner):
         self._digests: dict[int, int] = {}  # by the id of a head
         # Fragments:
         self._open: dict[int, tuple[int, int]] = {}  # -> time and steps of the unanswered update
+        self._kept: dict[int, np.ndarray] = {}  # -> values of such an update in an absence
         self._unoffered: set[int] = set()
         self._unaveraged = {*self._indices}  # in the present round
 
@@ -105,7 +110,7 @@ class StreamedRunner(Runner):
             average=around.plan.config.chosen.average.at(around.node, Counts()),
             outer=self._streamed.settings,
             random_bits=around.random_bits,
-            spare_bytes=HISTORY_BYTES // len(self.common),
+            spare_bytes=int(SPARE_BYTES / around.layout.scale / len(self.common)),
         )
         momentum = self.momentum or [NO_MOMENTUM] * len(self.common)
         precise = around.layout.precise_places()
@@ -141,6 +146,18 @@ class StreamedRunner(Runner):
     @property
     def view(self) -> Sequence[int]:
         return self._election.node.view if self._election else self._neighbours
+
+    @property
+    def model(self) -> list[np.ndarray]:
+        return [self._kept.get(index, values) for index, values in enumerate(self.common)]
+
+    def expect_newcomer(self, now: int) -> None:
+        if self.node.is_absent:
+            self.node.absence.end()
+            self.run(now, ())
+
+    def has_member(self, member: int) -> bool:
+        return member in self.node.view.authors
 
     def head_of(self, index: int) -> Head:
         return self.node.fragments[index].head
@@ -219,12 +236,16 @@ class StreamedRunner(Runner):
         is_expected = takes_part and bool(update.steps or update.is_last)
         has_error = self.node.fragments[index].has_error
         is_on_head = self.node.outboxes[index].is_empty and index not in self._unoffered
-        is_next_head = self.node.is_alone and is_on_head and not has_error
+        is_next_head = self.node.is_alone and is_on_head and not (has_error or self.node.is_absent)
         if is_next_head and self.node.outliers.passes_alone(index, steps):
             self._train_alone(index, steps, is_empty, now)
         elif not is_empty or is_expected or (update.is_last and has_error):
             self.node.outboxes[index].add(steps)
             self._open.setdefault(index, (now, update.steps))
+            if self.node.is_absent:
+                self._log_alone(index, update.values)
+                if self.node.outliers.passes_alone(index, steps):
+                    self._kept[index] = update.values
         else:
             self._waiting_since = None
         if update.is_awaited:
@@ -247,7 +268,10 @@ class StreamedRunner(Runner):
             self.node.train_alone(index, steps, now)
             self.common[index] = steps.values
         self._share.sealed(index)
-        self._compare(steps.values, index)
+        self._log_alone(index, steps.values)
+
+    def _log_alone(self, index: int, values: np.ndarray) -> None:
+        self._compare(values, index)
         if index == self._indices[-1]:
             self._record(is_average=False)
 
@@ -290,7 +314,8 @@ class StreamedRunner(Runner):
         begins_cycle = self._begins_cycle(now)
         if begins_cycle:
             self.cycle = max(self.cycle, self.heard_cycle)
-            self._shared.freshness = self._freshness()
+            self._shared.freshness = self._freshness(now)
+            self._alerts.review(self.node, now)
         if self._election is not None:
             self._election.run(now, self.cycle if begins_cycle else None, arrived)
 
@@ -300,11 +325,16 @@ class StreamedRunner(Runner):
         is_flushing = self._shared.flushed is not None and not self._shared.flushed.is_set()
         is_leaving = self._is_closing or self.has_finished or is_flushing
         owes = not all(box.is_empty for box in node.outboxes)
-        share.review(now, owes, node.view.total_weight, self._hop_ticks)
+        share.review(now, owes, node.view.total_weight, self._hop_ticks + pause_after(node.view))
         self._shared.share = 1.0 if node.is_alone else share.current
         meter = node.client.meter
         speed = Speed(
-            share.step_time, meter.round_trip, meter.lag, meter.rate, self._schedule.period
+            share.step_time,
+            meter.round_trip,
+            meter.lag,
+            meter.rate,
+            self._schedule.period,
+            link=meter.link,
         )
         profile = node.leadership.profile._replace(
             is_elected=self._election.is_elected if self._election else self._streamed.all_are_hubs,
@@ -343,6 +373,7 @@ class StreamedRunner(Runner):
                 self._schedule.missed(index, now)
             elif node.outboxes[index].is_empty:
                 _, steps = self._open.pop(index)
+                self._kept.pop(index, None)
                 self._schedule.answered(index, now, self._shared.steps, steps)
                 if not self.has_finished:
                     self._compare(fragment.values, index)
@@ -363,15 +394,25 @@ class StreamedRunner(Runner):
         self._warn_of_outliers(left_out, now)
         left_out.clear()
 
-    def _freshness(self) -> Freshness:
+    def _freshness(self, now: int) -> Freshness:
         if self.node.is_alone or not (self._share.weight and self._schedule.interval):
             return Freshness()
         pace = self.node.view.pace
         age = 0.0 if self._shared.waits else self._schedule.age
-        return Freshness(self._schedule.interval, age, pace.codec, self._limit())
+        interval = self._schedule.interval
+        waits = [
+            self._schedule.steps_since_submission(index, self._shared.steps)
+            for index, (opened_at, _) in self._open.items()
+            if now >= opened_at + SUSPICION_TICKS
+        ]
+        if (worst := max(waits, default=0)) > interval + age:
+            return Freshness(worst, age, pace.codec, "link")
+        return Freshness(interval, age, pace.codec, self._limit())
 
     def _limit(self) -> str:
         view = self.node.view
+        if self._around.node in view.slow:
+            return "link"
         if view.pace.limit:
             return view.pace.limit
         if self.node.window < len(self.common):
@@ -391,6 +432,15 @@ class StreamedRunner(Runner):
             self._offer(self.common[index], index)
         if ready:
             self._shared.has_offered.set()
+        if self._shared.waits and self.node.is_absent:
+            self._release_loop()
+
+    def _release_loop(self) -> None:
+        """No average will come soon, so a loop that waits for one gets its own values back."""
+        for index, offer in enumerate(self._shared.offers):
+            if offer.serial != self._serials[index]:
+                self._offer(offer.model, index)
+                self._shared.has_offered.set()
 
     def _request_turn(self, now: int) -> None:
         node = self.node
@@ -408,7 +458,7 @@ class StreamedRunner(Runner):
             turn = self._schedule.turn(order, node.called, 0, now, shared.steps)
             turn = turn._replace(fragments=tuple(order))
         else:
-            free = [index for index in order if node.outboxes[index].is_empty]
+            free = [index for index in order if node.is_absent or node.outboxes[index].is_empty]
             room = max(0, window - (len(order) - len(free)))
             turn = self._schedule.turn(free[:room], node.called, pause, now, shared.steps)
         self._next_turn = turn.wake
@@ -431,11 +481,15 @@ class StreamedRunner(Runner):
         return self._heard_at
 
     @property
+    def is_catching_up(self) -> bool:
+        return any(member.is_behind for member in self.node.view.members)
+
+    @property
     def versions(self) -> list[int]:
         return [fragment.head.number for fragment in self.node.fragments]
 
     def conclude(self, now: int) -> str:
-        if not self.has_delivered:
+        if not self.has_delivered or self.node.leadership.strangers:
             return ""
         known = self._digests
         self._digests = {

@@ -87,6 +87,9 @@ class SyncSchedule:
         self.interval = _smoothed(self.interval, steps, weight)
         self.age = _smoothed(self.age, step + 1 - times.submitted_step, weight)
 
+    def steps_since_submission(self, index: int, step: int) -> int:
+        return step - self._times[index].submitted_step
+
     def missed(self, index: int, now: int) -> None:
         """The team has averaged a fragment without this peer."""
         times = self._times[index]

@@ -127,6 +127,7 @@ class Download:
     - wants_values: if false, only what is carried arrives
     - room_bytes: if more is carried, it is not fetched. The model then comes without it, and a
       download without values never completes
+    - scale: that of the layout
     - arrived, arrived_bytes: the number of pieces that it has kept, and their size
     - sender: the id of the peer that is asked
     """
@@ -139,7 +140,10 @@ class Download:
         wants_values: bool = True,
         room_bytes: float = math.inf,
         has_momentum: bool = False,
+        scale: float = 1,
     ):
+        piece_values = scale * min(lengths[0], PIECE_VALUES)
+        self._window = min(WINDOW_PIECES, math.ceil(WINDOW_VALUES / piece_values))
         self.team = team
         # The first piece always comes, since it tells how much is carried.
         kept = lengths if wants_values else [min(lengths[0], PIECE_VALUES)]
@@ -172,6 +176,7 @@ class Download:
             wants_values,
             model.room_bytes,
             model.has_momentum,
+            model.layout.scale,
         )
 
     def ask(self, sender: int) -> int:
@@ -206,7 +211,7 @@ class Download:
         place = self._asked.index(number)
         self._unasked[:0] = self._asked[:place]
         del self._asked[: place + 1]
-        wanted = self._unasked[: WINDOW_PIECES - len(self._asked)]
+        wanted = self._unasked[: self._window - len(self._asked)]
         del self._unasked[: len(wanted)]
         self._asked += wanted
         return wanted

@@ -11,7 +11,9 @@ its hubs and its clients. One that only dials out is forgotten once it is not co
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
+from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.protocol.environment import MemberTransport
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
 from healmpi.peer.protocol.membership.proposals import greatest
@@ -63,6 +65,13 @@ class FailureDetector:
         for contact in table:
             self._check_deadlines(contact, now)
         table.remove_oldest()
+
+    def forget_cuts(self, has_member: Callable[[int], bool], now: int) -> None:
+        """A peer that the team still has some time later is not lost, but only out of reach."""
+        for address, moment in [*self.lost.items()]:
+            member = self._transport.id_of(address)
+            if member is not None and now > moment + 3 * SUSPICION_TICKS and has_member(member):
+                del self.lost[address]
 
     def announce_arrivals(self) -> None:
         live = [contact.address for contact in self._peer_table.live()]

@@ -53,6 +53,8 @@ class FinalAgreement:
         self._linger = linger
         self._carried = carried
         self._patience = 0  # the longest so far, since a new hub's link is not measured yet
+        self._had_company = False
+        self._busy_at = now  # when a member was last catching up
         self.proposals: dict[str, str] = {}
         self.digests: dict[str, str] = {}
         self.proof: Mapping[str, str] = {}
@@ -93,19 +95,32 @@ class FinalAgreement:
         awaits_lost = (
             any(now < moment + RECONNECT_TIMEOUT_TICKS for moment in lost.values()) and not is_late
         )
-        if self.is_agreed or (have_finished and not live and not awaits_lost):
+        self._had_company |= bool(live)
+        if self.is_agreed:
             return "; ".join(self._remarks(live, lost))
+        if have_finished and not live and not awaits_lost:
+            return "; ".join(self._remarks(live, lost)) or self._why_alone(lost)
         is_under_way = have_finished or not runner.has_delivered
         self._patience = max(self._patience, runner.patience)
         extension = (
             AVERAGE_TIMEOUT_TICKS + 2 * self._patience if self._linger and is_under_way else 0
         )
         end = self._begun + self._linger
-        if now < min(max(end, runner.heard_at) + extension, end + MOST_EXTENSIONS * extension):
+        if runner.is_catching_up and have_finished:
+            self._busy_at = now
+        busy_at = max(end, runner.heard_at, self._busy_at)
+        if now < min(busy_at + extension, end + MOST_EXTENSIONS * extension):
             return None
         return "; ".join(
             [*self._causes(runner, training, all_ranks_finished), *self._remarks((), lost)]
         )
+
+    def _why_alone(self, lost: Mapping[str, int]) -> str:
+        if self._had_company or self.proof:
+            return "the others have gone without confirming that they have the same one"
+        if lost:
+            return f"it lacks any steps that {_listed([*lost])} made after the connection was lost"
+        return ""
 
     @staticmethod
     def _all_show(digest: str, runner: Runner, live: Sequence[Contact]) -> bool:

@@ -301,6 +301,7 @@ class Member:
         live = self.peer_table.live()
         self._reviews_alone = 0 if live else self._reviews_alone + 1
         runner.adapt(now, live)
+        self._detector.forget_cuts(runner.has_member, now)
         runner.warn_of_silence(now, len(live))
         if runner.has_company and self._reviews_alone >= ALONE_AFTER_REVIEWS:
             runner.part(now)
@@ -407,6 +408,8 @@ class Member:
             case messages.Goodbye() if not header.team:
                 self._admission.refusals.refuses_training(header, sender, self._header())
             case messages.PieceRequest(index):
+                if not (header.has_finished or sender.only_watches):
+                    runner.expect_newcomer(self._now)
                 self._admission.serve_piece(sender, index, self._gossip.table(self._now), self._now)
         if header.team != self.replica.team:
             if sender.is_live:
@@ -497,7 +500,8 @@ class Member:
         if isinstance(body, messages.Averaging) and self.runner is not None:
             answer_ticks = self.runner.patience
         elif isinstance(body, (messages.PieceRequest, messages.Piece)):
-            values = min(self.replica.model.layout.size, download.WINDOW_VALUES)
+            layout = self.replica.model.layout
+            values = min(round(layout.size * layout.scale), download.WINDOW_VALUES)
             answer_ticks = TRANSFER_TICKS_PER_VALUE * values
         self._endpoint.send(to, Envelope(header or self._header(), body), self._now, answer_ticks)
 

@@ -192,7 +192,7 @@ class Replica:
             schema=self.model.schema,
             progress=self.progress.total,
             round=runner.round,
-            fragments=runner.last_values() if is_last else [*runner.common],
+            fragments=runner.last_values() if is_last else runner.model,
             momentum=[*runner.momentum],
             carried=self.carried(),
             digests=self.model.frozen_digests(),

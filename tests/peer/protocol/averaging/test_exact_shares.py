@@ -97,15 +97,27 @@ def test_a_frozen_leader_that_wakes_up_takes_back_no_step(seconds):
 
 @pytest.mark.parametrize(("count", "cut_off"), [(2, {1}), (4, {3}), (5, {0, 3})])
 def test_after_a_partition_the_steps_of_both_sides_have_about_their_share(count, cut_off):
-    team = team_of([0.1] * count)
+    team = team_of([0.2] * count)
     team.apart = cut_off
-    team.run(25)
+    team.run(75)
     team.apart = set()
     team.run(15)
     team.close_all()
     team.assert_same_models()
     assert team.weights(3, 4.5) == pytest.approx(1 / count, **EXACTLY)
-    assert team.weights(16, 29) == pytest.approx(1 / count, rel=0.2)
+    assert team.weights(16, 79) == pytest.approx(1 / count, rel=0.2)
+
+
+@pytest.mark.parametrize(("count", "absent"), [(2, 1), (4, 0), (4, 3)])
+def test_after_a_short_absence_a_peers_steps_have_exactly_their_share(count, absent):
+    team = team_of([0.2] * count)
+    team.cuts = [{absent, other} for other in range(count)]
+    team.run(45)
+    team.cuts = []
+    team.run(8)
+    team.close_all()
+    team.assert_same_models()
+    assert team.weights(3, peer=absent) == pytest.approx(1 / count, **EXACTLY)
 
 
 # Outer optimizers.

@@ -96,7 +96,7 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
 
 @pytest.mark.parametrize("codec", ["none", "int8"])
 def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec, monkeypatch):
-    monkeypatch.setattr(streamed, "HISTORY_BYTES", 0)  # it does not grow with the model
+    monkeypatch.setattr(streamed, "SPARE_BYTES", 0)  # it does not grow with the model
     size = 1_000_000
     tracemalloc.start()  # it counts the arrays of numpy, and not the loops' own tensors
     try:

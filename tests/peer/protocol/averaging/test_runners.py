@@ -89,7 +89,7 @@ def test_a_newcomer_gets_what_the_founder_has_learnt_alone_and_goes_on_without_i
     rounds = runner.round
     team.models[1][-1] += 1
     team.run(2)
-    assert runner.common[0][-1] == pytest.approx(8)
+    assert runner.model[0][-1] == pytest.approx(8)
     assert runner.round == rounds > 0
     assert runner.is_ready and not (runner.is_hub or runner.leads or runner.view)
 

@@ -20,7 +20,7 @@ BEGUN = 100 * S
 def runner(**fields):
     usual = {"has_company": True, "has_delivered": True, "heard_at": 0, "patience": 3 * S}
     usual |= {"hubs": (), "versions": [5, 5], "round": 0, "conclude": lambda now: "same"}
-    return SimpleNamespace(**usual | fields)
+    return SimpleNamespace(**usual | {"is_catching_up": False} | fields)
 
 
 def finished(number, digest="same", listens=True, **digests):

@@ -1,0 +1,61 @@
+"""Warns of links that keep a member from its team's averages. Times are ticks."""
+
+from __future__ import annotations
+
+import logging
+
+import numpy as np
+
+from healmpi.peer.protocol.averaging.runner import RunnerContext
+from healmpi.peer.round.node import RoundNode
+from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
+
+BEHIND_TICKS = 60 * TICKS_IN_S
+
+QUIET_TICKS = 3600 * TICKS_IN_S
+"""The least time between two equal warnings."""
+
+CUT = (
+    "members {} and {} cannot reach each other, and no hub is found that all can reach. So the "
+    "team trains in parts, which merge once the two connect; check their firewalls and routes"
+)
+SLOW_LINK = (
+    "this member's link is too slow for all of the team's averages, so it skips some, and gets "
+    "the others rounded. `close` fetches the exact model, which has {:.0f} MB"
+)
+CATCHING_UP = (
+    "this member is still catching up with its team after a minute: beside the new averages, "
+    "its link has to carry up to {:.0f} MB that it has missed"
+)
+
+
+class LinkAlerts:
+    def __init__(self, around: RunnerContext, now: int):
+        self._around = around
+        layout = around.layout
+        self._megabytes = np.float32().itemsize * layout.size * layout.scale / 1e6
+        self._checked_at = now
+        self._has_told_of_lag = False
+        self._told_at: dict[str, int] = {}
+
+    def review(self, node: RoundNode, now: int) -> None:
+        while node.leadership.cuts:
+            names = sorted(map(self._around.name_of, node.leadership.cuts.pop()))
+            self._warn(CUT.format(*names), now)
+        if node.is_alone or not node.leadership.profile.is_behind:
+            self._has_told_of_lag = False
+            self._checked_at = now
+        elif now >= self._checked_at + BEHIND_TICKS and not self._has_told_of_lag:
+            self._checked_at = now
+            is_rounded = any(map(node.client.is_rounded, range(len(node.fragments))))
+            lags = is_rounded and self._around.node in node.view.slow
+            self._has_told_of_lag = lags
+            self._warn((SLOW_LINK if lags else CATCHING_UP).format(self._megabytes), now)
+
+    def _warn(self, text: str, now: int) -> None:
+        self._told_at = {told: at for told, at in self._told_at.items() if now < at + QUIET_TICKS}
+        if text not in self._told_at:
+            self._told_at[text] = now
+            LOG.warning("%s", text)

@@ -1,0 +1,198 @@
+"""Brings a hub's heads of one fragment to the members, each at the pace of its link.
+
+A member gets every move, as long as it keeps up or gains ground. One that loses ground *lags*: it gets
+one Shortcut at a time, which skips any number of moves for the bytes of one. The hub remembers which
+values result, so the next shortcut makes up for the rounding. Once the link allows it, or the head
+stands still, a State makes the member exact again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import numpy as np
+
+from healmpi.peer.round.fragment import Fragment
+from healmpi.peer.round.heads import Head
+from healmpi.peer.round.messages import Position, Send
+from healmpi.peer.round.views import View
+
+UNCONFIRMED_MOVES = 3
+"""At most so many moves are under way to a member, so no queue grows before a slow link."""
+
+SETBACKS = 3
+"""A member lags once it has lost ground so many times more than it has gained some."""
+
+LOG_MODELS = 0.25
+LAGGING_MODELS = 1
+"""The memory of all logs of a hub, and of the values of its lagging members, in models."""
+
+
+@dataclass(slots=True)
+class _Follower:
+    """What a hub knows of one member.
+
+    - ids, number: of the last heads that it was sent, and of the very last
+    - confirmed, gap: the number of the head that it has, and how far behind that was
+    - values: if it lags, those of its last head; None if it gets states
+    - is_due: it lags, and waits for a head
+    - has_pulled: it has asked for one while another was under way
+    """
+
+    ids: list[int]
+    number: int
+    confirmed: int
+    gap: int = 0
+    setbacks: int = 0
+    lags: bool = False
+    values: np.ndarray | None = None
+    is_due: bool = False
+    has_pulled: bool = False
+
+    def note_sent(self, id: int, number: int) -> None:
+        self.ids = [*self.ids[-UNCONFIRMED_MOVES:], id]
+        self.number = number
+        self.is_due = False
+        self.has_pulled = False
+
+    def confirm(self, number: int, head_number: int) -> None:
+        number = min(number, self.number)
+        if number <= self.confirmed:
+            return
+        gap = head_number - number
+        trend = (gap > self.gap) - (gap < self.gap)
+        self.setbacks = max(0, self.setbacks + trend) if gap else 0
+        self.confirmed = number
+        self.gap = gap
+
+
+class Feed:
+    """copied: the highest number of the hub's heads that another member is known to have."""
+
+    def __init__(self, fragment: Fragment, send: Send):
+        self._fragment = fragment
+        self._send = send
+        self._view = View()
+        self._part = 0.0
+        self._followers: dict[int, _Follower] = {}
+        self.copied = 0
+
+    def take_view(self, view: View, gone: set[int], part: float) -> None:
+        """part: of the model that this hub serves; 0 if this fragment is not in it."""
+        if self._part and not part:
+            self._followers = {}
+        self._view = view
+        self._part = part
+        for member in gone | (self._followers.keys() - view.authors.keys()):
+            self.drop(member)
+
+    def drop(self, member: int) -> None:
+        self._followers.pop(member, None)
+
+    def forget_copies(self) -> None:
+        """A state has replaced the head, and its numbers are those of another history."""
+        self.copied = 0
+        self._followers = {}
+
+    def follow_head(self, waits: Mapping[int, int]) -> None:
+        """Send on a new head. waits: by member, how long its change in that head was held."""
+        fragment = self._fragment
+        if not self._part:
+            fragment.trim_log(fragment.moves_within(0))
+            return
+        kept = fragment.moves_within(min(1, LOG_MODELS / self._part))
+        for member, follower in [*self._followers.items()]:
+            follower.is_due |= member in waits
+            gap = fragment.head.number - follower.confirmed
+            if member in self._view.slow and gap >= UNCONFIRMED_MOVES:
+                self._let_lag(follower)
+            self._feed(member, waits.get(member, 0))
+            if fragment.head.number - follower.number > kept:
+                self._let_lag(follower)
+        fragment.trim_log(kept)
+
+    def on_position(self, sender: int, position: Position) -> None:
+        head = self._fragment.head
+        is_known = self._fragment.moves_after(position.id) is not None
+        if is_known and sender not in self._followers:
+            self._followers[sender] = _Follower([position.id], position.number, position.number)
+        follower = self._followers.get(sender)
+        if not (follower and (is_known or position.id in follower.ids)):
+            return
+        follower.confirm(position.number, head.number)
+        self.copied = max(self.copied, min(position.number, head.number))
+        if position.id == head.id and follower.lags:
+            self._followers[sender] = _Follower([head.id], head.number, head.number)
+        elif self._part:
+            if follower.setbacks >= SETBACKS and follower.number + 1 < head.number:
+                self._let_lag(follower)
+            self._feed(sender)
+
+    def on_pull(self, sender: int, theirs: Head) -> None:
+        """Answer a member whose head is contained in the hub's."""
+        fragment = self._fragment
+        follower = self._followers.get(sender)
+        if follower and follower.lags:
+            if theirs.id != follower.ids[-1]:
+                if not follower.has_pulled:  # only a second pull shows that the last head is lost
+                    follower.has_pulled = True
+                    return
+            elif sender in self._view.slow and theirs.number < fragment.head.number:
+                self._skip_ahead(sender)
+                return
+        if fragment.moves_after(theirs.id) is None:
+            self._send_state(sender)
+        else:
+            self._followers[sender] = _Follower([theirs.id], theirs.number, theirs.number)
+            self._feed(sender)
+
+    def _feed(self, member: int, held: int = 0) -> None:
+        follower = self._followers[member]
+        if follower.lags:
+            if follower.is_due and follower.confirmed == follower.number:
+                self._skip_ahead(member, held)
+            return
+        moves = self._fragment.moves_after(follower.ids[-1])
+        if moves is None:  # it will pull
+            self.drop(member)
+            return
+        room = max(0, follower.confirmed + UNCONFIRMED_MOVES - follower.number)
+        for move in moves[:room]:
+            self._send(member, move._replace(held=held))
+            follower.note_sent(move.id, follower.number + 1)
+
+    # Members that lag.
+
+    @property
+    def _has_shortcuts(self) -> bool:
+        """In float32 a state costs no more. And an outer momentum would have to travel too."""
+        fragment = self._fragment
+        if self._view.pace.codec == "none" or len(fragment.momentum):
+            return False
+        copies = sum(follower.values is not None for follower in self._followers.values())
+        spare_copies = fragment.history_bytes / fragment.values.nbytes
+        return copies + 1 <= max(LAGGING_MODELS / self._part, spare_copies)
+
+    def _let_lag(self, follower: _Follower) -> None:
+        if not follower.lags:
+            follower.lags = True
+            follower.is_due = True
+            if self._has_shortcuts:
+                follower.values = self._fragment.values_at(follower.ids[-1])
+
+    def _skip_ahead(self, member: int, held: int = 0) -> None:
+        follower = self._followers[member]
+        codec = self._view.pace.codec
+        if follower.values is None or codec == "none":
+            self._send_state(member, held)
+            return
+        shortcut = self._fragment.shortcut_from(follower.ids[-1], follower.values, codec)
+        self._send(member, shortcut._replace(held=held))
+        follower.note_sent(shortcut.head.id, shortcut.head.number)
+
+    def _send_state(self, member: int, held: int = 0) -> None:
+        head = self._fragment.head
+        confirmed = head.number - UNCONFIRMED_MOVES  # so no move follows before it has arrived
+        self._followers[member] = _Follower([head.id], head.number, confirmed)
+        self._send(member, self._fragment.state._replace(held=held))

@@ -1,0 +1,129 @@
+"""Measures what bad links, crashes and crowds cost a team.
+
+    python jobs/benchmarks/bad_links.py outage slow crashes crowd
+    python jobs/benchmarks/bad_links.py real  # needs root
+
+outage   Four peers with 80 million values, steps of 1.2 s and 100 Mbit/s. In each of four minutes
+         another one loses its link for 5 s. Further bytes are those beyond the usual ones of the
+         rounds that the team has made.
+slow     The same team, once the link of one peer has had 20 Mbit/s for a minute.
+crashes  16 peers with 10 MB, steps of 0.5 s and 30 Mbit/s, as in the contest. A random one crashes
+         every 2 s on average, and restarts after 6 s. The interval is that of all steps of all lives.
+crowd    128 peers start together. It counts the leader's messages without values, against 100 Mbit/s.
+real     `outage` and `slow` with real peers on test hosts, with a tenth of the model and the links.
+
+All but `real` run the real member and loop in simulated time, with a shrunk model. An interval is the
+steps between two averages of a fragment.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import random
+import statistics
+
+from testbed import linked_peers
+from testbed.shrunk import EXAMPLE, EXAMPLE_VALUES, ShrunkTeam
+
+from healmpi.peer.simulation.machines import Machines
+from healmpi.peer.simulation.network import ticks
+
+MINUTE_S = 60
+OUTAGE_S = 5
+SLOW_FACTOR = 0.2
+
+CONTEST = Machines(peers=16, step_s=0.5, mbit=30, round_trip_ms=20)
+CONTEST_VALUES = 2_500_000
+CRASH_S = 2
+DOWN_S = 6
+
+CROWD = EXAMPLE._replace(peers=128)
+CROWD_S = 10
+
+
+def outage(seed: int) -> str:
+    team = ShrunkTeam(seed).settled()
+    before = team.model_bytes
+    usual = statistics.fmean(team.intervals(MINUTE_S))
+    usual_bytes = team.model_bytes - before
+    others = []
+    further = []
+    for victim in range(EXAMPLE.peers):
+        before = team.model_bytes
+        team.cut_off(victim, OUTAGE_S)
+        intervals = team.intervals(MINUTE_S)
+        expected = usual_bytes * usual / statistics.fmean(intervals)
+        further.append((team.model_bytes - before - expected) / (4 * EXAMPLE_VALUES))
+        del intervals[victim]
+        others += intervals
+    return (
+        f"usual interval {usual:.1f}; the others' {statistics.fmean(others):.1f}; further bytes "
+        f"{statistics.fmean(further):.2f} models, at most {max(further):.2f}"
+    )
+
+
+def slow(seed: int) -> str:
+    team = ShrunkTeam(seed).settled()
+    team.limit_link(0, SLOW_FACTOR)
+    team.run(MINUTE_S)
+    own, *others = team.intervals(MINUTE_S)
+    return f"its interval {own:.1f}; the others' at most {max(others):.1f}"
+
+
+def crashes(seed: int) -> str:
+    rng = random.Random(seed)
+    team = ShrunkTeam(seed, CONTEST, CONTEST_VALUES).settled(steps=14)
+    usual = statistics.fmean(team.intervals(DOWN_S))
+    first = [*map(team.counts, team.members)]
+    lives = []
+    ends_at = team.now + ticks(MINUTE_S / 2)
+    while team.now < ends_at:
+        victim = rng.choice([*team.members])
+        lives.append(team.counts(victim))
+        team.kill(victim)
+        team.at(team.now + ticks(DOWN_S), team.start_late, victim)
+        team.run(rng.expovariate(1 / CRASH_S))
+    lives += map(team.counts, team.members)
+    steps = sum(life.steps for life in lives) - sum(life.steps for life in first)
+    rounds = sum(life.rounds for life in lives) - sum(life.rounds for life in first)
+    return f"usual interval {usual:.2f}; with crashes {steps / rounds / usual:.2f} times that"
+
+
+def crowd(seed: int) -> str:
+    team = ShrunkTeam(seed, CROWD)
+    for number in range(CROWD.peers):
+        team.add(number, through=[0][:number], step_s=CROWD.step_s, start=1.0)
+        team.transports[number].bytes_in_s *= team.scale  # so that all have the model at once
+    team.run(CROWD_S)
+    view = team.node(0).view
+    part = team.transports[0].other_bytes / CROWD_S / CROWD.bytes_in_s
+    return (
+        f"{part:.1%} of its link; {view.number} views, the last with {view.total_weight} trainers"
+    )
+
+
+def real(seed: int) -> str:
+    return linked_peers.measure(OUTAGE_S, SLOW_FACTOR, victim=seed % EXAMPLE.peers)
+
+
+PARTS = {part.__name__: part for part in (outage, slow, crashes, crowd, real)}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("parts", nargs="+", choices=[*PARTS])
+    parser.add_argument("--seeds", nargs="+", type=int, default=[1])
+    options = parser.parse_args()
+    logging.getLogger("healmpi").setLevel(logging.ERROR)
+    gc.freeze()
+    for name in options.parts:
+        for seed in options.seeds:
+            print(f"{name}, seed {seed}: {PARTS[name](seed)}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,96 @@
+"""A simulated team whose small model stands for a large one, and counts of what it does."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from healmpi.peer.protocol.averaging.streamed import StreamedRunner
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.round.node import RoundNode
+from healmpi.peer.simulation.machines import Machines, TeamOnMachines
+from healmpi.peer.simulation.miniature import FRAGMENT_VALUES
+from healmpi.peer.simulation.network import ticks
+
+EXAMPLE_VALUES = 80_000_000
+EXAMPLE = Machines(peers=4, step_s=1.2, mbit=100, round_trip_ms=20)
+"""The example of docs/peer.md."""
+
+STEP_CHANGE = 1e-3
+STRIPES = 8
+"""A step of peer i adds this to the values whose places are i modulo so many."""
+
+WAKES_IN_A_STEP = 50
+"""A member wakes at most so often, and so handles several messages at once."""
+
+
+class Counts(NamedTuple):
+    """A peer's steps, and how many of its changes a fragment has on average."""
+
+    steps: int = 0
+    rounds: float = 0
+
+
+class ShrunkTeam(TeamOnMachines):
+    def __init__(
+        self,
+        seed: int = 0,
+        machines: Machines = EXAMPLE,
+        values: int = EXAMPLE_VALUES,
+        options: Mapping[str, Any] | None = None,
+    ):
+        real = Layout.of(values, 0, {})
+        count = len(real.fragments)
+        small = Layout.of(FRAGMENT_VALUES * count, 0, {}, count)
+        layout = small._replace(window=real.window, scale=values / small.size)
+        super().__init__(machines, layout, seed, self._learn, options)
+
+    def _learn(self, number: int) -> None:
+        self.models[number][number % STRIPES :: STRIPES] += STEP_CHANGE
+
+    def _schedule_tick(self, number: int, tick: int) -> None:
+        grid = ticks(self._machines.step_s / WAKES_IN_A_STEP)
+        super()._schedule_tick(number, tick + -tick % grid)
+
+    def settled(self, steps: int = 20) -> ShrunkTeam:
+        """Let all join on unlimited links, and then train on their own."""
+        for number in range(self._machines.peers):
+            self.start_peer(number, 1.0)
+        self.run_until(self.have_all_joined, 600)
+        for number in self.members:
+            self.limit_link(number)
+            self.begin_steps(number)
+        self.run(steps * self._machines.step_s)
+        return self
+
+    def start_late(self, number: int, link_factor: float = 1) -> None:
+        self.start_peer(number, 1.0)
+        self.limit_link(number, link_factor)
+        self.begin_steps(number)
+
+    def node(self, number: int) -> RoundNode:
+        runner = self.members[number].runner
+        assert isinstance(runner, StreamedRunner)
+        return runner.node
+
+    @property
+    def model_bytes(self) -> float:
+        return sum(link.model_bytes for link in self.transports.values())
+
+    def counts(self, number: int) -> Counts:
+        if self.members[number].runner is None:
+            return Counts()
+        node = self.node(number)
+        author = node.leadership.profile.author
+        changes = sum(fragment.head.serial_of(author) for fragment in node.fragments)
+        return Counts(self.members[number].shared.steps, changes / len(node.fragments))
+
+    def intervals(self, seconds: float) -> list[float]:
+        """Run on. Returns each peer's steps between averages."""
+        before = {number: self.counts(number) for number in self.members}
+        self.run(seconds)
+        intervals = []
+        for number, (first_steps, first_rounds) in before.items():
+            steps, rounds = self.counts(number)
+            intervals.append((steps - first_steps) / max(1e-3, rounds - first_rounds))
+        return intervals
