@@ -17,6 +17,7 @@ from healmpi.peer.round.link_meter import LinkMeter
 from healmpi.peer.round.messages import (
     Change,
     Fetch,
+    Message,
     Move,
     Poll,
     PollReply,
@@ -76,6 +77,7 @@ class Client:
         self._view = View()
         self._routes = [_Route() for _ in fragments]
         self._polls = 0
+        self._returned_from = 0  # when the latest change left that has returned
         self._next_polls: dict[int, int] = {}  # by hub; they must not fill a slow link
         self._silent_since: dict[int, int] = {}  # by hub: about when the oldest open poll left
         self._to_pull: dict[int, None] = {}  # fragments, the longest waiting first
@@ -112,10 +114,16 @@ class Client:
 
     def send_changes(self, indices: Sequence[int], now: int) -> None:
         """Send the changes that have just been sealed."""
-        window_bytes = sum(len(box.sealed.payload) for box in self._outboxes if box.sealed)
+        for index in indices:
+            self._routes[index].sent_at = now
+        # A change that a later one has overtaken is stuck, and would make the link seem fast.
+        window_bytes = sum(
+            len(box.sealed.payload)
+            for box, route in zip(self._outboxes, self._routes, strict=True)
+            if box.sealed and route.sent_at >= self._returned_from
+        )
         for index in indices:
             self._send_change(index)
-            self._routes[index].sent_at = now
             self._routes[index].window_bytes = window_bytes
 
     def _send_change(self, index: int) -> None:
@@ -125,6 +133,12 @@ class Client:
             route.sent_after = self._polls
             route.window_bytes = 0
             self._send(route.hub, change._replace(position=self._fragments[index].position))
+
+    def note_arrival(self, sender: int, message: Message, now: int) -> None:
+        """Any message has come from another member."""
+        self.pinger.note_heard(sender)
+        if isinstance(message, Change | Move | Shortcut | State):
+            self.meter.note_arrival(_size_of(message), now)
 
     def note_head(self, sender: int, message: Move | Shortcut | State, now: int) -> None:
         """The head of this message has been installed. The outbox has not followed it yet."""
@@ -149,6 +163,7 @@ class Client:
         self._send(sender, fragment.position)
 
     def _measure_change(self, route: _Route, change: Change, held: int, now: int) -> None:
+        self._returned_from = max(self._returned_from, route.sent_at)
         if route.window_bytes:
             duration = now - route.sent_at - held
             self.meter.note_change(route.window_bytes, duration)
@@ -157,8 +172,7 @@ class Client:
     def _measure_pull(self, route: _Route, answer: Shortcut | State, now: int) -> None:
         """For a member that sends no changes. The bytes count half, since they go only one way."""
         if not any(member.weight for member in self._view.members if member.id == self._own.id):
-            size = len(answer.values if isinstance(answer, State) else answer.payload)
-            self.meter.note_burst(route.pulled_at, size // 2, now - route.pulled_at)
+            self.meter.note_burst(route.pulled_at, _size_of(answer) // 2, now - route.pulled_at)
 
     def on_reply(self, sender: int, reply: PollReply, now: int) -> None:
         self._silent_since[sender] = reply.sent_at + self._poll_interval(sender)
@@ -238,3 +252,7 @@ class Client:
                     self.meter.note_silence(hub, now - self._silent_since[hub])
                 served = tuple(positions[hub])
                 self._send(hub, Poll(self._polls, now, self._view.number, self._own.author, served))
+
+
+def _size_of(message: Change | Move | Shortcut | State) -> int:
+    return len(message.values if isinstance(message, State) else message.payload)

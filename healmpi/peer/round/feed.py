@@ -2,7 +2,7 @@
 
 A member gets every move, as long as it keeps up or gains ground. One that loses ground *lags*: it gets
 one Shortcut at a time, which skips any number of moves for the bytes of one. The hub remembers which
-values result, so the next shortcut makes up for the rounding. Once the link allows it, or the head
+values result, so the next shortcut makes up for the rounding. Once the link allows it, or the team
 stands still, a State makes the member exact again.
 """
 
@@ -104,9 +104,6 @@ class Feed:
         kept = fragment.moves_within(min(1, LOG_MODELS / self._part))
         for member, follower in [*self._followers.items()]:
             follower.is_due |= member in waits
-            gap = fragment.head.number - follower.confirmed
-            if member in self._view.slow and gap >= UNCONFIRMED_MOVES:
-                self._let_lag(follower)
             self._feed(member, waits.get(member, 0))
             if fragment.head.number - follower.number > kept:
                 self._let_lag(follower)
@@ -138,8 +135,9 @@ class Feed:
                 if not follower.has_pulled:  # only a second pull shows that the last head is lost
                     follower.has_pulled = True
                     return
-            elif sender in self._view.slow and theirs.number < fragment.head.number:
-                self._skip_ahead(sender)
+            elif sender in self._view.slow and self._is_training:
+                if theirs.number < fragment.head.number:
+                    self._skip_ahead(sender)
                 return
         if fragment.moves_after(theirs.id) is None:
             self._send_state(sender)
@@ -149,6 +147,8 @@ class Feed:
 
     def _feed(self, member: int, held: int = 0) -> None:
         follower = self._followers[member]
+        if member in self._view.slow and self._fragment.head.number > follower.confirmed + 1:
+            self._let_lag(follower)
         if follower.lags:
             if follower.is_due and follower.confirmed == follower.number:
                 self._skip_ahead(member, held)
@@ -163,6 +163,14 @@ class Feed:
             follower.note_sent(move.id, follower.number + 1)
 
     # Members that lag.
+
+    @property
+    def _is_training(self) -> bool:
+        """Whether further heads will come."""
+        return any(
+            member.weight and (member.is_stepping or member.is_leaving)
+            for member in self._view.members
+        )
 
     @property
     def _has_shortcuts(self) -> bool:

@@ -29,6 +29,11 @@ PEAK_REVIEWS = 8
 
 OPEN_BURSTS = 32
 
+BACKLOG_TICKS = TICKS_IN_S
+"""If all polls wait so long in queues, the link is full, and what arrives shows its rate."""
+
+ARRIVAL_TICKS = 4 * TICKS_IN_S
+
 
 class LinkMeter:
     """`round_trip`, `rate`, `link` and `lag` are those of views.py:Speed.
@@ -42,6 +47,7 @@ class LinkMeter:
         self.link = 0
         self.held = 0
         self._bursts: dict[int, list[int]] = {}  # the sorted transfer times, by when they began
+        self._arrivals = collections.deque[tuple[int, int]]()  # times, and all bytes up to then
         self._peak = 0
         self._peaks = collections.deque[int](maxlen=PEAK_REVIEWS)
         self._bytes = 0
@@ -88,6 +94,18 @@ class LinkMeter:
         if len(self._bursts) > OPEN_BURSTS:
             del self._bursts[min(self._bursts)]
 
+    def note_arrival(self, size: int, now: int) -> None:
+        """Values have come. They count half, since the bytes of a burst go both ways."""
+        arrivals = self._arrivals
+        total = size + (arrivals[-1][1] if arrivals else 0)
+        arrivals.append((now, total))
+        while len(arrivals) > 2 and arrivals[1][0] < now - ARRIVAL_TICKS:
+            arrivals.popleft()
+        first_at, first_total = arrivals[0]
+        if min(self.lag - self.round_trip, now - first_at) >= BACKLOG_TICKS:
+            rate = TICKS_IN_S * (total - first_total) // (now - first_at)
+            self._peak = max(self._peak, rate // 2)
+
     def _transfer_in(self, duration: int) -> int:
         return max(SHORTEST_TRANSFER_TICKS, duration - self.round_trip, duration // MOST_LATENCY)
 
@@ -95,6 +113,7 @@ class LinkMeter:
         self._lags = {hub: lag for hub, lag in self._lags.items() if hub in hubs}
         if not hubs:  # nothing would correct an old figure
             self._peaks.clear()
+            self._arrivals.clear()
             self.link = 0
         if self._peak:
             self._peaks.append(self._peak)

@@ -280,6 +280,8 @@ class RoundNode:
 
     def receive(self, sender: int, message: Message, now: int) -> None:
         """Handle a message. One that does not fit the model counts as lost."""
+        if sender != self._id:
+            self.client.note_arrival(sender, message, now)
         match message:
             case messages.Change():
                 self._on_change(sender, message, now)

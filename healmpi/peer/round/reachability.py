@@ -10,6 +10,9 @@ from healmpi.peer.round.messages import Ping, Send
 
 LOST_PINGS = SUSPICION_TICKS // HEARTBEAT_TICKS
 
+LOST_PINGS_IF_HEARD = 6 * LOST_PINGS
+"""If other messages still come, the reply may only be waiting in a router."""
+
 
 class Pinger:
     """Tells a cut from a long queue: a ping overtakes the fragments.
@@ -20,16 +23,25 @@ class Pinger:
     def __init__(self, send: Send):
         self._send = send
         self._unanswered: dict[int, int] = {}  # by member
+        self._heard: set[int] = set()  # of those, since their first open ping
         self.unreached: tuple[int, ...] = ()
 
     def review(self, silent: Iterable[int], members: Container[int]) -> None:
         """Call it with each heartbeat. silent: the hubs whose replies to polls are overdue."""
         counts = dict.fromkeys(silent, 0) | self._unanswered
         pinged = [member for member in sorted(counts) if member in members]
-        self.unreached = tuple(member for member in pinged if counts[member] >= LOST_PINGS)
+        self._heard &= self._unanswered.keys()
+        self.unreached = tuple(
+            member
+            for member in pinged
+            if counts[member] >= (LOST_PINGS_IF_HEARD if member in self._heard else LOST_PINGS)
+        )
         self._unanswered = {member: counts[member] + 1 for member in pinged}
         for member in pinged:
             self._send(member, Ping())
+
+    def note_heard(self, sender: int) -> None:
+        self._heard.add(sender)
 
     def on_ping(self, sender: int, ping: Ping) -> None:
         if ping.is_reply:
