@@ -38,6 +38,9 @@ LONGEST_STRETCHED = 1.25
 SMOOTHING = 0.3
 """The weight of the last move in a cosine."""
 
+SEGMENT_VALUES = 1024
+"""The segment of a sample that agrees most sets the stretch. Noise elsewhere would hide its swings."""
+
 OPPOSING_COSINES = -0.9, -0.4
 RECOVERY = 0.02
 """Stragglers whose changes have the first cosine with the others' halve the boost. From the second
@@ -72,7 +75,7 @@ class MoveScaler:
     """Scales the moves of one fragment."""
 
     def __init__(self) -> None:
-        self._agreement: float | None = None  # the cosine of two members' changes
+        self._agreements: dict[int, float] = {}  # by segment, the cosine of two members' changes
         self._trust = 1.0  # the part of the boost that is used
         self._unused_length = 0.0
         self._last_move: np.ndarray | None = None
@@ -98,7 +101,7 @@ class MoveScaler:
         if not (any(are_awaited) and math.isfinite(total_length)):
             return 1.0
         boost = self._boost(scaling.boost / UNIT, np.array(are_awaited), changes)
-        stretch = self._stretch(scaling.batches / UNIT, lengths, total_length)
+        stretch = self._stretch(scaling.batches / UNIT, changes)
         warmth = min(1, steps / WARMUP_STEPS) ** 2
         factor = boost * (1 + warmth * (stretch - 1))
         if not total_length:
@@ -131,16 +134,16 @@ class MoveScaler:
                 self._unused_length = 0.0
         return 1 + self._trust * max(0, planned - 1)
 
-    def _stretch(self, batches: float, lengths: np.ndarray, total_length: float) -> float:
+    def _stretch(self, batches: float, changes: np.ndarray) -> float:
         """How much longer one gradient is than the mean of so many."""
-        squares = lengths @ lengths
-        if (pairs := lengths.sum() ** 2 - squares) > 1e-6 * squares:
-            cosine = (total_length**2 - squares) / pairs
-            before = cosine if self._agreement is None else self._agreement
-            self._agreement = before + SMOOTHING * (cosine - before)
-        if self._agreement is None or batches <= 1:
+        if batches <= 1:
             return 1.0
-        signal = min(1, max(0, self._agreement))
+        count = max(1, changes.shape[1] // SEGMENT_VALUES)
+        for index, segment in enumerate(np.array_split(changes, count, axis=1)):
+            if (cosine := _mean_cosine(segment)) is not None:
+                before = self._agreements.get(index, cosine)
+                self._agreements[index] = before + SMOOTHING * (cosine - before)
+        signal = min(1, max(0, max(self._agreements.values(), default=1)))
         noise = HIDDEN_NOISE * (1 - signal)
         return math.sqrt((signal + noise) / (signal + noise / batches))
 
@@ -148,3 +151,11 @@ class MoveScaler:
 def _cosine(first: np.ndarray, second: np.ndarray) -> float:
     product = np.linalg.norm(first) * np.linalg.norm(second)
     return float(first @ second / product) if product else 0.0
+
+
+def _mean_cosine(changes: np.ndarray) -> float | None:
+    """Of all pairs, weighted by their lengths; None without a pair."""
+    products = changes @ changes.T
+    squares = products.trace()
+    pairs = np.sqrt(products.diagonal()).sum() ** 2 - squares
+    return float((products.sum() - squares) / pairs) if pairs > 1e-6 * squares else None

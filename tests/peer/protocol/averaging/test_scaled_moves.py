@@ -111,6 +111,13 @@ def test_adams_move_grows_by_the_root_of_the_batches_if_changes_are_all_noise(ch
     assert factor == pytest.approx(stretch)
 
 
+def test_noise_in_most_of_a_fragment_does_not_stretch_a_part_in_which_the_changes_agree():
+    changes = np.random.default_rng(0).normal(size=(4, 8192))
+    changes[:, :1024] = 0.01
+    factor = MoveScaler().factor(Scaling(batches=4 * UNIT), [1 / 4] * 4, [True] * 4, changes)
+    assert factor == pytest.approx(1)
+
+
 @pytest.mark.parametrize(("steps", "stretch"), [(0, 1), (30, 1.25), (1000, 2)])
 def test_the_stretch_has_a_warm_up(steps, stretch):
     scaling = Scaling(batches=4 * UNIT)
