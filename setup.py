@@ -16,6 +16,7 @@ KERNEL = Extension(
     "healmpi.algorithms.codecs.c_kernel",
     sources=["healmpi/algorithms/codecs/c_kernel.c"],
     extra_compile_args=["-O3", "-g0", "-fno-wrapv", "-fno-fast-math", "-ffp-contract=off"],
+    extra_link_args=["-pthread"],
     py_limited_api=True,
     optional=True,
 )

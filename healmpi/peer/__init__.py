@@ -6,6 +6,7 @@ dedicated hubs, which have none. Any of them may die. Begin with peer.py.
 peer.py            the class that users call
 session.py         one Peer: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
+idle_cores.py      how many cores may help it
 shared_state.py    what that thread and the training loop leave for each other
 options.py         reads a Peer's options; algorithms.py says which algorithms it can run
 step_options.py    the options of scaled moves and control variates

@@ -8,8 +8,10 @@ import time
 
 import numpy as np
 
+from healmpi.algorithms.codecs.changes import allow_threads
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.event_log import EventLog
+from healmpi.peer.idle_cores import IdleCores
 from healmpi.peer.protocol.environment import Environment, MemberTransport
 from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.shared_state import SharedState
@@ -50,6 +52,7 @@ class MemberThread:
         self._transport = transport
         self.shared = member.shared
         self._begun_ns = time.monotonic_ns()
+        self._idle_cores = IdleCores()
         self._must_stop = False
         self._has_stopped = threading.Event()  # an exception in Thread.join can spoil later ones
         self._lock = threading.Lock()  # nobody wakes a transport that is closed
@@ -82,6 +85,7 @@ class MemberThread:
         except Exception as error:  # the user's thread raises it
             self.shared.failure = error
         finally:
+            allow_threads(1)
             self.wake(stops=True)
             self.shared.has_joined.set()
             self.shared.has_ended.set()
@@ -103,6 +107,7 @@ class MemberThread:
             member.close()
 
     def _tick_and_wait(self) -> None:
+        allow_threads(1 + int(self._idle_cores.count()))
         wake = self._member.tick(self._now())
         self._transport.wait((wake - self._now()) / TICKS_IN_S)
 

@@ -21,15 +21,20 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.codecs.changes import as_float32
+
 FINGERPRINT_STEPS = 128
 FINGERPRINT_BITS = 4
 """The steps in a complete fingerprint, and the bits of each."""
 
 NO_POSITION = "null"
 
+SAMPLE_STRIDE = 1024
+"""Every so many values show at a glance that a change is not empty."""
+
 
 class Update(NamedTuple):
-    """What the loop has learnt in one fragment. Vectors are float32.
+    """What the loop has learnt in one fragment. Vectors are float32, or halves (codecs/changes.py).
 
     - values, base: with and without its own steps since the fragment's last update
     - step, steps: all steps of the loop, and those since that update
@@ -53,6 +58,17 @@ class Update(NamedTuple):
     is_awaited: bool = False
     norm: float = math.inf
     position: str = NO_POSITION
+
+    def widened(self) -> Update:
+        values, base = as_float32(self.values, self.base)
+        return self._replace(values=values, base=base)
+
+    def is_empty(self, trained: int) -> bool:
+        """Whether so many first values are unchanged."""
+        return all(
+            np.array_equal(*as_float32(self.values[:trained:stride], self.base[:trained:stride]))
+            for stride in (SAMPLE_STRIDE, 1)
+        )
 
     def change(self, trained: int) -> np.ndarray:
         """What the steps have changed. After so many values come buffers, which stay values."""
@@ -111,12 +127,14 @@ class OptimizerKind(NamedTuple):
 
     - is_adaptive: they divide a gradient by its size, as Adam does
     - has_gradients: the peer can read and correct their gradients
+    - trained_part: of the model's trained values that they have
     """
 
     is_known: bool = False
     is_adaptive: bool = False
     momentum: float = 0.0
     has_gradients: bool = False
+    trained_part: float = 1.0
 
 
 class OtherSteps(NamedTuple):

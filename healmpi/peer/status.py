@@ -10,6 +10,7 @@ from healmpi.peer import options
 from healmpi.peer.keys.certificates import date_of
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership import access_log, progress_table
+from healmpi.peer.protocol.membership.freshness_alert import INSTALL_KERNEL
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
     HAS_FOLDER,
@@ -65,6 +66,7 @@ class TeamStatus(dict[str, Any]):
     - precision: in which its changes travel, as in `rule.codec`; None if unknown
     - limit: what keeps averages from being more frequent: "link", "processor", "options", slower
       "peers", or None
+    - lacks_kernel: whether it quantizes without the C kernel, which is far slower
     - has_checkpoint: whether it keeps a folder
     - saved_progress, since_save_s: the steps of its last good save, and the time since; None
       before the first one since its start
@@ -89,6 +91,8 @@ class TeamStatus(dict[str, Any]):
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         saves = [_saves_of(member) for member in members if member["has_checkpoint"]]
         table = [_line(row, widths) for row in rows]
+        slow = [member["address"] for member in members if member["lacks_kernel"]]
+        table += [f"{address} lacks the C kernel: {INSTALL_KERNEL}" for address in slow]
         return "\n".join([head, *table, *self._accesses(), *self._expiries(), *saves])
 
     def _expiries(self) -> list[str]:
@@ -161,6 +165,7 @@ def _member_of(heard: AgedRow) -> dict[str, Any]:
         "age_steps": row.age / STEP_PARTS if row.interval else None,
         "precision": row.codec or None,
         "limit": row.limit or None,
+        "lacks_kernel": bool(row.flags & progress_table.LACKS_KERNEL),
         "has_checkpoint": bool(row.flags & HAS_FOLDER),
         "saved_progress": row.saved_progress or None,
         "since_save_s": (row.since_save_ms + heard.age_ms) / 1000 if row.saved_progress else None,

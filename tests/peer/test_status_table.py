@@ -61,6 +61,7 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
         "age_steps": 0,
         "precision": "int2",
         "limit": "link",
+        "lacks_kernel": False,
         "has_checkpoint": True,
         "saved_progress": 1800,
         "since_save_s": 11,

@@ -7,12 +7,16 @@ All tensors are in host memory and the CPU's kernels compute them. A flag on its
 tensor counts as being on the GPU, so views share it. Random numbers for such tensors come from
 a generator of their own. The stand-in shows nothing about CUDA's kernels, speed or memory, and it
 does not look into the backward pass.
+
+Work that a test puts into `stream` runs in the background, as with CUDA. Only `synchronize` and what
+moves values between the devices wait for it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import sys
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -36,6 +40,30 @@ INDEXING = {"__getitem__", "__setitem__", "index_put_"}
 
 DRAWING = ("rand", "dropout", "bernoulli", "normal", "uniform", "multinomial", "attention", "rrelu")
 """Parts of the names of functions that may draw random numbers."""
+
+READING = {"item", "tolist", "equal", "__bool__", "__float__", "__int__"}
+
+
+class Stream:
+    """waited_ns: how much work the waits have found in it. That is a clock without noise."""
+
+    def __init__(self) -> None:
+        self._idle_at = 0.0
+        self._queued_ns = 0
+        self.waited_ns = 0
+
+    def enqueue(self, seconds: float) -> None:
+        self._idle_at = max(self._idle_at, time.monotonic()) + seconds
+        self._queued_ns += round(1e9 * seconds)
+
+    def synchronize(self, *device) -> None:
+        if self._queued_ns:
+            time.sleep(max(0, self._idle_at - time.monotonic()))
+            self.waited_ns += self._queued_ns
+            self._queued_ns = 0
+
+
+stream = Stream()
 
 
 def _storage(tensor: torch.Tensor) -> torch.UntypedStorage | None:
@@ -66,6 +94,8 @@ def _put_there(value):
 
 def _transfer(tensor: torch.Tensor, there: bool, dtype=None, copy: bool = False) -> torch.Tensor:
     """The tensor on the GPU or on the host. It is a copy if the device changes."""
+    if there != _is_there(tensor):
+        stream.synchronize()
     result = tensor.to(dtype or tensor.dtype, copy=copy or there != _is_there(tensor))
     return _put_there(result) if there else result
 
@@ -103,6 +133,9 @@ class _Gpu(TorchFunctionMode):
         name, kwargs = getattr(func, "__name__", ""), dict(kwargs or {})
         if name in ("__get__", "__set__"):
             return self._attribute(func, getattr(func.__self__, "__name__", ""), *args)
+        crosses = name == "copy_" and _is_there(args[0]) != _has_one_there(args[1])
+        if crosses or (name in READING and _is_there(args[0])):
+            stream.synchronize()
         if name in UNCHECKED:
             return func(*args, **kwargs)
         if name in ("cpu", "cuda"):
@@ -163,15 +196,17 @@ def active() -> Iterator[None]:
         "is_available": True,
         "device_count": 1,
         "current_device": 0,
+        "current_stream": stream,
         "get_device_name": "stand-in",
         "get_device_capability": (8, 0),
         "is_current_stream_capturing": False,
         "max_memory_allocated": 0,
-        **dict.fromkeys(("set_device", "synchronize", "reset_peak_memory_stats")),
+        **dict.fromkeys(("set_device", "reset_peak_memory_stats")),
     }
     with pytest.MonkeyPatch.context() as patch:
         for name, answer in answers.items():
             patch.setattr(torch.cuda, name, lambda *device, answer=answer: answer)
+        patch.setattr(torch.cuda, "synchronize", stream.synchronize)
         for name in ("manual_seed", "manual_seed_all"):
             patch.setattr(torch.cuda, name, gpu.generator.manual_seed)
         for name in ("allow_tf32", "benchmark", "deterministic"):  # healmpi sets them for a GPU

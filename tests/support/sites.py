@@ -193,7 +193,7 @@ def train(place, kind, processes, dtype="float32"):
     optimizer = torch.optim.SGD(trained.parameters(), lr=RATE)
     torch.manual_seed(10 * place.site + place.rank)
     trace = []
-    options = {"model.local": ["home.*"]}
+    options = {"model.local": ["home.*"], "rule.step": "mean"}  # whichever site is slower
     with warnings_of_healmpi() as warnings, place.peer(trained, options=options) as peer:
         first = digests_of(model)
         place.meet("joined", processes)

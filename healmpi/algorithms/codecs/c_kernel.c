@@ -9,6 +9,7 @@
 #include <Python.h>
 
 #include <float.h>
+#include <pthread.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -41,6 +42,10 @@
 /* Calls with fewer values keep the GIL: getting it back can take much longer than they do. */
 #define LARGE_CALL 65536
 
+/* A thread takes at least so many values, and a few threads exhaust the memory's bandwidth. */
+#define THREAD_VALUES 262144
+#define MOST_THREADS 4
+
 /* ---- Numbers and lengths ---- */
 
 INLINE uint32_t bits_of(float value) {
@@ -53,6 +58,21 @@ INLINE float float_of(uint32_t word) {
     float value;
     memcpy(&value, &word, sizeof value);
     return value;
+}
+
+/* To the nearest bfloat16, and in a tie to the even one, as in torch. */
+INLINE float rounded_to_half(float value) {
+    uint32_t word = bits_of(value);
+    uint32_t rounded = word + 0x7FFF + (word >> 16 & 1);
+    bool is_nan = (int32_t)(word & ~SIGN) > 0x7F800000;
+    return float_of(is_nan ? 0x7FC00000 : rounded & UPPER_HALF);
+}
+
+/* A value of a vector of bfloat16, or a rounded one of float32. */
+INLINE float half_at(const void *vector, bool is_narrow, size_t i) {
+    if (is_narrow)
+        return float_of((uint32_t)((const uint16_t *)vector)[i] << 16);
+    return rounded_to_half(((const float *)vector)[i]);
 }
 
 INLINE size_t block_count(size_t count) {
@@ -208,12 +228,33 @@ INLINE void add_block(int bits, uint32_t scales, const uint32_t *words, const fl
 
 /* ---- Whole vectors ---- */
 
-INLINE void pack_blocks(int bits, uint32_t *packed, float *error, const float *values,
-                        const float *base, float share, size_t count) {
-    uint32_t *words = packed + scale_words(bits, count);
-    for (size_t start = 0; start < count; start += BLOCK, words += 8 * bits) {
+/* The arguments of a call, of which one thread does the values from `first` to `stop`. */
+typedef struct Job {
+    void (*work)(const struct Job *);
+    size_t count, first, stop;
+    int bits;
+    float share;
+    bool has_halves, is_narrow; /* `values`, and `base`, are bfloat16 */
+    void *packed, *out;
+    const void *values, *base, *offer;
+} Job;
+
+INLINE void pack_blocks(int bits, const Job *job) {
+    uint32_t *packed = job->packed;
+    float *error = job->out;
+    const float *values = job->values, *base = job->base;
+    float share = job->share;
+    size_t count = job->count;
+    uint32_t *words = packed + scale_words(bits, count) + code_words(bits, job->first);
+    for (size_t start = job->first; start < job->stop; start += BLOCK, words += 8 * bits) {
         size_t length = Py_MIN(count - start, BLOCK);
-        if (values)
+        if (job->is_narrow)
+            for (size_t i = start; i < start + length; i++)
+                error[i] += (half_at(values, true, i) - half_at(base, true, i)) * share;
+        else if (job->has_halves)
+            for (size_t i = start; i < start + length; i++)
+                error[i] += (half_at(values, true, i) - half_at(base, false, i)) * share;
+        else if (values)
             for (size_t i = start; i < start + length; i++)
                 error[i] += (values[i] - base[i]) * share;
 
@@ -236,21 +277,23 @@ INLINE void pack_blocks(int bits, uint32_t *packed, float *error, const float *v
 }
 
 FOR_EACH_PROCESSOR
-static void pack_vector(int bits, uint32_t *packed, float *error, const float *values,
-                        const float *base, float share, size_t count) {
-    switch (bits) {
-    case 32: pack_blocks(32, packed, error, values, base, share, count); break;
-    case 16: pack_blocks(16, packed, error, values, base, share, count); break;
-    case 8: pack_blocks(8, packed, error, values, base, share, count); break;
-    case 4: pack_blocks(4, packed, error, values, base, share, count); break;
-    case 2: pack_blocks(2, packed, error, values, base, share, count); break;
+static void pack_vector(const Job *job) {
+    switch (job->bits) {
+    case 32: pack_blocks(32, job); break;
+    case 16: pack_blocks(16, job); break;
+    case 8: pack_blocks(8, job); break;
+    case 4: pack_blocks(4, job); break;
+    case 2: pack_blocks(2, job); break;
     }
 }
 
-INLINE void add_blocks(int bits, const uint32_t *packed, const float *base, float *out,
-                       size_t count) {
-    const uint32_t *words = packed + scale_words(bits, count);
-    for (size_t start = 0; start < count; start += BLOCK, words += 8 * bits) {
+INLINE void add_blocks(int bits, const Job *job) {
+    const uint32_t *packed = job->packed;
+    const float *base = job->base;
+    float *out = job->out;
+    size_t count = job->count;
+    const uint32_t *words = packed + scale_words(bits, count) + code_words(bits, job->first);
+    for (size_t start = job->first; start < job->stop; start += BLOCK, words += 8 * bits) {
         size_t length = Py_MIN(count - start, BLOCK);
         uint32_t scales = packed[start / BLOCK];
         if (length == BLOCK) {
@@ -265,21 +308,22 @@ INLINE void add_blocks(int bits, const uint32_t *packed, const float *base, floa
 }
 
 FOR_EACH_PROCESSOR
-static void add_vector(int bits, const void *packed, const float *base, float *out, size_t count) {
-    const float *floats = packed;
-    const uint16_t *halves = packed;
-    switch (bits) {
+static void add_vector(const Job *job) {
+    const float *floats = job->packed, *base = job->base;
+    float *out = job->out;
+    size_t stop = job->stop;
+    switch (job->bits) {
     case 32:
-        for (size_t i = 0; i < count; i++)
+        for (size_t i = job->first; i < stop; i++)
             out[i] = base[i] + floats[i];
         break;
     case 16:
-        for (size_t i = 0; i < count; i++)
-            out[i] = base[i] + float_of((uint32_t)halves[i] << 16);
+        for (size_t i = job->first; i < stop; i++)
+            out[i] = base[i] + half_at(floats, true, i);
         break;
-    case 8: add_blocks(8, packed, base, out, count); break;
-    case 4: add_blocks(4, packed, base, out, count); break;
-    case 2: add_blocks(2, packed, base, out, count); break;
+    case 8: add_blocks(8, job); break;
+    case 4: add_blocks(4, job); break;
+    case 2: add_blocks(2, job); break;
     }
 }
 
@@ -309,10 +353,80 @@ static bool vector_is_sound(int bits, const void *packed, size_t count) {
 }
 
 FOR_EACH_PROCESSOR
-static void rebase_vector(const float *values, const float *base, const float *offer, float *out,
-                          size_t count) {
-    for (size_t i = 0; i < count; i++)
+static void rebase_vector(const Job *job) {
+    const float *values = job->values, *base = job->base, *offer = job->offer;
+    float *out = job->out;
+    for (size_t i = job->first, stop = job->stop; i < stop; i++)
         out[i] = (values[i] - base[i]) + offer[i];
+}
+
+INLINE void rebase_from(bool is_narrow, const Job *job) {
+    uint16_t *restrict halves = job->out;
+    const void *base = job->base, *offer = job->offer;
+    for (size_t i = job->first, stop = job->stop; i < stop; i++) {
+        float change = half_at(halves, true, i) - half_at(base, is_narrow, i);
+        halves[i] = bits_of(rounded_to_half(change + half_at(offer, false, i))) >> 16;
+    }
+}
+
+FOR_EACH_PROCESSOR
+static void rebase_half_vector(const Job *job) {
+    job->is_narrow ? rebase_from(true, job) : rebase_from(false, job);
+}
+
+INLINE void widen_from(bool is_narrow, const Job *job) {
+    const void *base = job->base;
+    float *restrict out = job->out;
+    for (size_t i = job->first, stop = job->stop; i < stop; i++)
+        out[i] = half_at(base, is_narrow, i);
+}
+
+FOR_EACH_PROCESSOR
+static void widen_vector(const Job *job) {
+    job->is_narrow ? widen_from(true, job) : widen_from(false, job);
+}
+
+FOR_EACH_PROCESSOR
+static double sum_squares(const uint16_t *halves, size_t count) {
+    float sums[BLOCK] = {0};
+    for (size_t start = 0; start < count; start += BLOCK)
+        for (size_t i = 0, length = Py_MIN(count - start, BLOCK); i < length; i++) {
+            float value = half_at(halves, true, start + i);
+            sums[i] += value * value;
+        }
+    double total = 0;
+    for (int i = 0; i < BLOCK; i++)
+        total += sums[i];
+    return total;
+}
+
+/* ---- Threads. They last for one call, so a fork finds none missing. ---- */
+
+static size_t allowed_threads = 1; /* the GIL guards it */
+
+static void *do_job(void *job) {
+    ((Job *)job)->work(job);
+    return NULL;
+}
+
+static void share_out(const Job *whole, size_t most_threads) {
+    size_t count = Py_MAX(1, Py_MIN(most_threads, whole->count / THREAD_VALUES));
+    size_t length = BLOCK * (block_count(whole->count) / count);
+    Job jobs[MOST_THREADS];
+    pthread_t threads[MOST_THREADS];
+    size_t started = 0;
+    for (size_t i = 0; i < count; i++) {
+        bool is_last = i + 1 == count;
+        jobs[i] = *whole;
+        jobs[i].first = i * length;
+        jobs[i].stop = is_last ? whole->count : (i + 1) * length;
+        if (!is_last && pthread_create(&threads[started], NULL, do_job, &jobs[i]) == 0)
+            started++;
+        else
+            do_job(&jobs[i]);
+    }
+    while (started)
+        pthread_join(threads[--started], NULL);
 }
 
 /* ---- Arguments from Python ---- */
@@ -338,23 +452,31 @@ static Py_buffer *borrow(Call *call, PyObject *array, int flags) {
         return NULL;
     }
     call->view_count++;
-    if (view->len && (uintptr_t)view->buf % 4)
+    if (view->len && (uintptr_t)view->buf % (flags & PyBUF_FORMAT && view->itemsize == 2 ? 2 : 4))
         return refuse(call, "expected an array that is aligned to 4 bytes");
     return view;
 }
 
-/* The first vector of a call sets the count. */
-static float *borrow_vector(Call *call, PyObject *array, int flags) {
+/* The first vector of a call sets the count. types: 'f' for float32, 'H' for bfloat16's bits. */
+static void *borrow_typed(Call *call, PyObject *array, int flags, const char *types) {
     Py_buffer *view = borrow(call, array, flags | PyBUF_FORMAT);
     if (!view)
         return NULL;
     const char *type = view->format + strspn(view->format, PY_LITTLE_ENDIAN ? "@=<" : "@=>");
-    if (view->ndim != 1 || strcmp(type, "f") != 0)
-        return refuse(call, "expected a contiguous float32 vector");
-    if (view->len != call->views[0].len)
+    if (view->ndim != 1 || strlen(type) != 1 || !strchr(types, *type))
+        return refuse(call, "expected a contiguous float32 vector, or one of bfloat16 where allowed");
+    if (view->shape[0] != call->views[0].shape[0])
         return refuse(call, "the vectors differ in length");
-    call->count = view->len / sizeof(float);
+    call->count = view->shape[0];
     return view->buf;
+}
+
+static float *borrow_vector(Call *call, PyObject *array, int flags) {
+    return borrow_typed(call, array, flags, "f");
+}
+
+static bool last_is_narrow(const Call *call) {
+    return !call->has_failed && call->views[call->view_count - 1].itemsize == 2;
 }
 
 static void *borrow_packed(Call *call, PyObject *array, int flags, int bits) {
@@ -384,44 +506,54 @@ static PyObject *finish(Call *call, PyObject *result) {
     return call->has_failed ? NULL : Py_NewRef(result);
 }
 
+static PyObject *run(Call *call, Job *job) {
+    if (!call->has_failed) {
+        size_t most_threads = allowed_threads;
+        job->count = call->count;
+        PyThreadState *thread = release_gil(call);
+        share_out(job, most_threads);
+        acquire_gil(thread);
+    }
+    return finish(call, Py_None);
+}
+
+static PyObject *allow_threads(PyObject *Py_UNUSED(module), PyObject *args) {
+    int count;
+    if (!PyArg_ParseTuple(args, "i", &count))
+        return NULL;
+    allowed_threads = Py_MAX(1, Py_MIN(count, MOST_THREADS));
+    return Py_NewRef(Py_None);
+}
+
 static PyObject *pack(PyObject *Py_UNUSED(module), PyObject *args) {
-    int bits;
-    float share;
-    PyObject *packed_array, *error_array, *values_array, *base_array;
-    if (!PyArg_ParseTuple(args, "iOOOOf", &bits, &packed_array, &error_array, &values_array,
-                          &base_array, &share))
+    Job job = {.work = pack_vector};
+    PyObject *packed, *error, *values, *base;
+    if (!PyArg_ParseTuple(args, "iOOOOf", &job.bits, &packed, &error, &values, &base, &job.share))
         return NULL;
 
     Call call = {0};
-    bool has_values = values_array != Py_None;
-    float *error = borrow_vector(&call, error_array, PyBUF_WRITABLE);
-    const float *values = has_values ? borrow_vector(&call, values_array, 0) : NULL;
-    const float *base = has_values ? borrow_vector(&call, base_array, 0) : NULL;
-    void *packed = borrow_packed(&call, packed_array, PyBUF_WRITABLE, bits);
-    if (!call.has_failed) {
-        PyThreadState *thread = release_gil(&call);
-        pack_vector(bits, packed, error, values, base, share, call.count);
-        acquire_gil(thread);
+    job.out = borrow_vector(&call, error, PyBUF_WRITABLE);
+    if (values != Py_None) {
+        job.values = borrow_typed(&call, values, 0, "fH");
+        job.has_halves = last_is_narrow(&call);
+        job.base = borrow_typed(&call, base, 0, job.has_halves ? "fH" : "f");
+        job.is_narrow = last_is_narrow(&call);
     }
-    return finish(&call, Py_None);
+    job.packed = borrow_packed(&call, packed, PyBUF_WRITABLE, job.bits);
+    return run(&call, &job);
 }
 
 static PyObject *add_unpacked(PyObject *Py_UNUSED(module), PyObject *args) {
-    int bits;
-    PyObject *packed_array, *base_array, *out_array;
-    if (!PyArg_ParseTuple(args, "iOOO", &bits, &packed_array, &base_array, &out_array))
+    Job job = {.work = add_vector};
+    PyObject *packed, *base, *out;
+    if (!PyArg_ParseTuple(args, "iOOO", &job.bits, &packed, &base, &out))
         return NULL;
 
     Call call = {0};
-    float *out = borrow_vector(&call, out_array, PyBUF_WRITABLE);
-    const float *base = borrow_vector(&call, base_array, 0);
-    const void *packed = borrow_packed(&call, packed_array, 0, bits);
-    if (!call.has_failed) {
-        PyThreadState *thread = release_gil(&call);
-        add_vector(bits, packed, base, out, call.count);
-        acquire_gil(thread);
-    }
-    return finish(&call, Py_None);
+    job.out = borrow_vector(&call, out, PyBUF_WRITABLE);
+    job.base = borrow_vector(&call, base, 0);
+    job.packed = borrow_packed(&call, packed, 0, job.bits);
+    return run(&call, &job);
 }
 
 static PyObject *is_sound(PyObject *Py_UNUSED(module), PyObject *args) {
@@ -444,21 +576,56 @@ static PyObject *is_sound(PyObject *Py_UNUSED(module), PyObject *args) {
 }
 
 static PyObject *rebased(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *values_array, *base_array, *offer_array, *out_array;
-    if (!PyArg_ParseTuple(args, "OOOO", &values_array, &base_array, &offer_array, &out_array))
+    PyObject *values, *base, *offer, *out;
+    if (!PyArg_ParseTuple(args, "OOOO", &values, &base, &offer, &out))
         return NULL;
 
     Call call = {0};
-    float *out = borrow_vector(&call, out_array, PyBUF_WRITABLE);
-    const float *values = borrow_vector(&call, values_array, 0);
-    const float *base = borrow_vector(&call, base_array, 0);
-    const float *offer = borrow_vector(&call, offer_array, 0);
-    if (!call.has_failed) {
-        PyThreadState *thread = release_gil(&call);
-        rebase_vector(values, base, offer, out, call.count);
-        acquire_gil(thread);
-    }
-    return finish(&call, Py_None);
+    Job job = {.work = rebase_vector};
+    job.out = borrow_vector(&call, out, PyBUF_WRITABLE);
+    job.values = borrow_vector(&call, values, 0);
+    job.base = borrow_vector(&call, base, 0);
+    job.offer = borrow_vector(&call, offer, 0);
+    return run(&call, &job);
+}
+
+static PyObject *rebase_halves(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *halves, *base, *offer;
+    if (!PyArg_ParseTuple(args, "OOO", &halves, &base, &offer))
+        return NULL;
+
+    Call call = {0};
+    Job job = {.work = rebase_half_vector};
+    job.out = borrow_typed(&call, halves, PyBUF_WRITABLE, "H");
+    job.offer = borrow_vector(&call, offer, 0);
+    job.base = borrow_typed(&call, base, 0, "fH");
+    job.is_narrow = last_is_narrow(&call);
+    return run(&call, &job);
+}
+
+static PyObject *widen(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *values, *out;
+    if (!PyArg_ParseTuple(args, "OO", &values, &out))
+        return NULL;
+
+    Call call = {0};
+    Job job = {.work = widen_vector};
+    job.out = borrow_vector(&call, out, PyBUF_WRITABLE);
+    job.base = borrow_typed(&call, values, 0, "fH");
+    job.is_narrow = last_is_narrow(&call);
+    return run(&call, &job);
+}
+
+static PyObject *squares_of_halves(PyObject *Py_UNUSED(module), PyObject *array) {
+    Call call = {0};
+    const uint16_t *halves = borrow_typed(&call, array, 0, "H");
+    if (call.has_failed)
+        return finish(&call, Py_None);
+    PyThreadState *thread = release_gil(&call);
+    double total = sum_squares(halves, call.count);
+    acquire_gil(thread);
+    PyBuffer_Release(&call.views[0]);
+    return PyFloat_FromDouble(total);
 }
 
 static PyMethodDef functions[] = {
@@ -466,6 +633,10 @@ static PyMethodDef functions[] = {
     {"add_unpacked", add_unpacked, METH_VARARGS, NULL},
     {"is_sound", is_sound, METH_VARARGS, NULL},
     {"rebased", rebased, METH_VARARGS, NULL},
+    {"rebase_halves", rebase_halves, METH_VARARGS, NULL},
+    {"widen", widen, METH_VARARGS, NULL},
+    {"allow_threads", allow_threads, METH_VARARGS, NULL},
+    {"squares_of_halves", squares_of_halves, METH_O, NULL},
     {0},
 };
 

@@ -13,6 +13,7 @@ unpacked only where a value, a change or their sum is below 1.2e-38.
 
 from __future__ import annotations
 
+import math
 from types import ModuleType
 
 import numpy as np
@@ -79,3 +80,42 @@ def is_sound(codec: str, packed: np.ndarray, count: int) -> bool:
 def rebased(values: np.ndarray, base: np.ndarray, offer: np.ndarray, out: np.ndarray) -> None:
     """Set `out`, which may be `values`, to `(values - base) + offer`."""
     _kernel.rebased(values, base, offer, out)
+
+
+def allow_threads(count: int) -> None:
+    """Let each long call in this process use up to so many. That changes no bit."""
+    _kernel.allow_threads(count)
+
+
+# Models in bfloat16. numpy lacks that type, so *halves* are its bits as uint16. If `values`
+# are halves, here or in `pack`, `base` is either halves, or float32 that counts as rounded to them.
+
+HALVES = np.dtype(np.uint16)
+
+
+def rebase(values: np.ndarray, base: np.ndarray, offer: np.ndarray) -> None:
+    """`rebased` in place. For halves, `offer` counts as rounded too."""
+    if values.dtype == HALVES:
+        _kernel.rebase_halves(values, base, offer)
+    else:
+        rebased(values, base, offer, values)
+
+
+def widened(values: np.ndarray) -> np.ndarray:
+    """Halves as read-only float32. Values that are float32 already are rounded to bfloat16."""
+    out = np.empty(len(values), np.float32)
+    _kernel.widen(np.ascontiguousarray(values), out)
+    out.setflags(write=False)
+    return out
+
+
+def as_float32(values: np.ndarray, base: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    return (widened(values), widened(base)) if values.dtype == HALVES else (values, base)
+
+
+def difference(values: np.ndarray, base: np.ndarray) -> np.ndarray:
+    return np.subtract(*as_float32(values, base))
+
+
+def norm_of_halves(halves: np.ndarray) -> float:
+    return math.sqrt(_kernel.squares_of_halves(halves))

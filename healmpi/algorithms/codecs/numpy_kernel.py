@@ -62,6 +62,9 @@ def pack(
     share: float,
 ) -> None:
     """Fill `packed`; see `changes.pack`."""
+    if values is not None and base is not None and values.dtype == np.uint16:
+        values = _as_bfloat16(values)
+        base = _as_bfloat16(base)
     _check_vectors(*([error] if values is None else [error, values, base]))
     _check_packed(bits, packed, len(error))
     packed[-4:] = 0
@@ -109,6 +112,41 @@ def rebased(values: np.ndarray, base: np.ndarray, offer: np.ndarray, out: np.nda
     with np.errstate(all="ignore"):
         for chunk in _chunks(len(out)):
             np.add(values[chunk] - base[chunk], offer[chunk], out=out[chunk])
+
+
+def rebase_halves(halves: np.ndarray, base: np.ndarray, offer: np.ndarray) -> None:
+    """See `changes.rebase`."""
+    with np.errstate(all="ignore"):
+        for chunk in _chunks(len(halves)):
+            change = _as_bfloat16(halves[chunk]) - _as_bfloat16(base[chunk])
+            values = _as_bfloat16(change + _as_bfloat16(offer[chunk]))
+            halves[chunk] = values.view(np.uint32) >> 16
+
+
+def widen(values: np.ndarray, out: np.ndarray) -> None:
+    """See `changes.widened`."""
+    for chunk in _chunks(len(out)):
+        out[chunk] = _as_bfloat16(values[chunk])
+
+
+def squares_of_halves(halves: np.ndarray) -> float:
+    """Their sum. Only here may the kernels differ, in the last digits."""
+    chunks = (_from_bfloat16(halves[chunk]) for chunk in _chunks(len(halves)))
+    return sum(float(np.vdot(chunk, chunk)) for chunk in chunks)
+
+
+def allow_threads(count: int) -> None:
+    """This kernel always has one."""
+
+
+def _as_bfloat16(values: np.ndarray) -> np.ndarray:
+    """The nearest values that bfloat16 has, as float32. A tie goes to the even one."""
+    if values.dtype == np.uint16:
+        return _from_bfloat16(values)
+    words = values.view(np.uint32)
+    rounded = ((words + 0x7FFF + (words >> 16 & 1)) & UPPER_HALF).view(np.float32)
+    rounded[np.isnan(values)] = np.nan
+    return rounded
 
 
 def _check_vectors(*vectors: np.ndarray | None) -> None:

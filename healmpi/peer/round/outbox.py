@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.codecs.changes import as_float32, difference
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.heads import WHOLE, Dilution, Entry, Mark
 from healmpi.peer.round.messages import Change
@@ -41,6 +42,7 @@ LEAST_CORRECTION = 1e-6
 class Steps(NamedTuple):
     """The training that has led from `base` to `values`, in so many milliseconds and steps.
 
+    - values, base: float32, or halves (codecs/changes.py) in a fragment without buffers
     - norm: at least the Euclidean norm of `values`
     """
 
@@ -102,10 +104,13 @@ class Outbox:
     def add(self, steps: Steps) -> None:
         self._has_ended |= steps.is_last
         if (earlier := self.unsent) is not None:
+            values = steps.values
             base = earlier.base
-            if steps.base is not earlier.values:
-                base = steps.base - (earlier.values - earlier.base)
+            if steps.base is not earlier.values or values.dtype != earlier.values.dtype:
+                values, base = as_float32(steps.values, steps.base)
+                base = base - difference(earlier.values, earlier.base)
             steps = steps._replace(
+                values=values,
                 base=base,
                 effort=earlier.effort + steps.effort,
                 steps=earlier.steps + steps.steps,
@@ -227,6 +232,6 @@ class Outbox:
         if (sealed := self.sealed) is not None:
             trained += fragment.unpacked(sealed.codec, sealed.payload) / self._sealed_share
         if (unsent := self.unsent) is not None:
-            trained += (unsent.values - unsent.base)[: fragment.trained]
+            trained += difference(unsent.values, unsent.base)[: fragment.trained]
         values.flags.writeable = False
         return values

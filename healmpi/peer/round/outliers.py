@@ -23,6 +23,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.algorithms.averaging import squared_distance, squared_norm
+from healmpi.algorithms.codecs.changes import as_float32
 from healmpi.node import TICKS_IN_S
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.heads import SIZE_UNIT, Entry
@@ -220,7 +221,7 @@ class OutlierFilter:
         elif is_calm and any(own.size for own in self._own):
             return _Measure()
         trained = fragment.trained
-        size = distance(steps.values[:trained], steps.base[:trained])
+        size = distance(*as_float32(steps.values[:trained], steps.base[:trained]))
         measure = _Measure(size, max(1, steps.steps))
         if size or not self._probation:  # the change after a reset is empty
             self._own[index] = measure

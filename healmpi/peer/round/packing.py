@@ -55,7 +55,7 @@ class Packer:
             return codecs.pack(codec, error, values, base, share)
         change = np.zeros(len(places), np.float32)
         if values is not None and base is not None:
-            change = (values[places] - base[places]) * np.float32(share)
+            change = codecs.difference(values[places], base[places]) * np.float32(share)
         precise = codecs.pack("none", error[places] + change)
         error[places] = -change  # so that they are zeros among their neighbours
         rounded = codecs.pack(codec, error, values, base, share)

@@ -237,7 +237,6 @@ class Planner:
             limit = "options"
         elif usual.period > round_time > 0 and not all_wait:
             limit = "processor"
-            window = min(window, math.ceil(2 * window * round_time / usual.period))
             pause = usual.period - usual.step_time
 
         gathering = 2 * (usual.step_time + usual.lag) + self.slack
@@ -255,7 +254,10 @@ class Planner:
         step_time = max(usual.step_time, SHORTEST_STEP_TICKS)
         rarity = max(1, interval / step_time / 2)
         room = self._returning_bytes(usual)
-        if usual.rate and self._finest_within(INT4_WINDOWS * rarity * room, before) == "int2":
+        # A rate includes the time of packing, so a slow processor looks like a slow link.
+        least_time = USUAL_AGE_STEPS * step_time * self.fragments * self._bytes("int2") / room
+        is_link_slower = usual.rate and least_time > usual.period
+        if is_link_slower and self._finest_within(INT4_WINDOWS * rarity * room, before) == "int2":
             return "int2"
         if usual.step_time:
             room = min(room, CHEAP_BYTES_IN_S / self.scale * step_time / TICKS_IN_S)

@@ -7,4 +7,5 @@ team.py         peers and hubs on that network
 machines.py     such a team on equal machines, with the layout of a real peer
 miniature.py    a small case that stands for a large one
 prediction.py   how often a team would average: `healmpi predict`
+round_costs.py  what this processor allows, for the same command
 """

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import statistics
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from healmpi.algorithms.codecs.changes import packed_bytes
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.shared_state import Freshness
+from healmpi.peer.shared_state import Freshness, SharedState
 from healmpi.peer.simulation.machines import Machines, TeamOnMachines
 from healmpi.peer.simulation.miniature import Miniature, miniature_of
 from healmpi.peer.simulation.network import ticks
 
 SETTLING_WINDOWS = 8
 """A team needs some windows to measure its links."""
+
+UNEQUAL_SETTLING_WINDOWS = 64
+"""With unequal links, it also has to move its hubs."""
 
 MEASURED_WINDOWS = 16
 
@@ -22,6 +27,13 @@ LEAST_PHASE_S = 4
 LONGEST_WAIT_S = 600
 STEP_CHANGE = 1e-3
 FLOAT32_BYTES = 4
+
+
+class Factors(NamedTuple):
+    """One machine's step time and bandwidth, as multiples of those in `Machines`."""
+
+    step: float = 1
+    link: float = 1
 
 
 def predict(parameters: int, machines: Machines) -> Freshness:
@@ -41,33 +53,42 @@ def ddp_step_s(parameters: int, machines: Machines) -> float:
 
 
 def simulate(miniature: Miniature, seed: int = 0) -> Freshness:
-    """Let a team settle, and then count its steps and the fragments that it averages."""
-    team = _started_team(miniature, seed)
-    _run_windows(team, SETTLING_WINDOWS)
-    steps_before = _steps(team)
-    fragments_before = _submitted_fragments(team)
+    """The mean figures of equal peers."""
+    each = simulate_each(miniature, [Factors()] * miniature.machines.peers, seed)
+    return each[0]._replace(interval=statistics.fmean(peer.interval for peer in each))
+
+
+def simulate_each(
+    miniature: Miniature, factors: Sequence[Factors], seed: int = 0
+) -> list[Freshness]:
+    """Let a team settle, and then count each peer's steps and the fragments that it averages."""
+    team = _started_team(miniature, factors, seed)
+    are_equal = len({machine.link for machine in factors}) == 1
+    _run_windows(team, SETTLING_WINDOWS if are_equal else UNEQUAL_SETTLING_WINDOWS)
+    shared = [member.shared for member in team.members.values()]
+    before = [(peer.steps, _submitted_by(peer)) for peer in shared]
     seen = _run_windows(team, MEASURED_WINDOWS)
 
-    steps = miniature.joined_steps * (_steps(team) - steps_before)
-    fragments = _submitted_fragments(team) - fragments_before
-    rounds = miniature.part * fragments / len(miniature.layout.fragments)
-    codec = statistics.mode(freshness.codec for freshness in seen)
-    limit = statistics.mode(freshness.limit for freshness in seen)
-    if limit and _fills_memory(team.members[0].shared.portion, codec, miniature.layout):
-        limit = "memory"
-    return Freshness(
-        interval=steps / rounds,
-        age=miniature.joined_steps * seen[-1].age,
-        codec=codec,
-        limit=limit,
-    )
+    results = []
+    for number, (steps_before, fragments_before) in enumerate(before):
+        peer = shared[number]
+        steps = miniature.joined_steps * (peer.steps - steps_before)
+        fragments = max(1, _submitted_by(peer) - fragments_before)
+        rounds = miniature.part * fragments / len(miniature.layout.fragments)
+        codec = statistics.mode(one.codec for moment in seen for one in moment if one.codec)
+        limit = statistics.mode(moment[number].limit for moment in seen)
+        if limit and _fills_memory(peer.portion, codec, miniature.layout):
+            limit = "memory"
+        age = miniature.joined_steps * peer.freshness.age
+        results.append(Freshness(max(1, steps / rounds), age, codec, limit))
+    return results
 
 
 def _fills_memory(window: int, codec: str, layout: Layout) -> bool:
     return (window + 1) * packed_bytes(codec, layout.longest) > layout.window_bytes
 
 
-def _started_team(miniature: Miniature, seed: int) -> TeamOnMachines:
+def _started_team(miniature: Miniature, factors: Sequence[Factors], seed: int) -> TeamOnMachines:
     def learn(number: int) -> None:
         team.models[number] += STEP_CHANGE
 
@@ -77,31 +98,30 @@ def _started_team(miniature: Miniature, seed: int) -> TeamOnMachines:
         team.start_peer(number)
     team.run_until(team.have_all_joined, LONGEST_WAIT_S)
     for number in numbers:
-        team.limit_link(number)
-        team.begin_steps(number)
+        team.limit_link(number, factors[number].link)
+        team.step_s[number] = factors[number].step * miniature.machines.step_s
     return team
 
 
-def _run_windows(team: TeamOnMachines, count: int) -> list[Freshness]:
-    """Run until so many windows have left. Returns the first peer's figures after each."""
-    seen: list[Freshness] = []
+def _run_windows(team: TeamOnMachines, count: int) -> list[list[Freshness]]:
+    """Run until so many windows have left. Returns the peers' figures after each."""
+    seen: list[list[Freshness]] = []
     ends_at = team.now + ticks(LEAST_PHASE_S)
     while len(seen) < count or team.now < ends_at:
         _run_window(team)
-        seen.append(team.members[0].shared.freshness)
+        seen.append([member.shared.freshness for member in team.members.values()])
     return seen
 
 
 def _run_window(team: TeamOnMachines) -> None:
-    wanted = _submitted_fragments(team) + team.members[0].shared.portion
-    team.run_until(lambda: _submitted_fragments(team) >= wanted, LONGEST_WAIT_S)
+    """Run until any peer has submitted a window."""
+    shared = [member.shared for member in team.members.values()]
+    wanted = [(peer, _submitted_by(peer) + peer.portion) for peer in shared]
+    team.run_until(
+        lambda: any(_submitted_by(peer) >= count for peer, count in wanted), LONGEST_WAIT_S
+    )
 
 
-def _steps(team: TeamOnMachines) -> float:
-    return statistics.fmean(member.shared.steps for member in team.members.values())
-
-
-def _submitted_fragments(team: TeamOnMachines) -> float:
-    """Those of a peer so far. It submits a fragment again only when that has been averaged."""
-    requests = [member.shared.sync_request for member in team.members.values()]
-    return statistics.fmean(request.serial if request else 0 for request in requests)
+def _submitted_by(peer: SharedState) -> int:
+    """Its fragments so far. It submits one again only when that has been averaged."""
+    return peer.sync_request.serial if peer.sync_request else 0

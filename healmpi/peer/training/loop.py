@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
+from healmpi.algorithms.codecs.changes import norm_of_halves, widened
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
@@ -88,6 +89,7 @@ class Loop:
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
         # By fragment:
         self._bases: dict[int, np.ndarray] = {}  # without the steps that are not submitted
+        self._narrow: set[int] = set()  # their bases are halves, or count as rounded to those
         self._seen: list[Offer | None] = []  # the last offers that it has taken since its updates
         self._serials: list[int] = []  # of the last updates
         self._submitted_steps: list[int] = []
@@ -246,6 +248,7 @@ class Loop:
 
         Updates are handed over at the end, so that their fragments share messages.
         """
+        self._model.await_devices()  # that is no cost of averaging
         begun_ns = self._clock_ns()
         self.is_interrupted = True
         self._is_batching = True
@@ -292,7 +295,7 @@ class Loop:
         last = len(self._layout.fragments) - 1
         for index in range(last + 1):
             linger = round(linger_s * TICKS_IN_S) if index == last else None
-            self._put_unloaded(index, self._bases[index], self._submitted_steps[index], linger)
+            self._put_unloaded(index, self._base_of(index), self._submitted_steps[index], linger)
 
     def submit_last(self, linger_s: float, patience_s: float = 0) -> None:
         """Submit all fragments for the last time.
@@ -363,6 +366,19 @@ class Loop:
     def _changing(self) -> contextlib.AbstractContextManager[None]:
         return self._guard.changing() if self._guard else contextlib.nullcontext()
 
+    def _base_of(self, index: int) -> np.ndarray:
+        """As float32."""
+        base = self._bases[index]
+        return widened(base) if index in self._narrow else base
+
+    def _follow_precision(self, index: int) -> None:
+        """The loop may have converted its model."""
+        if not self._guard and self._model.is_narrow(self._layout.fragments[index]):
+            self._narrow.add(index)
+        else:
+            self._bases[index] = self._base_of(index)
+            self._narrow.discard(index)
+
     def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
         start, _ = self._layout.fragments[index]
         self.loads += 1
@@ -395,7 +411,7 @@ class Loop:
         """Whether the loop has changed the model in its team, and has submitted nothing there."""
         if not self._team or self._serial or not self.unsent_steps:
             return False
-        return not np.array_equal(self._model.read(self._layout.fragments[0]), self._bases[0])
+        return not np.array_equal(self._model.read(self._layout.fragments[0]), self._base_of(0))
 
     def _enter(self, offers: list[Offer]) -> None:
         if self._has_trained_unseen():
@@ -439,6 +455,7 @@ class Loop:
         self._shared.taken[index] = offer
         self._awaited.discard(index)
         start, stop = self._layout.fragments[index]
+        self._follow_precision(index)
         if not self._guard and self._model.rebase(self._bases[index], offer.model, start):
             self.loads += 1
             self._bases[index] = offer.model
@@ -462,11 +479,14 @@ class Loop:
     ) -> None:
         """Submit a fragment, after loading `offer`."""
         values = None if offer is None else self._take(index, offer)
+        self._follow_precision(index)
+        if index in self._narrow and self._submit_halves(index, linger, is_awaited):
+            return
         if self._guard:
             values = self.release()
         elif values is None:
             values = self._model.read(self._layout.fragments[index])
-        base = self._bases[index]
+        base = self._base_of(index)
         norm = math.sqrt(np.vdot(values, values))
         if self._diverges(values, base, norm):
             values = self._reset(index)
@@ -476,9 +496,20 @@ class Loop:
         self._put(index, values, base, self._shared.steps, linger, is_awaited, norm)
         self._bases[index] = values
 
+    def _submit_halves(self, index: int, linger: int | None, is_awaited: bool) -> bool:
+        """Submit a plain copy in bfloat16. Returns False if they are not finite."""
+        halves = self._model.read(self._layout.fragments[index], as_halves=True)
+        norm = norm_of_halves(halves)
+        if not math.isfinite(norm):
+            return False
+        self._has_diverged = False
+        self._put(index, halves, self._bases[index], self._shared.steps, linger, is_awaited, norm)
+        self._bases[index] = halves
+        return True
+
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
         """Submit these values as if the model had loaded the last offer."""
-        base = self._bases[index]
+        base = self._base_of(index)
         values = own
         offer = self._new_offers().get(index)
         if offer is not None:
@@ -553,7 +584,7 @@ class Loop:
 
         Returns the values of fragment `index`.
         """
-        for other, base in self._bases.items():
+        for other in self._bases:
             if other != index:
-                self._load(other, base, exactly=True)
-        return self._load(index, self._bases[index], exactly=True)
+                self._load(other, self._base_of(other), exactly=True)
+        return self._load(index, self._base_of(index), exactly=True)

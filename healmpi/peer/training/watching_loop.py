@@ -58,4 +58,4 @@ class WatchingLoop(Loop):
     def _has_changed(self, index: int) -> bool:
         trained = self._layout.trained_in(index)
         values = self._model.read(self._layout.fragments[index])
-        return not np.array_equal(values[:trained], self._bases[index][:trained])
+        return not np.array_equal(values[:trained], self._base_of(index)[:trained])

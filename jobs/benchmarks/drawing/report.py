@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import statistics
 from collections.abc import Mapping, Sequence
@@ -21,6 +22,8 @@ DEVIATIONS = 3
 
 LOW_RATE = 0.5
 
+INTERVALS = 1, 2, 5, 16
+
 
 class Outcome(NamedTuple):
     """alone, noise: the mean loss of the fastest machine, and by how much chance may change it."""
@@ -30,6 +33,7 @@ class Outcome(NamedTuple):
     noise: float
     ddp: Score
     team: Score
+    interval: float = 1
 
     @property
     def is_worse(self) -> bool:
@@ -54,8 +58,11 @@ def outcome_of(setting: Setting, options: Mapping[str, Any]) -> Outcome:
     losses = [alone(setting, repetition).loss for repetition in range(REPETITIONS)]
     finite = [*filter(math.isfinite, losses)]
     noise = DEVIATIONS * statistics.stdev(finite) if len(finite) > 1 else 0
-    team = DrawnTeam(setting, options).train()
-    return Outcome(setting, statistics.fmean(finite or losses), noise, ideal_ddp(setting), team)
+    team = DrawnTeam(setting, options)
+    score = team.train()
+    return Outcome(
+        setting, statistics.fmean(finite or losses), noise, ideal_ddp(setting), score, team.interval
+    )
 
 
 def summary(outcomes: Sequence[Outcome]) -> str:
@@ -69,6 +76,9 @@ def summary(outcomes: Sequence[Outcome]) -> str:
         "own data: points of accuracy behind DDP": [one.points_behind for one in own],
         "the same with AdamW and own classes": [one.points_behind for one in classes],
     }
+    for shortest, longest in itertools.pairwise(INTERVALS):
+        gains = [one.gain for one in gaining if shortest <= one.interval < longest]
+        figures[f"share of the gain with an average every {shortest} to {longest} steps"] = gains
     rows = [
         {
             "figure": name,
@@ -124,6 +134,7 @@ def _row(outcome: Outcome) -> dict[str, str]:
             sum((machine.lives != Machine().lives) + len(machine.outages) for machine in machines)
         ),
         "link": f"1/{setting.divisor:.0f}",
+        "interval": f"{outcome.interval:.1f}",
         "alone": f"{outcome.alone:.3f} ± {outcome.noise:.3f}",
         "DDP": f"{outcome.ddp.loss:.3f}",
         "team": f"{outcome.team.loss:.3f}",

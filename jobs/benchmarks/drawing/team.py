@@ -30,7 +30,10 @@ WHOLE_MODEL_DIVISOR = 3
 
 
 class DrawnTeam(TeamOnMachines):
-    """The first members join off the clock, and so does the last average."""
+    """The first members join off the clock, and so does the last average.
+
+    - interval: the fastest machine's steps between averages, over its last life
+    """
 
     def __init__(self, setting: Setting, options: Mapping[str, Any]):
         count = len(setting.machines)
@@ -41,6 +44,7 @@ class DrawnTeam(TeamOnMachines):
         self._batches = [batches_of(setting, number) for number in range(count)]
         self._learners: dict[int, Learner] = {}
         self._begun_at = 0
+        self.interval = math.inf
 
     def _new_model(self, number: int, start: float | np.ndarray) -> BorrowedModel:
         learner = self._learners[number] = Learner(self._setting)
@@ -70,7 +74,17 @@ class DrawnTeam(TeamOnMachines):
                     self.now + ticks(start * STEP_S), self.cut_off, number, (end - start) * STEP_S
                 )
         self.run(STEPS * STEP_S)
+        self.interval = min(
+            self._interval_of(number)
+            for number, machine in enumerate(self._setting.machines)
+            if machine.slowness == 1
+        )
         return self._end()
+
+    def _interval_of(self, number: int) -> float:
+        shared = self.members[number].shared
+        changes = shared.sync_request.serial if shared.sync_request else 0
+        return shared.steps * len(self._layout.fragments) / changes if changes else math.inf
 
     def _begin(self, number: int) -> None:
         if number not in self.members:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import math
 import time
 from collections.abc import Callable
@@ -179,6 +180,48 @@ def sleeping(trial: Trial, place: Place) -> Figures:
         "longest_step_processor_s": loop.longest_step_processor_s,
         "checksum": model.checksum(),
     }
+
+
+def waiting_for_a_device(trial: Trial, place: Place) -> Figures:
+    """Step in bfloat16 with the default options, and measure the pace and its cost."""
+    torch.manual_seed(place.index)
+    model = Transformer(trial.parameters).bfloat16()
+    optimizer = torch.optim.SGD(model.parameters(), lr=10 * SHIFT)
+    rows = [parameter.new_empty(parameter.shape[-1]) for parameter in model.parameters()]
+    for parameter, row in zip(model.parameters(), rows, strict=True):
+        parameter.grad = row.expand_as(parameter)  # so gradients take hardly any memory
+    place.meet("built")
+    ctypes.CDLL(None).malloc_trim(0)  # or the peer would reuse the memory of the float32 weights
+    Path("/proc/self/clear_refs").write_text("5")
+    bare_bytes = _peak_bytes()
+    training_s = []
+    loop_s = []
+
+    with _join(model, trial, place, options={}) as peer:
+
+        def step() -> None:
+            ends_at = time.monotonic() + trial.step_s
+            used_s = time.thread_time()
+            for row in rows:
+                row.normal_()
+            optimizer.step()
+            training_s.append(time.thread_time() - used_s)
+            time.sleep(max(0, ends_at - time.monotonic()))
+            began_at = time.monotonic()
+            peer.step()
+            loop_s.append(time.monotonic() - began_at)
+
+        place.meet("joined")
+        _run(step, peer, WARM_UP_ROUNDS, trial.least_s)
+        stretch = _run(step, peer, trial.rounds, trial.least_s)
+        last = slice(-stretch.steps, None)
+        figures = {
+            "interval": stretch.steps / stretch.rounds,
+            "loop_s": sum(loop_s[last]) / stretch.rounds,
+            "processor_s": (stretch.processor_s - sum(training_s[last])) / stretch.rounds,
+        }
+        _step_until_all_reach("measured", place, step)
+    return figures | {"peak_bytes": _peak_bytes() - bare_bytes}
 
 
 def closing(trial: Trial, place: Place) -> Figures:

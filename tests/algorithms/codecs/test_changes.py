@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 from launch import ROOT
 
 from healmpi.algorithms.codecs import changes, numpy_kernel
@@ -185,6 +186,41 @@ def test_rebased_values_keep_their_distance(kernel):
         expected = (values - base) + offer
         rebased(values, base, offer, values)
         assert np.array_equal(values, expected), count
+
+
+@pytest.mark.parametrize("has_narrow_base", [False, True])
+def test_halves_have_the_arithmetic_of_torchs_bfloat16(kernel, has_narrow_base):
+    for count in COUNTS:
+        vectors = gaussian(3, count)
+        narrow = torch.from_numpy(vectors).bfloat16()
+        values, base, offer = narrow.float()
+        halves, base_halves, _ = narrow.view(torch.uint16).numpy()
+        given = base_halves if has_narrow_base else vectors[1]
+        packed = pack("none", np.zeros(count, np.float32), halves, given)
+        assert np.array_equal(packed.view(np.float32), values - base)
+        assert np.array_equal(changes.widened(given), base)
+        assert changes.norm_of_halves(halves) == pytest.approx(values.norm().item(), rel=1e-4)
+        changes.rebase(halves, given, vectors[2])
+        assert torch.equal(narrow[0], ((values - base) + offer).bfloat16())
+
+
+def test_rounding_to_halves_keeps_what_is_not_finite(kernel):
+    words = np.array([0x7F800001, 0xFFFFFFFF, 0x7F800000, 0x7F7FFFFF], np.uint32)
+    assert str(changes.widened(words.view(np.float32))) == "[nan nan inf inf]"
+
+
+@each_codec
+def test_threads_change_no_bit(codec):
+    values, base = gaussian(2, 2**20 + 777)
+    results = []
+    for threads in 3, 1:
+        changes.allow_threads(threads)
+        error = base.copy()
+        packed = pack(codec, error, values, base, 0.5)
+        moved = unpacked(codec, packed, len(values))
+        changes.rebase(moved, base, values)
+        results.append(b"".join((packed, error, moved, changes.widened(moved))))
+    assert results[0] == results[1]
 
 
 # Bad input.

@@ -58,9 +58,13 @@ def test_a_small_change_of_speed_changes_no_pace():
     assert view_of(before=before, rate=5_000_000).pace == before.pace
 
 
-def test_a_busy_processor_adds_a_pause_and_spreads_the_fragments():
+def test_a_busy_processor_adds_a_pause_and_leaves_the_window():
     pace = view_of(period=10 * STEP).pace
-    assert (pace.limit, pace.pause, pace.window) == ("processor", 9 * STEP, 4)
+    assert (pace.limit, pace.pause, pace.window) == ("processor", 9 * STEP, 16)
+
+
+def test_a_rate_that_the_processor_explains_is_no_reason_for_2_bits():
+    assert view_of(rate=600_000, period=10 * STEP).pace.codec == "int4"
 
 
 @pytest.mark.parametrize("option", [{"steps": 20}, {"period": 20 * STEP}])

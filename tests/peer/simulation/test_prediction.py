@@ -6,6 +6,7 @@ import pytest
 
 from healmpi.cli.dispatch import main
 from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.simulation import round_costs
 from healmpi.peer.simulation.machines import Machines
 from healmpi.peer.simulation.miniature import Miniature, miniature_of
 from healmpi.peer.simulation.prediction import ddp_step_s, predict, simulate
@@ -18,7 +19,40 @@ def command(changes):
     return ["predict", *(f"{flag}={value}" for flag, value in (USUAL | changes).items())]
 
 
-def test_a_billion_parameters_are_averaged_no_more_often_than_the_link_can_carry_them(capsys):
+def with_costs(monkeypatch, *seconds):
+    monkeypatch.setattr(round_costs, "measured_costs", lambda *_: round_costs.RoundCosts(*seconds))
+
+
+def figures_of(words, capsys):
+    assert main(["predict", *words.split()]) == 0
+    return {line[:24].strip(): line[24:] for line in capsys.readouterr().out.splitlines()}
+
+
+@pytest.mark.parametrize("dtype", ["float32", "bfloat16"])
+def test_no_processor_averages_a_large_model_in_a_short_step(capsys, dtype):
+    words = "--parameters 2e8 --step-s 0.05 --mbit 1e6 --peers 2 --round-trip-ms 0"
+    assert figures_of(f"{words} --dtype {dtype}", capsys)["limited by"] == "the processor"
+
+
+def test_unequal_machines_get_their_own_figures(capsys, monkeypatch):
+    with_costs(monkeypatch, 0.1, 0.1)
+    words = "--parameters 80e6 --step-s 1.2 1.2 6 1.2 --mbit 100 100 100 20 --peers 4"
+    intervals = figures_of(words, capsys)["steps between averages"]
+    usual, _, slow_steps, slow_link = map(float, intervals.split(";"))
+    assert slow_steps < 2 < usual < 4.5
+    assert 80e6 * 2 / 20e6 / 1.2 < slow_link < 40
+
+
+@pytest.mark.parametrize(("rates", "why"), [("1 2 3", "each of the 2"), ("1 101", "100 times")])
+def test_a_list_must_fit_the_team(capsys, rates, why):
+    assert main([*command({}), "--mbit", *rates.split()]) == 2
+    assert why in capsys.readouterr().err
+
+
+def test_a_billion_parameters_are_averaged_no_more_often_than_the_link_can_carry_them(
+    capsys, monkeypatch
+):
+    with_costs(monkeypatch, 0.1, 0.1)
     assert main(command({})) == 0
     lines = capsys.readouterr().out.splitlines()
     figures = {line[:24].strip(): line[24:] for line in lines[:5]}
@@ -27,7 +61,7 @@ def test_a_billion_parameters_are_averaged_no_more_often_than_the_link_can_carry
     assert least_steps < float(figures["steps between averages"]) < 3 * least_steps
     assert (figures["precision"], figures["limited by"]) == ("2 bits", "the link")
     assert figures["a step of DDP"].startswith("at least 334.6")  # 320 s, headers and latency
-    assert "cannot know your processors, or the loss" in lines[-1]
+    assert "cannot know the loss" in lines[-1]
 
 
 def test_on_a_fast_link_a_small_model_is_averaged_at_each_step_as_float32():

@@ -179,7 +179,7 @@ def test_rounding_to_16_bits_is_not_submitted_as_a_change():
         peer.loop.join(0)
         peer.offer(0, [256.5, 20])
         peer.loop.flush()
-        update = peer.updates()[0]
+        update = peer.updates()[0].widened()
         assert update.values.tolist() == update.base.tolist() == [256, 20]
 
 

@@ -213,6 +213,7 @@ class SiteModel:
         self.captured = parallel.own.captured
         self.needs_pause = parallel.own.needs_pause
         self.wants_pause = parallel.wants_pause
+        self.await_devices = parallel.own.await_devices
         self.close = parallel.close
         self.adjuster = _SiteAdjuster(parallel, commands)
 
@@ -240,6 +241,10 @@ class SiteModel:
         with self._commands.command(Command(Kind.LOAD, start=start, stop=stop, exactly=exactly)):
             stored = self._parallel.load(vector, (start, stop), exactly)
         return self.read((start, stop)) if stored is None else stored
+
+    def is_narrow(self, span: tuple[int, int]) -> bool:
+        """Never, since its ranks exchange float32."""
+        return False
 
     def rebase(self, base: np.ndarray, offer: np.ndarray, start: int) -> bool:
         """Always declines: the other ranks would need two vectors, and `load` sends only one."""

@@ -19,6 +19,9 @@ LOG = logging.getLogger("healmpi.peer")
 MOST_CORRECTED_VALUES = 2**24
 """A larger model gets control variates only if the user asks, since they take two copies of it."""
 
+LEAST_TRAINED_PART = 0.5
+"""If most values change without an optimizer, their pull says nothing about gradients."""
+
 RAMP_STEPS = 30
 """A straggler's first steps meet a model that is past its warm-up, so its share grows over so many."""
 
@@ -80,6 +83,8 @@ class Guidance:
     def note(self, update: Update, common: Sequence[np.ndarray]) -> None:
         optimizer = self._shared.optimizer
         if not optimizer.is_known or len(self._view.members) < 2:
+            return
+        if optimizer.trained_part < LEAST_TRAINED_PART:
             return
         equals_ddp = self._shared.waits and not optimizer.is_adaptive
         if self._is_automatic and not (self._has_own_data or equals_ddp):

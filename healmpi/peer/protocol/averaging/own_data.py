@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from healmpi.algorithms.codecs.changes import difference
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Update
 
@@ -53,7 +54,7 @@ class OwnDataDetector:
 
     def note(self, update: Update, common: Sequence[np.ndarray], momentum: float) -> None:
         places = self._places[update.fragment]
-        self._own_changes[update.fragment] += update.values[places] - update.base[places]
+        self._own_changes[update.fragment] += difference(update.values[places], update.base[places])
         period = max(LEAST_PERIOD_STEPS, round(PERIOD_MEMORIES / (1 - momentum)))
         if update.fragment == 0 and update.step >= self._first_step + period:
             moved = np.concatenate(self._sample(common)) - np.concatenate(self._first_model)

@@ -212,6 +212,11 @@ class Runner:
         """Begin a cycle if it is time, and handle messages and deadlines."""
         raise NotImplementedError
 
+    @property
+    def takes_halves(self) -> bool:
+        """Whether an update need not be float32."""
+        return False
+
     def trained(self, update: Update, now: int) -> None:
         """Take the loop's steps. Subclasses call this first."""
         index = update.fragment

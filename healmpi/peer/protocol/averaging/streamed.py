@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Counts
+from healmpi.algorithms.codecs.changes import HALVES, widened
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.config.waits import TICKS_IN_MS, given_slack
 from healmpi.messages import Message
@@ -55,9 +56,6 @@ SPARE_BYTES = 2**24
 
 LEAST_EFFORT = 1
 """With these milliseconds, an empty change counts as a step and takes its turn."""
-
-SAMPLE_STRIDE = 1024
-"""Every so many values show at a glance that a change is not empty."""
 
 
 class StreamedRunner(Runner):
@@ -212,10 +210,14 @@ class StreamedRunner(Runner):
 
     # From the loop.
 
+    @property
+    def takes_halves(self) -> bool:
+        return not (self.node.is_alone or self._around.event_log)
+
     def trained(self, update: Update, now: int) -> None:
         super().trained(update, now)
         index = update.fragment
-        is_empty = _is_empty(update, self._around.layout.trained_in(index))
+        is_empty = update.is_empty(self._around.layout.trained_in(index))
         self._is_closing |= update.is_last
         self._share.submitted(now, index, is_empty)
         self._schedule.submitted(now, update)
@@ -439,7 +441,8 @@ class StreamedRunner(Runner):
         """No average will come soon, so a loop that waits for one gets its own values back."""
         for index, offer in enumerate(self._shared.offers):
             if offer.serial != self._serials[index]:
-                self._offer(offer.model, index)
+                is_narrow = offer.model.dtype == HALVES
+                self._offer(widened(offer.model) if is_narrow else offer.model, index)
                 self._shared.has_offered.set()
 
     def _request_turn(self, now: int) -> None:
@@ -525,12 +528,4 @@ def _planner(plan: Plan, layout: Layout) -> Planner:
         hub_share=hubs.hub_share,
         by_capacity=hubs.by_capacity,
         scale=layout.scale,
-    )
-
-
-def _is_empty(update: Update, trained: int) -> bool:
-    """Whether the trained values are unchanged."""
-    return all(
-        np.array_equal(update.values[:trained:stride], update.base[:trained:stride])
-        for stride in (SAMPLE_STRIDE, 1)
     )

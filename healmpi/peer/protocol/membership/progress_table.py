@@ -44,8 +44,8 @@ SPEED_PERIOD_S = 1000
 STEP_PARTS = 100
 """A row has the interval and the age of averages in hundredths of a step."""
 
-IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER, WATCHES = (
-    1 << bit for bit in range(7)
+IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER, WATCHES, LACKS_KERNEL = (
+    1 << bit for bit in range(8)
 )
 
 

@@ -11,8 +11,6 @@ import contextlib
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-import numpy as np
-
 from healmpi.config.waits import TICKS_IN_MS
 from healmpi.peer.protocol.environment import KeyTimes
 from healmpi.peer.protocol.membership import progress_table
@@ -88,7 +86,7 @@ class ProgressTracker:
         self._shared.progress = OtherSteps(self._epoch, self._table.total - self.counted_step)
 
     def submitted(self, update: Update) -> None:
-        self.has_learnt = self.has_learnt or not np.array_equal(update.values, update.base)
+        self.has_learnt = self.has_learnt or not update.is_empty(len(update.values))
         if self.has_learnt and update.step > self.counted_step:
             self._table.count(update.step - self.counted_step)
             self.counted_step = update.step

@@ -48,10 +48,18 @@ class ArrayViews:
 def _view_of(tensor: torch.Tensor) -> _View | None:
     if not (is_ordinary(tensor) and tensor.is_contiguous()):
         return None
-    storage = tensor.untyped_storage()
-    if not 0 < tensor.nbytes <= storage.nbytes():  # it is empty, or its memory has been freed
+    if not 0 < tensor.nbytes <= tensor.untyped_storage().nbytes():  # it is empty, or freed
         return None
-    address = tensor.data_ptr()
-    interface = {"data": (address, False), "shape": (tensor.numel(),), "typestr": "=f4"}
-    owner = SimpleNamespace(__array_interface__=interface | {"version": 3}, storage=storage)
-    return _View(tensor, address, np.asarray(owner))
+    return _View(tensor, tensor.data_ptr(), array_on(tensor))
+
+
+def array_on(tensor: torch.Tensor) -> np.ndarray:
+    """A flat view of a contiguous tensor in host memory: of float32, or of bfloat16's bits."""
+    interface = {
+        "data": (tensor.data_ptr(), False),
+        "shape": (tensor.numel(),),
+        "typestr": {torch.float32: "=f4", torch.bfloat16: "=u2"}[tensor.dtype],
+        "version": 3,
+    }
+    owner = SimpleNamespace(__array_interface__=interface, storage=tensor.untyped_storage())
+    return np.asarray(owner)

@@ -25,7 +25,7 @@ from torch import distributed, nn
 from torch.autograd.graph import increment_version
 from torch.overrides import TorchFunctionMode
 
-from healmpi.algorithms.codecs.changes import rebased
+from healmpi.algorithms.codecs.changes import HALVES, rebase
 from healmpi.peer.protocol import records
 from healmpi.peer.training.model.adapters import replaced_by
 from healmpi.peer.training.model.array_views import ArrayViews
@@ -141,6 +141,7 @@ class BorrowedModel:
         self._cuts: dict[tuple[int, int], dict[str, _Cut]] = {}  # by span
         self._views = ArrayViews()
         self._staging = Staging()
+        self.await_devices = self._staging.await_devices
         self._optimizers = Optimizers(optimizer, names.parameters.values())
         self._copies = WeightCopies(trained, self._optimizers, self._staging)
         starts = {tensor: self.places[name][0] for name, tensor in trained.items()}
@@ -251,17 +252,19 @@ class BorrowedModel:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
         return self._carried.digests(self._carried_tensors()) | self.dynamic_state.digests()
 
-    def read(self, span: tuple[int, int] | None = None) -> np.ndarray:
+    def read(self, span: tuple[int, int] | None = None, as_halves: bool = False) -> np.ndarray:
         """A read-only float32 copy of the values, or of those from span's start to its stop.
 
         Reading the end of the vector also captures the dynamic state, for `carried`.
+
+        - as_halves: leave a span that `is_narrow` in bfloat16 (algorithms/codecs/changes.py)
         """
         start, stop = span or (0, self.size)
         if span is None or not self._has_checked_frozen:
             self._check_frozen()
         if stop == self.size:
             self.dynamic_state.capture(self.names(self.dynamic_state.shared))
-        return self._values(self._parts(start, stop), stop - start)
+        return self._values(self._parts(start, stop), stop - start, as_halves)
 
     def _check_frozen(self) -> None:
         parameters = self.names(self.frozen).parameters
@@ -271,8 +274,8 @@ class BorrowedModel:
                 raise self._refusal(f"{name} {why}")
         self._has_checked_frozen = True
 
-    def _values(self, parts: list[_Part], size: int) -> np.ndarray:
-        span = np.empty(size, np.float32)
+    def _values(self, parts: list[_Part], size: int, as_halves: bool = False) -> np.ndarray:
+        span = np.empty(size, HALVES if as_halves else np.float32)
         for part in parts:
             self._fetch(part, span[part.in_span])
         span.flags.writeable = False
@@ -327,26 +330,43 @@ class BorrowedModel:
                     self._store_with_copies(given, part)
         return vector if is_as_given else self._values(parts, len(vector))
 
+    def is_narrow(self, span: tuple[int, int]) -> bool:
+        """Whether a span has only ordinary parameters in bfloat16."""
+        start, stop = span
+        first = self._order[bisect.bisect_right(self._stops, start)]
+        if self._placed(self.names([first]), first).dtype != torch.bfloat16:
+            return False
+        return stop <= self.size - self.buffers and _are_all(self._parts(*span), torch.bfloat16)
+
     def rebase(self, base: np.ndarray, offer: np.ndarray, start: int) -> bool:
         """Set the values from `start` on to `(values - base) + offer`, in place and in one pass.
 
-        That needs contiguous float32 parameters on the CPU that are known to have no copies. For
-        any other span it changes nothing and returns False; use `read` and `load` then.
+        That needs ordinary parameters, all in float32 or all in bfloat16. For any other span it
+        changes nothing and returns False; use `read` and `load` then.
         """
-        stop = start + len(offer)
+        stop = start + len(base)
         if stop > self.size - self.buffers:
             return False
         parts = self._parts(start, stop)
+        if not (_are_all(parts, torch.float32) or _are_all(parts, torch.bfloat16)):
+            return False
         self._copies.before_load(is_exact=False)
         for part in parts:
-            if part.array is None or not self._copies.ignores(part.name, part.tensor):
-                return False
-        for part in parts:
-            assert part.array is not None
             with self._copies.detector.loading(part.name, part.tensor):
-                rebased(part.array, base[part.in_span], offer[part.in_span], out=part.array)
-        increment_version([part.tensor for part in parts])
+                self._rebase_part(part, base[part.in_span], offer[part.in_span])
         return True
+
+    def _rebase_part(self, part: _Part, base: np.ndarray, offer: np.ndarray) -> None:
+        has_copies = not self._copies.ignores(part.name, part.tensor)
+        if part.array is not None and not has_copies:
+            rebase(part.array, base, offer)
+            increment_version(part.tensor)
+            return
+        cut = part if has_copies else part.flattened()
+        pairs = zip(cut.blocks_with(base), cut.blocks_with(offer), strict=True)
+        for (block, block_base), (_, block_offer) in pairs:
+            with self._copies.loading(part.name, part.tensor, block):
+                self._staging.rebase(block.of(cut.tensor), block_base, block_offer)
 
     def _all_placed(self) -> dict[str, torch.Tensor]:
         names = self.names(self._order)
@@ -431,6 +451,17 @@ class BorrowedModel:
             part = _Part(name, self._placed(names, name), *cut, array=None)
             self._store(vector[cut.in_span], part)
         return twin
+
+
+def _are_all(parts: list[_Part], dtype: torch.dtype) -> bool:
+    return all(
+        part.tensor.dtype == dtype and (part.array is not None or _has_memory(part.tensor))
+        for part in parts
+    )
+
+
+def _has_memory(tensor: torch.Tensor) -> bool:
+    return is_ordinary(tensor) and tensor.nbytes <= tensor.untyped_storage().nbytes()
 
 
 def _is_bound_to_its_group(layer: nn.Module) -> bool:

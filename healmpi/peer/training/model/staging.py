@@ -10,8 +10,11 @@ from types import SimpleNamespace
 
 import numpy as np
 import torch
+from torch.autograd.graph import increment_version
 
+from healmpi.algorithms.codecs.changes import HALVES, rebase
 from healmpi.peer.training.model import blocks
+from healmpi.peer.training.model.array_views import array_on
 
 
 class Staging:
@@ -19,9 +22,13 @@ class Staging:
 
     def __init__(self) -> None:
         self._pinned: torch.Tensor | None = None
+        self._devices: set[torch.device] = set()
 
     def fetch(self, block: torch.Tensor, values: np.ndarray) -> None:
-        """Copy a block into a flat float32 array of its size."""
+        """Copy a block into a flat float32 array of its size, or one of bfloat16 into halves."""
+        if values.dtype == HALVES:
+            values[:] = array_on(self._on_host(block))
+            return
         if block.is_cuda:
             block = self._buffer_for(block).copy_(block.float().contiguous())
         torch.from_numpy(values).view(block.shape).copy_(block)
@@ -35,14 +42,35 @@ class Staging:
                 source = source.to(block.device)
         block.copy_(source)
 
-    def _buffer_for(self, block: torch.Tensor) -> torch.Tensor:
+    def rebase(self, block: torch.Tensor, base: np.ndarray, offer: np.ndarray) -> None:
+        """Set a block of float32 or bfloat16 to `(block - base) + offer`, in one pass on the host."""
+        on_host = self._on_host(block)
+        rebase(array_on(on_host), base, offer)
+        if on_host is block:
+            increment_version(block)
+        else:
+            block.copy_(on_host if block.is_contiguous() else on_host.to(block.device))
+
+    def _on_host(self, block: torch.Tensor) -> torch.Tensor:
+        """The block itself if it is there and contiguous, and otherwise such a copy."""
+        if block.is_cuda:
+            return self._buffer_for(block, block.dtype).copy_(block.contiguous())
+        return block.contiguous().cpu()
+
+    def await_devices(self) -> None:
+        """Wait for the work that the loop has queued on its GPUs, as the next copy would."""
+        for device in self._devices:
+            torch.cuda.current_stream(device).synchronize()
+
+    def _buffer_for(self, block: torch.Tensor, dtype: torch.dtype = torch.float32) -> torch.Tensor:
+        self._devices.add(block.device)
         if self._pinned is None:
             # As bytes, so that no search takes it for a master, and writable in any mode.
             with torch.inference_mode(False):
                 size = torch.float32.itemsize * blocks.MOST_VALUES
                 self._pinned = torch.empty(size, dtype=torch.uint8, device="cpu", pin_memory=True)
-        octets = self._pinned[: torch.float32.itemsize * block.numel()]
-        return octets.view(torch.float32).view(block.shape)
+        octets = self._pinned[: dtype.itemsize * block.numel()]
+        return octets.view(dtype).view(block.shape)
 
 
 def _as_tensor(values: np.ndarray) -> torch.Tensor:

@@ -18,7 +18,7 @@ from healmpi.peer.protocol.layout import Span
 from healmpi.peer.shared_state import OptimizerKind
 from healmpi.peer.training.model.gradient_corrections import GradientCorrections
 from healmpi.peer.training.model.local_shards import whole_of
-from healmpi.peer.training.model.optimizers import Optimizers
+from healmpi.peer.training.model.optimizers import Optimizers, parameters_of
 
 LARGEST_MOMENTUM = 0.999
 
@@ -47,7 +47,10 @@ class StepAdjuster:
         if self._is_ours[optimizer]:
             self._unhooked.add(optimizer)
             ours = [other for other, is_ours in [*self._is_ours.items()] if is_ours]
-            self.kind = _kind_of(ours, has_gradients=self._parameters <= self._starts.keys())
+            kind = _kind_of(ours, has_gradients=self._parameters <= self._starts.keys())
+            trained = {tensor for other in ours for tensor in parameters_of(other)}
+            part = _size_of(trained & self._parameters) / max(1, _size_of(self._parameters))
+            self.kind = kind._replace(trained_part=part)
 
     def use_corrections(self, corrects: bool) -> None:
         self._corrections = GradientCorrections(self._starts) if corrects else None
@@ -97,6 +100,10 @@ class StepAdjuster:
 
     def _end_step(self, *_: object) -> None:
         self._is_in_step = False
+
+
+def _size_of(tensors: set[torch.Tensor]) -> int:
+    return sum(tensor.numel() for tensor in tensors)
 
 
 def _momentum_of(group: Mapping[str, Any]) -> float:

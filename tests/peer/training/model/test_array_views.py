@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
-from torch.nn.utils import parameters_to_vector
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError
@@ -35,8 +34,10 @@ def transpose(net):
     net[0][0].weight.data = net[0][0].weight.data.t()
 
 
-def test_rebase_adds_the_difference_to_its_span_only():
+@pytest.mark.parametrize("change", [nn.Module.float, transpose])
+def test_rebase_adds_the_difference_to_its_span_only(change):
     net = network()
+    change(net)
     base, offer = torch.randn(2, 10).numpy()
     expected = values_of(net)
     expected[4:14] = (expected[4:14] - base) + offer
@@ -45,22 +46,14 @@ def test_rebase_adds_the_difference_to_its_span_only():
     assert values_of(net).tolist() == expected.tolist()
 
 
-@pytest.mark.parametrize("obstacle", ["bfloat16", "layout", "buffer", "masters", "slow weights"])
+@pytest.mark.parametrize("obstacle", ["two types", "buffer"])
 def test_rebase_declines_and_changes_nothing(obstacle):
     net = network()
-    optimizer = torch.optim.SGD(net.parameters())
-    if obstacle == "bfloat16":
+    if obstacle == "two types":
         net[1].bfloat16()
-    elif obstacle == "layout":
-        transpose(net)
-    elif obstacle == "masters":
-        optimizer = torch.optim.SGD([parameters_to_vector(net.parameters()).detach()])
     before = values_of(net)
     base = np.zeros(19 if obstacle == "buffer" else 18, np.float32)
-    with after_a_step(net, optimizer) as model:
-        if obstacle == "slow weights":
-            optimizer.state[net[1].bias]["slow"] = torch.zeros(3)
-            model.after_step()
+    with after_a_step(net) as model:
         assert not model.rebase(base, base + 1, start=0)
     assert values_of(net).tolist() == before.tolist()
 
