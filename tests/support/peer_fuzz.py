@@ -10,6 +10,7 @@ import functools
 import json
 import random
 import time
+import zlib
 from collections.abc import Mapping
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
@@ -109,7 +110,8 @@ def envelopes(rng: random.Random, count: int = 1000) -> None:
 
 def _damaged(data: bytes, rng: random.Random) -> bytes:
     end, at = 4 + int.from_bytes(data[:4], "little"), rng.randrange(len(data))
-    fields = _altered(json.loads(data[4:end]), rng)
+    text = data[4:end]
+    fields = _altered(json.loads(text if text.startswith(b"[") else zlib.decompress(text)), rng)
     head = rng.choice([json.dumps(fields).encode()] * 6 + [b"[" * 10**4, b"9" * 10**4])
     head += b" " * (-len(head) % 4)
     return rng.choice(

@@ -2,6 +2,7 @@
 
 8. Members that a fault does not separate keep getting each other's steps, in the time of
    invariant 7 for their own links. A member with a slow link does so in the time for that link.
+   All share that link if they wait for each other, or if the options allow no other hub.
 9. The absence of one member for less than a minute ends without a merge.
 """
 
@@ -56,7 +57,8 @@ def slow_link(team, victim, others):
     victim.transfer, victim.download = team.rng.choice(((slow, slow), (slow, 0), (0, slow)))
     for _ in range(3):  # until the link is measured
         team.expect_average(complaint="8: a slow link starves")
-    yield [[victim, *others]] if team.waits else [others, [victim, *others]]
+    is_only_hub = team.planner.most_hubs == 1 and victim.node.view.hubs == (victim.id,)
+    yield [[victim, *others]] if team.waits or is_only_hub else [others, [victim, *others]]
     victim.transfer, victim.download = usual
     team.run(max(0, victim.link_free_at - team.now, victim.downlink_free_at - team.now))
 

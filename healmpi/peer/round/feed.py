@@ -22,7 +22,7 @@ UNCONFIRMED_MOVES = 3
 """At most so many moves are under way to a member, so no queue grows before a slow link."""
 
 SETBACKS = 3
-"""A member lags once it has lost ground so many times more than it has gained some."""
+"""A member lags once it has lost the ground of so many moves."""
 
 LOG_MODELS = 0.25
 LAGGING_MODELS = 1
@@ -61,10 +61,13 @@ class _Follower:
         if number <= self.confirmed:
             return
         gap = head_number - number
-        trend = (gap > self.gap) - (gap < self.gap)
-        self.setbacks = max(0, self.setbacks + trend) if gap else 0
+        growth = gap - self.gap
+        if self.gap <= 1:  # one silence says nothing about its link
+            growth = min(1, growth)
+        self.setbacks = max(0, self.setbacks + growth) if gap else 0
         self.confirmed = number
         self.gap = gap
+        self.has_pulled = False
 
 
 class Feed:
@@ -117,7 +120,9 @@ class Feed:
         follower = self._followers.get(sender)
         if not (follower and (is_known or position.id in follower.ids)):
             return
-        follower.confirm(position.number, head.number)
+        # After a former hub's last moves, a shortcut does not fit. The member will pull.
+        if position.id in follower.ids or not follower.lags:
+            follower.confirm(position.number, head.number)
         self.copied = max(self.copied, min(position.number, head.number))
         if position.id == head.id and follower.lags:
             self._followers[sender] = _Follower([head.id], head.number, head.number)
@@ -130,12 +135,13 @@ class Feed:
         """Answer a member whose head is contained in the hub's."""
         fragment = self._fragment
         follower = self._followers.get(sender)
-        if follower and follower.lags:
+        is_slow = sender in self._view.slow
+        if follower and (follower.lags or is_slow):
             if theirs.id != follower.ids[-1]:
                 if not follower.has_pulled:  # only a second pull shows that the last head is lost
                     follower.has_pulled = True
                     return
-            elif sender in self._view.slow and self._is_training:
+            elif follower.lags and is_slow and self._is_training:
                 if theirs.number < fragment.head.number:
                     self._skip_ahead(sender)
                 return
@@ -150,7 +156,10 @@ class Feed:
         if member in self._view.slow and self._fragment.head.number > follower.confirmed + 1:
             self._let_lag(follower)
         if follower.lags:
-            if follower.is_due and follower.confirmed == follower.number:
+            if (
+                follower.is_due
+                and follower.confirmed == follower.number < self._fragment.head.number
+            ):
                 self._skip_ahead(member, held)
             return
         moves = self._fragment.moves_after(follower.ids[-1])

@@ -127,7 +127,7 @@ class RoundNode:
             return self._planner.most_window(self._last_codec)
         if self._id in self.view.awaited or not own.speed.rate:
             return max(1, pace.window)
-        if own.speed.link and (own.is_behind or self._id in self.view.slow):
+        if own.speed.link and (own.is_behind or self._id in self.view.slow + self.view.weak):
             return self._planner.window_when_late(own.speed, pace.codec, self.client.meter.held)
         return self._planner.window_for(own.speed, pace.codec)
 

@@ -94,6 +94,15 @@ def test_a_team_averages_during_a_lasting_fault(fault):
 
 
 @pytest.mark.parametrize(
+    "seed",
+    [581237395, 795158355],
+    ids=["ground is lost in bursts", "other moves overtake a shortcut"],
+)
+def test_a_team_averages_in_hard_cases_of_lasting_faults(seed):
+    ordeal(seed)
+
+
+@pytest.mark.parametrize(
     ("invariant", "fault", "part", "method"),
     [(8, cut_pair, Pinger, "review"), (9, absence, Absence, "take_view")],
 )
