@@ -42,6 +42,8 @@ from large import loops
 from large.study import MEASURES, Study, TrialFailed
 from large.trial import Trial
 
+import healmpi
+
 CODECS = ["auto", "none", "bf16", "int8", "int4", "int2"]
 USUAL_CODECS = ["auto", "none", "int2"]
 
@@ -87,7 +89,7 @@ def prepare() -> None:
     """Import here what would otherwise count as the memory of a peer."""
     os.environ["OMP_NUM_THREADS"] = "1"  # for the ranks of mpirun
     torch.set_num_threads(1)
-    importlib.import_module("healmpi.peer.peer")
+    importlib.import_module(healmpi.Peer.__module__)
     torch.optim.SGD([torch.zeros(1)])
     gc.freeze()  # or the first collection in each process would copy most of the memory
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too

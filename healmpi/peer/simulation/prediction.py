@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import statistics
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -13,11 +14,12 @@ from healmpi.peer.simulation.machines import Machines, TeamOnMachines
 from healmpi.peer.simulation.miniature import Miniature, miniature_of
 from healmpi.peer.simulation.network import ticks
 
-SETTLING_WINDOWS = 8
+SETTLING_WINDOWS = 24
 """A team needs some windows to measure its links."""
 
-UNEQUAL_SETTLING_WINDOWS = 64
-"""With unequal links, it also has to move its hubs."""
+SETTLING_ROUNDS = 3
+LONGEST_SETTLING_S = 90
+"""With unequal links, the slowest also needs some rounds to get rid of its fragments and its queue."""
 
 MEASURED_WINDOWS = 16
 
@@ -63,9 +65,12 @@ def simulate_each(
 ) -> list[Freshness]:
     """Let a team settle, and then count each peer's steps and the fragments that it averages."""
     team = _started_team(miniature, factors, seed)
-    are_equal = len({machine.link for machine in factors}) == 1
-    _run_windows(team, SETTLING_WINDOWS if are_equal else UNEQUAL_SETTLING_WINDOWS)
     shared = [member.shared for member in team.members.values()]
+    if len({machine.link for machine in factors}) > 1:
+        wanted = SETTLING_ROUNDS * len(miniature.layout.fragments)
+        with contextlib.suppress(TimeoutError):
+            team.run_until(lambda: min(map(_submitted_by, shared)) >= wanted, LONGEST_SETTLING_S)
+    _run_windows(team, SETTLING_WINDOWS)
     before = [(peer.steps, _submitted_by(peer)) for peer in shared]
     seen = _run_windows(team, MEASURED_WINDOWS)
 

@@ -22,7 +22,7 @@ TIMED_VALUES = 2**25
 
 REPETITIONS = 3
 
-LOOP_FRAGMENT_S = 0.6e-3
+LOOP_FRAGMENT_S = 0.8e-3
 BACKGROUND_FRAGMENT_S = 1e-3
 """The time of Python for each fragment, beside the passes, as on a Xeon with 2 GHz."""
 
