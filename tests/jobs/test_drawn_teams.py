@@ -43,6 +43,6 @@ def test_a_large_model_with_own_classes_gets_a_warning_with_the_option(monkeypat
 
 def test_the_script_prints_medians_and_the_worst_team(tmp_path):
     medians, (worst,) = tables(run_script(tmp_path, "drawn_teams.py --first-seed 8 --teams 1"))
-    assert [row["teams"] for row in medians] == ["1", "1"]
+    assert [row["teams"] for row in medians] == ["1", "1", "1"]
     assert float(worst["DDP"]) < float(worst["alone"].split()[0])
     assert run_script(tmp_path, "drawn_teams.py --set rule.step=1").code == 2
