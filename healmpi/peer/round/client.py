@@ -11,6 +11,7 @@ import collections
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from healmpi.node import TICKS_IN_S
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.link_meter import LinkMeter
@@ -217,10 +218,7 @@ class Client:
 
     def _pull(self, now: int) -> None:
         pulled = sum(route.pulled_after is not None for route in self._routes)
-        parallel = (
-            1 if self._own.id in self._view.slow else min(PARALLEL_PULLS, len(self._view.hubs))
-        )
-        room = max(self._most_pulls, parallel) - pulled
+        room = self._pull_window - pulled
         if room <= 0:
             return
         for index in sorted(self._to_pull, key=self._blocks_window, reverse=True)[:room]:
@@ -230,6 +228,14 @@ class Client:
             route.pulled_after = self._polls
             route.pulled_at = now
             self._send(route.hub, Pull(index, self._fragments[index].head))
+
+    @property
+    def _pull_window(self) -> int:
+        if self._own.id not in self._view.slow:
+            return max(self._most_pulls, min(PARALLEL_PULLS, len(self._view.hubs)))
+        # Its own changes must not wait behind more than arrives between two polls.
+        affordable = self.meter.link * HEARTBEAT_TICKS // TICKS_IN_S
+        return max(1, min(self._most_pulls, affordable // self._fragments[0].values.nbytes))
 
     def _blocks_window(self, index: int) -> bool:
         return bool(self._outboxes[index].sealed) and not self.is_rounded(index)

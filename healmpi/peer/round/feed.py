@@ -38,6 +38,7 @@ class _Follower:
     - values: if it lags, those of its last head; None if it gets states
     - is_due: it lags, and waits for a head
     - has_pulled: it has asked for one while another was under way
+    - is_skipping: a state is under way that it may not have asked for
     """
 
     ids: list[int]
@@ -49,6 +50,7 @@ class _Follower:
     values: np.ndarray | None = None
     is_due: bool = False
     has_pulled: bool = False
+    is_skipping: bool = False
 
     def note_sent(self, id: int, number: int) -> None:
         self.ids = [*self.ids[-UNCONFIRMED_MOVES:], id]
@@ -67,6 +69,7 @@ class _Follower:
         self.setbacks = max(0, self.setbacks + growth) if gap else 0
         self.confirmed = number
         self.gap = gap
+        self.is_skipping = False
         self.has_pulled = False
 
 
@@ -121,7 +124,7 @@ class Feed:
         if not (follower and (is_known or position.id in follower.ids)):
             return
         # After a former hub's last moves, a shortcut does not fit. The member will pull.
-        if position.id in follower.ids or not follower.lags:
+        if position.id in follower.ids or not (follower.lags or follower.is_skipping):
             follower.confirm(position.number, head.number)
         self.copied = max(self.copied, min(position.number, head.number))
         if position.id == head.id and follower.lags:
@@ -136,7 +139,7 @@ class Feed:
         fragment = self._fragment
         follower = self._followers.get(sender)
         is_slow = sender in self._view.slow
-        if follower and (follower.lags or is_slow):
+        if follower and (follower.lags or follower.is_skipping or is_slow):
             if theirs.id != follower.ids[-1]:
                 if not follower.has_pulled:  # only a second pull shows that the last head is lost
                     follower.has_pulled = True
@@ -194,8 +197,8 @@ class Feed:
     def _let_lag(self, follower: _Follower) -> None:
         if not follower.lags:
             follower.lags = True
-            follower.is_due = True
-            if self._has_shortcuts:
+            if self._has_shortcuts:  # states are too large to come unasked
+                follower.is_due = True
                 follower.values = self._fragment.values_at(follower.ids[-1])
 
     def _skip_ahead(self, member: int, held: int = 0) -> None:
@@ -203,6 +206,7 @@ class Feed:
         codec = self._view.pace.codec
         if follower.values is None or codec == "none":
             self._send_state(member, held)
+            self._followers[member].is_skipping = True
             return
         shortcut = self._fragment.shortcut_from(follower.ids[-1], follower.values, codec)
         self._send(member, shortcut._replace(held=held))

@@ -95,8 +95,13 @@ def test_a_team_averages_during_a_lasting_fault(fault):
 
 @pytest.mark.parametrize(
     "seed",
-    [581237395, 795158355],
-    ids=["ground is lost in bursts", "other moves overtake a shortcut"],
+    [581237395, 795158355, 409126930, 301777725],
+    ids=[
+        "ground is lost in bursts",
+        "other moves overtake a shortcut",
+        "states fill the link",
+        "states pile up",
+    ],
 )
 def test_a_team_averages_in_hard_cases_of_lasting_faults(seed):
     ordeal(seed)
