@@ -149,7 +149,9 @@ def sleeping(trial: Trial, place: Place) -> Figures:
         if place.network and trial.link_mbit and place.index == 0:
             place.network.limit(link_mbit)
 
-    with _join(model, trial, place, {"learner.local_steps": 1}, log) as peer:
+    # Its constant gradients could pass for own data.
+    options = {"learner.local_steps": 1, "rule.control_variates": False}
+    with _join(model, trial, place, options, log) as peer:
         place.meet("joined")
         joining_bytes = _peak_bytes() - bare_bytes
         limit(trial.link_mbit)

@@ -6,6 +6,7 @@ import torch
 from peer_network import SIZE, Network
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.gradient_corrections import GradientCorrections
 
 
 class Team(Network):
@@ -64,3 +65,12 @@ def test_the_wait_for_a_gpus_own_work_is_no_cost_of_averaging():
         team.run(5)
     assert team.members[0].shared.freshness.interval < 4  # 2 of 7 fragments are under way
     assert team.members[0].runner.node.leadership.profile.speed.period == 0
+
+
+def test_an_expanded_gradient_gets_its_correction():
+    weights = torch.nn.Parameter(torch.zeros(3))
+    weights.grad = torch.ones(()).expand(3)
+    corrections = GradientCorrections({weights: 0})
+    corrections.set(0, torch.arange(3.0).numpy())
+    corrections.correct(torch.optim.SGD([weights]))
+    assert weights.grad.tolist() == [1, 2, 3]

@@ -44,6 +44,8 @@ class GradientCorrections:
                 gradient = tensor.grad
                 if tensor not in self._variates or gradient is None or gradient.is_sparse:
                     continue
+                if 0 in gradient.stride():  # an expanded one cannot be written
+                    gradient = tensor.grad = gradient.contiguous()
                 _, total, correction = self._variates[tensor]
                 total.view(tensor.shape).add_(gradient if scale is None else gradient / scale)
                 gradient += (correction if scale is None else correction * scale).view(tensor.shape)

@@ -49,7 +49,7 @@ class StepAdjuster:
             ours = [other for other, is_ours in [*self._is_ours.items()] if is_ours]
             kind = _kind_of(ours, has_gradients=self._parameters <= self._starts.keys())
             trained = {tensor for other in ours for tensor in parameters_of(other)}
-            part = _size_of(trained & self._parameters) / max(1, _size_of(self._parameters))
+            part = _size_of(trained & self._starts.keys()) / max(1, _size_of({*self._starts}))
             self.kind = kind._replace(trained_part=part)
 
     def use_corrections(self, corrects: bool) -> None:
