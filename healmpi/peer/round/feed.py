@@ -58,6 +58,10 @@ class _Follower:
         self.is_due = False
         self.has_pulled = False
 
+    def is_overtaken_by(self, position: Position) -> bool:
+        """Whether another hub has sent the member later moves than this one has."""
+        return position.number > self.number and not (self.lags or self.is_skipping)
+
     def confirm(self, number: int, head_number: int) -> None:
         number = min(number, self.number)
         if number <= self.confirmed:
@@ -118,9 +122,9 @@ class Feed:
     def on_position(self, sender: int, position: Position) -> None:
         head = self._fragment.head
         is_known = self._fragment.moves_after(position.id) is not None
-        if is_known and sender not in self._followers:
-            self._followers[sender] = _Follower([position.id], position.number, position.number)
         follower = self._followers.get(sender)
+        if is_known and (follower is None or follower.is_overtaken_by(position)):
+            follower = self._feed_from(sender, position)
         if not (follower and (is_known or position.id in follower.ids)):
             return
         # After a former hub's last moves, a shortcut does not fit. The member will pull.
@@ -128,7 +132,7 @@ class Feed:
             follower.confirm(position.number, head.number)
         self.copied = max(self.copied, min(position.number, head.number))
         if position.id == head.id and follower.lags:
-            self._followers[sender] = _Follower([head.id], head.number, head.number)
+            self._feed_from(sender, head)
         elif self._part:
             if follower.setbacks >= SETBACKS and follower.number + 1 < head.number:
                 self._let_lag(follower)
@@ -151,8 +155,13 @@ class Feed:
         if fragment.moves_after(theirs.id) is None:
             self._send_state(sender)
         else:
-            self._followers[sender] = _Follower([theirs.id], theirs.number, theirs.number)
+            self._feed_from(sender, theirs)
             self._feed(sender)
+
+    def _feed_from(self, member: int, theirs: Head | Position) -> _Follower:
+        """The member has this head, and needs the moves after it."""
+        self._followers[member] = _Follower([theirs.id], theirs.number, theirs.number)
+        return self._followers[member]
 
     def _feed(self, member: int, held: int = 0) -> None:
         follower = self._followers[member]

@@ -218,17 +218,20 @@ class Fragment:
 
     def apply(self, move: Move) -> None:
         """Go on to the child of the present head."""
+        self.values = self._values_after(move)
+        self.head = self.head.child(move.id, move.turn, move.entries)
+        self._log.append(move)
+
+    def _values_after(self, move: Move | Shortcut) -> np.ndarray:
         trained = self.trained
         values = np.empty_like(self.values)
         packed, values[trained:] = self._split(move.codec, move.payload)
-        if len(self.momentum):
+        if len(self.momentum) and isinstance(move, Move):
             np.add(self.values[:trained], self._outer_step(move), out=values[:trained])
         else:
             self.packer.add_unpacked(move.codec, packed, self.values[:trained], values[:trained])
         values.flags.writeable = False
-        self.values = values
-        self.head = self.head.child(move.id, move.turn, move.entries)
-        self._log.append(move)
+        return values
 
     def _outer_step(self, move: Move) -> np.ndarray:
         outer = self._rules.outer
@@ -311,12 +314,7 @@ class Fragment:
         return is_next and is_sound and head.is_within_reach_of(self.head)
 
     def take_shortcut(self, shortcut: Shortcut) -> None:
-        trained = self.trained
-        values = np.empty_like(self.values)
-        packed, values[trained:] = self._split(shortcut.codec, shortcut.payload)
-        self.packer.add_unpacked(shortcut.codec, packed, self.values[:trained], values[:trained])
-        values.flags.writeable = False
-        self._replace(shortcut.head, values, self.momentum)
+        self._replace(shortcut.head, self._values_after(shortcut), self.momentum)
 
 
 def id_of(values: np.ndarray, momentum: np.ndarray = NO_MOMENTUM) -> int:
