@@ -78,6 +78,8 @@ class Client:
         self._view = View()
         self._routes = [_Route() for _ in fragments]
         self._polls = 0
+        self._polled_at = 0
+        self._thawed_at = 0  # when this process last went on after standing still
         self._returned_from = 0  # when the latest change left that has returned
         self._next_polls: dict[int, int] = {}  # by hub; they must not fill a slow link
         self._silent_since: dict[int, int] = {}  # by hub: about when the oldest open poll left
@@ -176,8 +178,9 @@ class Client:
             self.meter.note_burst(route.pulled_at, _size_of(answer) // 2, now - route.pulled_at)
 
     def on_reply(self, sender: int, reply: PollReply, now: int) -> None:
-        self._silent_since[sender] = reply.sent_at + self._poll_interval(sender)
-        self.meter.note_poll(sender, max(0, now - reply.sent_at))
+        if reply.sent_at >= self._thawed_at and not self._was_frozen(now):
+            self._silent_since[sender] = reply.sent_at + self._poll_interval(sender)
+            self.meter.note_poll(sender, max(0, now - reply.sent_at))
         for index, head_id, serial in reply.receipts:
             if index >= len(self._routes) or (route := self._routes[index]).hub != sender:
                 continue
@@ -243,7 +246,15 @@ class Client:
     def _poll_interval(self, hub: int) -> int:
         return min(self.meter.lag_to(hub), SUSPICION_TICKS)
 
+    def _was_frozen(self, now: int) -> bool:
+        """If so, the age of its open polls says nothing about links or hubs."""
+        return now > self._polled_at + SUSPICION_TICKS
+
     def _poll(self, hubs: Sequence[int], now: int) -> None:
+        if self._was_frozen(now):
+            self._thawed_at = now
+            self._silent_since = {}
+        self._polled_at = now
         self._polls += 1
         self._silent_since = {hub: self._silent_since.get(hub, now) for hub in hubs}
         silent = [hub for hub in hubs if now >= self._silent_since[hub] + SUSPICION_TICKS]

@@ -95,13 +95,14 @@ def test_a_team_averages_during_a_lasting_fault(fault):
 
 @pytest.mark.parametrize(
     "seed",
-    [581237395, 795158355, 409126930, 301777725, 672372585],
+    [581237395, 795158355, 409126930, 301777725, 672372585, 749160125],
     ids=[
         "ground is lost in bursts",
         "other moves overtake a shortcut",
         "states fill the link",
         "states pile up",
         "a new hub knows an old position",
+        "a freeze looks like a slow link",
     ],
 )
 def test_a_team_averages_in_hard_cases_of_lasting_faults(seed):
