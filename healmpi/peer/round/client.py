@@ -195,10 +195,11 @@ class Client:
                 if route.is_rounded or (not route.is_level and route.heard_after < reply.serial):
                     self._to_pull[index] = None
 
-    def on_fetch(self, sender: int, fetch: Fetch, now: int) -> None:
+    def on_fetch(self, sender: int, fetch: Fetch, now: int) -> int:
+        """Returns the number of moves in its answer."""
         index = fetch.fragment
         if sender != self._routes[index].hub:
-            return
+            return 0
         fragment = self._fragments[index]
         moves = fragment.moves_after(fetch.id)
         if moves is None:
@@ -209,6 +210,7 @@ class Client:
             self._send(sender, move)
         self._routes[index].pulled_after = self._polls
         self.wake = now
+        return len(moves or ())
 
     def review(self, now: int) -> None:
         if self._to_pull:

@@ -158,6 +158,11 @@ class Feed:
             self._feed_from(sender, theirs)
             self._feed(sender)
 
+    def note_fetched(self, hub: int, moves: int) -> None:
+        """The last moves are on their way to the hub. If roles change, they must not follow again."""
+        head = self._fragment.head
+        self._followers[hub] = _Follower([head.id], head.number, head.number - moves)
+
     def _feed_from(self, member: int, theirs: Head | Position) -> _Follower:
         """The member has this head, and needs the moves after it."""
         self._followers[member] = _Follower([theirs.id], theirs.number, theirs.number)

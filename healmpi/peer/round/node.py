@@ -330,8 +330,8 @@ class RoundNode:
         self._requests.add(subject)
         if isinstance(request, messages.Pull):
             self._hubs[request.fragment].on_pull(sender, request.head, now)
-        else:
-            self.client.on_fetch(sender, request, now)
+        elif moves := self.client.on_fetch(sender, request, now):
+            self._hubs[request.fragment].feed.note_fetched(sender, moves)
 
     def _on_change(self, sender: int, change: messages.Change, now: int) -> None:
         index = change.position.fragment

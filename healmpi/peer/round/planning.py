@@ -163,7 +163,10 @@ class Planner:
         round_time = max(self.steps * step_time, self.period, before.pace.pause)
         allowed = max(RETURN_STEPS * round_time, self.slack, SHORTEST_STEP_TICKS)
         ample = TICKS_IN_S * self.fragments * self._bytes(before.pace.codec) / allowed
-        usual = statistics.median_high([speed.link for speed in speeds if speed.link] or [0])
+        links = [speed.link for speed in speeds if speed.link]
+        usual = statistics.median_high(links or [0])
+        if len(before.hubs) == 2 and len(members) == 3:  # the hubs measure only their slower link
+            usual = max(links, default=0)
         ratios = {
             member.id: min(ample, member.speed.link) / min(ample, usual)
             for member in members

@@ -95,7 +95,7 @@ def test_a_team_averages_during_a_lasting_fault(fault):
 
 @pytest.mark.parametrize(
     "seed",
-    [581237395, 795158355, 409126930, 301777725, 672372585, 749160125],
+    [581237395, 795158355, 409126930, 301777725, 672372585, 749160125, 232720755, 479283245],
     ids=[
         "ground is lost in bursts",
         "other moves overtake a shortcut",
@@ -103,6 +103,8 @@ def test_a_team_averages_during_a_lasting_fault(fault):
         "states pile up",
         "a new hub knows an old position",
         "a freeze looks like a slow link",
+        "a hub returns while its moves are fetched",
+        "two hubs measure only each other",
     ],
 )
 def test_a_team_averages_in_hard_cases_of_lasting_faults(seed):
