@@ -75,7 +75,9 @@ def clock_of(
     """
     if config.clock.kind == LOCKSTEP:
         return Lockstep()
-    chosen, links, machines = config.chosen, links_of(config, model_size + local), _machines(config)
+    chosen = config.chosen
+    links = links_of(config, model_size + local)
+    machines = machines_of(config)
     load = timeouts.load_of(config, model_size, buffers, sizes, rehearsed)
     hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None
@@ -117,7 +119,7 @@ def links_of(config: Config, model_size: int) -> Links | None:
     )
 
 
-def _machines(config: Config) -> Machines:
+def machines_of(config: Config) -> Machines:
     compute, run = config.compute, config.run
     stragglers = compute.straggler_share, compute.straggler_factor
     return Machines(compute.profile, compute.sample_ms, *stragglers, run.nodes, run.seed)

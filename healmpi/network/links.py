@@ -133,6 +133,20 @@ class Links:
             self.unreachable,
         )
 
+    def up_rate(self, source: int, target: int) -> float:
+        """Bytes per tick with which a node that is no server sends to another."""
+        if self._rate:
+            return self._rate[self.region[source]][self.region[target]]
+        return self._up[source] if self._up else math.inf
+
+    def down_rate(self, node: int) -> float:
+        return self._down[node] if self._down else math.inf
+
+    def draw_latency(self, source: int, target: int, rng: random.Random) -> int:
+        """The ticks from one node's uplink to another's downlink, with jitter."""
+        jitter = self._jitter[rng.getrandbits(JITTER_BITS)] if self._jitter else 0
+        return self._latency[self.region[source]][self.region[target]] + jitter
+
     def region_names(self) -> list[str]:
         """The region of each node."""
         return [self._network.regions[region] for region in self.region]

@@ -250,6 +250,16 @@ def test_experiments_of_the_released_contest_run_if_they_are_named():
         suites.load("contest", only=["no-such"])
 
 
+def test_the_races_on_uneven_ground_have_their_own_seeds_and_the_tuning_of_their_field():
+    (calm,) = suites.load("contest", only=["butterfly-phones-none-s302"]).experiments
+    patterns = [f"butterfly-*-{faults}-*" for faults in ("churn", "partition", "loss", "unequal")]
+    configs = [one.config for one in suites.load("contest", only=patterns).experiments]
+    assert sorted(config.run.seed for config in configs) == sorted(4 * [*range(501, 507)])
+    assert all(
+        (one.learner, one.rule) == (calm.config.learner, calm.config.rule) for one in configs
+    )
+
+
 def test_in_the_contest_a_miss_counts_alike_for_all_entrants():
     for race, limit_s in (("equal-none", 300), ("thousand-none", 60)):
         entrants = suites.load("contest", only=[f"*-{race}-s302"]).experiments

@@ -226,6 +226,12 @@ class SimulatedLink:
             self._heard_at.pop(target, None)
             self._unreported_resets.add(target)
 
+    def _rate_to(self, target: int) -> float:
+        return self.bytes_in_s
+
+    def _draw_latency(self, receiver: SimulatedLink) -> int:
+        return ticks((self.delay_s + receiver.delay_s) * self._network.rng.uniform(0.5, 1.5))
+
     def _reaches(self, target: int) -> bool:
         network = self._network
         is_on_this_side = (target in network.apart) == (self._number in network.apart)
@@ -259,7 +265,7 @@ class SimulatedLink:
         target = next(iter(self._queues))
         queue = self._queues.pop(target)
         packet = queue.popleft()
-        slice_bytes = SLICE_S * self.bytes_in_s
+        slice_bytes = SLICE_S * self._rate_to(target)
         if not self._is_lost(packet):
             if packet.link_bytes > slice_bytes:
                 queue.appendleft(packet._replace(link_bytes=packet.link_bytes - slice_bytes))
@@ -274,10 +280,10 @@ class SimulatedLink:
         leaves_at = network.now
         upload_ticks = 0
         if packet.lane == LARGE:
-            upload_ticks = ticks(packet.link_bytes / self.bytes_in_s)
+            upload_ticks = ticks(packet.link_bytes / self._rate_to(target))
             leaves_at = max(leaves_at, self._free_at) + upload_ticks
             self._free_at = leaves_at
-        latency = ticks((self.delay_s + packet.receiver.delay_s) * network.rng.uniform(0.5, 1.5))
+        latency = self._draw_latency(packet.receiver)
         arrives_at = max(leaves_at + latency, self._last_arrivals.get((target, packet.lane), 0))
         self._last_arrivals[target, packet.lane] = arrives_at
         if network.rng.random() >= network.loss:

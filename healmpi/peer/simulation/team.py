@@ -48,6 +48,7 @@ class SimulatedTeam(SimulatedNetwork):
     - step_s: the mean time of each peer's steps; None: its loop pauses
     - watchers: the peers whose loops make steps without learning
     - cpu_s_for_byte: the processor time that members count for each byte that they move
+    - wake_ticks: members wake only at multiples of this, and so handle several messages at once
     - ended: for each peer that has closed, what its model lacks
     """
 
@@ -72,6 +73,7 @@ class SimulatedTeam(SimulatedNetwork):
         self.step_s: dict[int, float | None] = {}
         self.watchers: set[int] = set()
         self.cpu_s_for_byte = 0.0
+        self.wake_ticks = 1
         self.closing: set[int] = set()
         self.ended: dict[int, str] = {}
         self._next_ticks: dict[int, int] = {}
@@ -212,6 +214,7 @@ class SimulatedTeam(SimulatedNetwork):
     # What the two threads of a real peer do.
 
     def _schedule_tick(self, number: int, tick: int) -> None:
+        tick += -tick % self.wake_ticks
         if tick < self._next_ticks.get(number, math.inf):
             self._next_ticks[number] = tick
             self.at(tick, self._tick, number)

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 from drawing.settings import STEPS, Setting
 from drawing.training import Learner, Score, batches_of
+from testbed.shrunk import standing_for
 
-from healmpi.algorithms.codecs.numpy_kernel import BLOCK
 from healmpi.peer.protocol.layout import USUAL_COUNT, Layout
 from healmpi.peer.simulation.machines import Machines, TeamOnMachines
 from healmpi.peer.simulation.network import ticks
@@ -18,9 +18,7 @@ from healmpi.peer.training.model.borrowed import BorrowedModel
 
 STEP_S = 0.2
 TIMEOUT_S = 300
-
-WAKE_TICKS = ticks(0.005)
-"""A member wakes only at multiples of this, and so handles several messages at once."""
+WAKE_S = 0.005
 
 VALUES = 10**6
 """On the links, each model stands for one of this size."""
@@ -40,6 +38,7 @@ class DrawnTeam(TeamOnMachines):
         ddp_mbit = 2 * (count - 1) / count * 32 * VALUES / STEP_S / 1e6
         links = Machines(count, STEP_S, ddp_mbit / setting.divisor, setting.round_trip_ms)
         super().__init__(links, _layout_of(setting), setting.seed, self._learn, options)
+        self.wake_ticks = ticks(WAKE_S)
         self._setting = setting
         self._batches = [batches_of(setting, number) for number in range(count)]
         self._learners: dict[int, Learner] = {}
@@ -49,9 +48,6 @@ class DrawnTeam(TeamOnMachines):
     def _new_model(self, number: int, start: float | np.ndarray) -> BorrowedModel:
         learner = self._learners[number] = Learner(self._setting)
         return BorrowedModel(learner.model, optimizer=learner.optimizer)
-
-    def _schedule_tick(self, number: int, tick: int) -> None:
-        super()._schedule_tick(number, tick + -tick % WAKE_TICKS)
 
     def _learn(self, number: int) -> None:
         time = (self.now - self._begun_at) / ticks(STEP_S)
@@ -112,6 +108,4 @@ def _layout_of(setting: Setting) -> Layout:
     model = BorrowedModel(Learner(setting).model)
     model.close()
     count = len(setting.machines) * math.ceil(setting.divisor / WHOLE_MODEL_DIVISOR)
-    layout = Layout.of(model.size, 0, model.places, min(count, USUAL_COUNT))
-    padded_values = len(layout.fragments) * BLOCK * math.ceil(layout.longest / BLOCK)
-    return layout._replace(scale=VALUES / padded_values)
+    return standing_for(VALUES, Layout.of(model.size, 0, model.places, min(count, USUAL_COUNT)))

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from healmpi.algorithms.codecs.numpy_kernel import BLOCK
 from healmpi.peer.protocol.averaging.streamed import StreamedRunner
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.round.node import RoundNode
@@ -14,14 +16,19 @@ from healmpi.peer.simulation.network import ticks
 
 EXAMPLE_VALUES = 80_000_000
 EXAMPLE = Machines(peers=4, step_s=1.2, mbit=100, round_trip_ms=20)
-"""The example of docs/peer.md."""
+"""The example of docs/pays.md."""
 
 STEP_CHANGE = 1e-3
 STRIPES = 8
 """A step of peer i adds this to the values whose places are i modulo so many."""
 
 WAKES_IN_A_STEP = 50
-"""A member wakes at most so often, and so handles several messages at once."""
+
+
+def standing_for(values: int, layout: Layout) -> Layout:
+    """The layout of a small model whose quantized changes take a link as long as so many values."""
+    padded_values = len(layout.fragments) * BLOCK * math.ceil(layout.longest / BLOCK)
+    return layout._replace(scale=values / padded_values)
 
 
 class Counts(NamedTuple):
@@ -44,13 +51,10 @@ class ShrunkTeam(TeamOnMachines):
         small = Layout.of(FRAGMENT_VALUES * count, 0, {}, count)
         layout = small._replace(window=real.window, scale=values / small.size)
         super().__init__(machines, layout, seed, self._learn, options)
+        self.wake_ticks = ticks(machines.step_s / WAKES_IN_A_STEP)
 
     def _learn(self, number: int) -> None:
         self.models[number][number % STRIPES :: STRIPES] += STEP_CHANGE
-
-    def _schedule_tick(self, number: int, tick: int) -> None:
-        grid = ticks(self._machines.step_s / WAKES_IN_A_STEP)
-        super()._schedule_tick(number, tick + -tick % grid)
 
     def settled(self, steps: int = 20) -> ShrunkTeam:
         """Let all join on unlimited links, and then train on their own."""

@@ -1,0 +1,1 @@
+"""The parts of peer_contest.py."""
