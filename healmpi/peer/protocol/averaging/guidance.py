@@ -9,6 +9,7 @@ import numpy as np
 
 from healmpi.peer.protocol.averaging.own_data import OwnDataDetector
 from healmpi.peer.protocol.averaging.runner import RunnerContext, TeamPosition
+from healmpi.peer.protocol.averaging.stall import StallDetector
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.planning import SLOW_STEP_FACTOR
 from healmpi.peer.round.views import UNIT, Profile, View
@@ -43,6 +44,7 @@ class Guidance:
         self._has_own_data = self._is_asked
         self._has_told = False
         self._detector = OwnDataDetector(around.layout, standing.fragments, around.shared.steps)
+        self._stall = StallDetector(len(around.layout.fragments), around.shared.steps)
         self._view = View()
         self._corrects = False
 
@@ -94,6 +96,9 @@ class Guidance:
             self._has_told = True
             self._tell_user()
 
+    def note_offer(self, index: int) -> None:
+        self._stall.note_average(index, self._shared.steps)
+
     def _tell_user(self) -> None:
         cause = "the peers' data differ, so their steps pull against each other"
         if self._can_correct:
@@ -120,9 +125,11 @@ class Guidance:
             self._corrects = view.corrects
             if self._is_automatic:  # the corrections hide what the detector looks for
                 self._has_own_data |= any(member.has_own_data for member in view.members)
-        shared.corrects = self._corrects and self._can_correct
+        is_wanted = self._corrects and self._can_correct
+        # A correction holds only near the team's model. Without averages it drives the weights away.
+        shared.corrects = is_wanted and not self._stall.is_stalled(shared.steps)
         if shared.corrects:
             shared.gradient_requests.update(node.gradient_requests)
             shared.corrections.update(node.corrections)
-        node.gradient_requests.clear()
+            node.gradient_requests.clear()
         node.corrections.clear()

@@ -432,6 +432,7 @@ class StreamedRunner(Runner):
         for index in ready:
             self._unoffered.remove(index)
             self._offer(self.common[index], index)
+            self._guidance.note_offer(index)
         if ready:
             self._shared.has_offered.set()
         if self._shared.waits and self.node.is_absent:
