@@ -277,14 +277,27 @@ class FragmentHub:
         """A pull that gets no answer is repeated after the next poll."""
         if not self.is_serving:
             return
-        if not self._fragment.head.contains(theirs):
-            self.feed.drop(sender)
-            self._fetch(sender, theirs, now)
+        head = self._fragment.head
+        if head.contains(theirs):
+            self._settle_without(sender, now)
+            self.feed.on_pull(sender, theirs)
             return
-        self.end_fetch(sender, now)
-        if report := self._reports.get(sender):
-            self._reports[sender] = report._replace(number=0)
-        self.feed.on_pull(sender, theirs)
+        self.feed.drop(sender)
+        if self.is_settled or theirs.contains(head) or not self._lacks_only_own(sender, theirs):
+            self._fetch(sender, theirs, now)
+        else:  # a settled hub takes those as changes, and spares the team a merge
+            self._settle_without(sender, now)
+            self.wake = now
+
+    def _settle_without(self, member: int, now: int) -> None:
+        """The hub need not wait for this member's head."""
+        self.end_fetch(member, now)
+        if report := self._reports.get(member):
+            self._reports[member] = report._replace(number=0)
+
+    def _lacks_only_own(self, member: int, theirs: Head) -> bool:
+        """Whether all changes that the hub lacks of a member's head are that member's."""
+        return theirs.authors_beyond(self._fragment.head) == [self._view.authors.get(member)]
 
     def _fetch(self, sender: int, theirs: Head, now: int) -> None:
         head = self._fragment.head
@@ -295,8 +308,8 @@ class FragmentHub:
         if self._source != sender:
             self._fetch_deadline = now + HANDOVER_TICKS + 2 * self._longest_lag([sender])
         self._source = sender
-        lacks_only_its_own = self.is_settled and theirs.authors_beyond(head) == [author]
-        serial = head.serial_of(author) + 1 if lacks_only_its_own else 0
+        takes_changes = self.is_settled and self._lacks_only_own(sender, theirs)
+        serial = head.serial_of(author) + 1 if takes_changes else 0
         self._send(sender, Fetch(self._fragment.index, head.id, serial))
 
     def end_fetch(self, sender: int, now: int) -> None:

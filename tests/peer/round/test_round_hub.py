@@ -129,6 +129,21 @@ def test_a_further_head_is_fetched_from_one_member():
     assert driven.sent.receivers(Fetch) == [2]
 
 
+def test_a_new_hub_settles_before_it_fetches_a_members_own_fork_as_changes():
+    driven = Driven(heard=[2])
+    advance(driven.fragment, change_of(driven.fragment, 2, 1))
+    fork = fragment_of(0)
+    for _ in range(2):
+        advance(fork, change_of(fork, 1, 1))
+    driven.hub.on_poll(1, Poll(1, 0, 1, 1, ()), fork.position, 0)
+    driven.hub.on_pull(1, fork.head, 0)
+    assert driven.sent.receivers(Fetch) == []
+
+    assert driven.move() == []
+    driven.hub.on_pull(1, fork.head, 0)
+    assert driven.sent[-1] == (1, Fetch(0, driven.fragment.head.id, serial=1))
+
+
 def test_a_member_that_is_ahead_gets_no_moves():
     driven = Driven()
     further = fragment_of(0)

@@ -36,6 +36,18 @@ HARD_SEEDS = {
     836491933: "a slow member always misses the turn of one fragment",
 }
 
+HARD_ORDEALS = {
+    581237395: "ground is lost in bursts",
+    795158355: "other moves overtake a shortcut",
+    409126930: "states fill the link",
+    301777725: "states pile up",
+    672372585: "a new hub knows an old position",
+    749160125: "a freeze looks like a slow link",
+    232720755: "a hub returns while its moves are fetched",
+    479283245: "two hubs measure only each other",
+    512561935: "a hub thaws while its fragments move on",
+}
+
 # The invariant that breaks, a method, a part of its source, and what replaces that.
 DEFECTS = [
     (1, Fragment.install, "(state.head, values,", "(state.head, self.values,"),
@@ -93,20 +105,7 @@ def test_a_team_averages_during_a_lasting_fault(fault):
     ordeal(1, fault, seconds=20)
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [581237395, 795158355, 409126930, 301777725, 672372585, 749160125, 232720755, 479283245],
-    ids=[
-        "ground is lost in bursts",
-        "other moves overtake a shortcut",
-        "states fill the link",
-        "states pile up",
-        "a new hub knows an old position",
-        "a freeze looks like a slow link",
-        "a hub returns while its moves are fetched",
-        "two hubs measure only each other",
-    ],
-)
+@pytest.mark.parametrize("seed", HARD_ORDEALS, ids=HARD_ORDEALS.values())
 def test_a_team_averages_in_hard_cases_of_lasting_faults(seed):
     ordeal(seed)
 
