@@ -45,7 +45,7 @@ install_torch() {
     fi
     if ! "$place/bin/python" -c 'import importlib.util as u, sys; sys.exit(u.find_spec("torch") is None)'; then
         echo "jobs/setup.sh: installing $(grep ^torch== "$versions") from pip's index. PyPI has the build for GPUs: about 2.7 GB to download." >&2
-        echo "  The build for CPUs has about 0.2 GB. TORCH_INDEX=URL selects an index that offers it (docs/guide.md, \"The size of torch\")." >&2
+        echo "  The build for CPUs has about 0.2 GB. TORCH_INDEX=URL selects an index that offers it (docs/install.md, \"The size of torch\")." >&2
     fi
     "${install[@]}" torch
 }

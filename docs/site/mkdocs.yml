@@ -19,65 +19,66 @@ validation:
 nav:
   - Start:
       - Overview: README.md
+      - Install: docs/install.md
       - Concepts: docs/concepts.md
-      - Troubleshooting: docs/troubleshooting.md
-  - Train with peers:
-      - The demo: docs/demo.md
-      - Your own training loop: docs/peer.md
-      - How a team works: docs/teams.md
-      - Restarts and spot machines: docs/restarts.md
-      - Firewalls, hubs and the status: docs/firewalls.md
-      - Security and keys: docs/security.md
-      - Sites, Lightning and the Trainer: docs/sites.md
-  - Compare algorithms:
+  - Benchmark:
       - A first experiment: docs/guide.md
       - From Python: docs/python.md
-      - Tutorial notebook: docs/tutorial.ipynb
+      - In a notebook: docs/tutorial.ipynb
       - Algorithms: docs/algorithms.md
       - Faults: docs/faults.md
       - Clocks: docs/clocks.md
       - Your data: docs/data.md
+      - Data that stay with their owners: docs/local.md
+      - Privacy: docs/privacy.md
       - Your model: docs/models.md
       - Your algorithm: docs/extending.md
       - Reports: docs/analysis.md
-      - Reports in a notebook: docs/answers.ipynb
-      - Data that stay with their owners: docs/local.md
-      - Privacy: docs/privacy.md
-      - Ledger: docs/ledger.md
-  - Run on a cluster:
       - Clusters: docs/clusters.md
       - Many ranks: docs/scale.md
-      - Benchmark the network: docs/bench.md
+      - Your network: docs/bench.md
+      - Benchmark classes: docs/classes.md
+      - Ledger: docs/ledger.md
+  - Library:
+      - Quick start: docs/peer.md
+      - Will it pay?: docs/pays.md
+      - Trainer, Lightning, DDP: docs/sites.md
+      - Failures and restarts: docs/restarts.md
+      - Firewalls: docs/firewalls.md
+      - Security and keys: docs/security.md
+      - Monitoring: docs/monitoring.md
+      - Private peers: docs/peer-privacy.md
+      - Unusual models: docs/unusual-models.md
+      - How a team works: docs/teams.md
   - Results:
       - The paper's claim: docs/claim.md
+      - Reproduction: docs/reproduction.md
       - The contest: docs/contest.md
       - Findings: docs/findings.md
-      - Reproduction:
-          - All claims: docs/reproduction.md
-          - Spambase: docs/reproduction/spambase.md
-          - MNIST: docs/reproduction/mnist.md
-          - Digits: docs/reproduction/digits.md
-          - Elevator: docs/reproduction/elevator.md
-      - Performance: docs/performance.md
+      - What teams reach: docs/library.md
+      - What the benchmark costs: docs/costs.md
   - Reference:
       - Commands: docs/commands.md
-      - Options: docs/reference.md
+      - A run's options: docs/reference.md
+      - A peer's options: docs/peer-options.md
       - Python: docs/api.md
       - The results file: docs/results.md
       - Other file formats: docs/formats.md
-      - Rules: docs/rules.md
-      - Transcripts: docs/transcripts.md
-  - Develop:
+      - Troubleshooting: docs/troubleshooting.md
+      - Changelog: CHANGELOG.md
       - Design: docs/design.md
       - Contributing: CONTRIBUTING.md
-      - Changelog: CHANGELOG.md
+not_in_nav: |
+  /docs/answers.ipynb
+  /docs/transcripts.md
+  /docs/reproduction/*.md
 
 theme:
   name: material
   font: false  # the default loads fonts from another host
   logo: hub.svg
   favicon: hub.svg
-  features: [navigation.sections, navigation.footer, content.code.copy, search.highlight]
+  features: [navigation.tabs, navigation.footer, content.code.copy, search.highlight]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default

@@ -19,7 +19,7 @@ from mkdocs.structure.files import File, Files, InclusionLevel
 ROOT = Path(__file__).resolve().parents[2]
 
 MANUAL = ("*.md", "docs/**/*.md", "docs/*.ipynb")
-"""The pages that must be in the navigation."""
+"""The pages that must be in `nav` or in `not_in_nav`."""
 
 COPIED = (".png", ".svg", ".gif", ".csv", ".npz", ".html")
 """Endings of files that stay as they are. Other files are shown in a page."""
@@ -48,7 +48,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             files.append(File.generated(config, name, abs_src_path=str(path)))
             continue
         text = _markdown(path)
-        listed = InclusionLevel.INCLUDED if path in manual else InclusionLevel.NOT_IN_NAV
+        listed = InclusionLevel.UNDEFINED if path in manual else InclusionLevel.NOT_IN_NAV
         page = Page.generated(config, name, content=text, inclusion=listed)
         if path.suffix != ".md":
             page.dest_uri = f"{name}.html"
@@ -99,7 +99,8 @@ def _docstring(link: re.Match[str]) -> str:
     """Replace a link from a Python name to its source with an instruction for mkdocstrings."""
     public, module = link[1], link[2].removesuffix("/__init__").replace("/", ".")
     name = public.rpartition(".")[2]
-    return f"::: {module}.{name}\n    options: {{heading: {public}, toc_label: {name}}}\n"
+    label = public.removeprefix("healmpi.peer.integrations.") if name == "PeerCallback" else name
+    return f"::: {module}.{name}\n    options: {{heading: {public}, toc_label: {label}}}\n"
 
 
 def _fenced(text: str, language: str) -> str:

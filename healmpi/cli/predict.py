@@ -46,7 +46,7 @@ ADVICE = {
     16: "such a team may trail its fastest machine: make steps longer if you can",
     math.inf: "expect little gain: make steps longer, or train fewer values, as with LoRA",
 }
-"""By the fastest machine's interval, from the drawn teams of docs/performance.md."""
+"""By the fastest machine's interval, from the drawn teams of docs/library.md."""
 
 UNKNOWN = """\
 This assumes processors like this one, and leaves out the copies from and to a GPU.
@@ -58,7 +58,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
         "Simulates a team of healmpi.Peer with default options, and times a round's work on this "
         "processor. It prints how often the team would average, what limits that, and how long a "
         "step of DDP would take. It uses no network. "
-        "docs/peer.md says how to read the answer."
+        "docs/pays.md says how to read the answer."
     )
     summary = "say how often a team would average on your machines"
     add = commands.add_parser("predict", help=summary, description=text).add_argument

@@ -386,7 +386,7 @@ class ResultsSection(Section):
     headline: bool = option(
         False,
         "Whether to record the figures of class C: the speed of a cycle beside that of a plain "
-        "MPI_Allreduce, and the time to heal. Only in lockstep, see docs/rules.md.",
+        "MPI_Allreduce, and the time to heal. Only in lockstep, see docs/classes.md.",
         decides=RECORD,
     )
     trackers: tuple[str, ...] = option(

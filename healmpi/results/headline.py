@@ -1,4 +1,4 @@
-"""The figures by which machines are compared, and whether times mean anything (docs/rules.md).
+"""The figures by which machines are compared, and whether times mean anything (docs/classes.md).
 
 A cycle is *whole* if the run has all its hubs, they average together, and all live nodes get an
 average. Whole cycles before the first fault give the speed, and the first one after it ends the

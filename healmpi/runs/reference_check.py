@@ -1,4 +1,4 @@
-"""Compares results with reference results, and makes references of results (docs/rules.md)."""
+"""Compares results with reference results, and makes references of results (docs/classes.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads and writes files of reference results (docs/rules.md).
+"""Reads and writes files of reference results (docs/classes.md).
 
 A file has one JSON value in each line: a head with the platforms, the runs, and the
 SHA-256 of all lines before it.

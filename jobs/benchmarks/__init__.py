@@ -1,1 +1,1 @@
-"""The measurements behind docs/performance.md and docs/findings.md. Each file is a script."""
+"""The measurements behind docs/library.md, costs.md and findings.md. Each file is a script."""

@@ -13,7 +13,7 @@ close       `close` on slow links, against the bytes of an all-reduce in float32
 step        The longest call of `peer.step()`, against a clone of the model into new memory.
 loop        A loop that computes, with the default options, against the same loop without a Peer.
 
-docs/performance.md explains the figures. Each team has a network namespace of its own. This needs
+docs/library.md explains the figures. Each team has a network namespace of its own. This needs
 Linux with user namespaces, `ip` and `tc`. Leave the cores idle.
 
 Times and bytes of rounds are means after a warm-up. If the peers' mean of the bytes is below 1

@@ -4,7 +4,7 @@
 #   sbatch jobs/slurm/class-c.sh [--set section.field=value ...]
 #   sbatch --nodes=32 jobs/slurm/class-c.sh
 # Results: out/healmpi-class-c-JOBID/heal-s1.h5, or in DIR=FOLDER. The log ends with the headline
-# figure, a plain MPI_Allreduce and the time to heal. docs/rules.md explains them, and says how much
+# figure, a plain MPI_Allreduce and the time to heal. docs/classes.md explains them, and says how much
 # memory a rank needs. Near its time limit the run stops, and the requeued job resumes it.
 #SBATCH --job-name=healmpi-class-c
 #SBATCH --nodes=4

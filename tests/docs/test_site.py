@@ -132,10 +132,9 @@ def test_a_page_fits_the_screen_and_loads_only_files_of_the_site(site, chromium,
 
 def test_the_navigation_has_the_chapters_and_leads_to_a_page(site, chromium):
     show(chromium, site / "index.html", 1366)
-    chapters = chromium.find_elements("css selector", ".md-nav--primary > ul > li > label")
-    uses = ["Train with peers", "Compare algorithms", "Run on a cluster"]
-    names = ["Start", *uses, "Results", "Reference", "Develop"]
-    assert [one.get_property("textContent").strip() for one in chapters] == names
+    tabs = chromium.find_elements("css selector", ".md-tabs__link")
+    assert [tab.text for tab in tabs] == ["Start", "Benchmark", "Library", "Results", "Reference"]
+    tabs[1].click()
     visible(chromium, ".md-nav--primary a", "Clocks").click()
     visible(chromium, "h1", "locks")
     assert chromium.current_url == (site / "docs/clocks.html").as_uri()

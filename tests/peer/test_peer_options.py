@@ -1,4 +1,4 @@
-"""The plan that follows from a peer's options (docs/peer.md), and how peers compare theirs."""
+"""The plan that follows from a peer's options (docs/peer-options.md), and how peers compare theirs."""
 
 import pytest
 

@@ -77,7 +77,7 @@ long for eight. With Open MPI the all-to-all exchange is always faster.
 MOST_COUNTING = 32
 """Up to this number of ranks a step is closed by StepCounts, and beyond it by Consensus.
 
-The measurements are in docs/performance.md. To force a way, tests and benchmarks set it on all ranks
+The measurements are in docs/costs.md. To force a way, tests and benchmarks set it on all ranks
 before they create a transport.
 """
 

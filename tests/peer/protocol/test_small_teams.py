@@ -43,7 +43,7 @@ def dial_out(team, number):
     team.add(number, [HUB], STEP_S, listens=False)
 
 
-# What a team learns: docs/peer.md.
+# What a team learns: docs/teams.md.
 
 
 @pytest.mark.smoke
@@ -148,7 +148,7 @@ def test_peers_without_hubs_meet_between_their_models(algorithm):
     assert second == pytest.approx(first, abs=0.02)
 
 
-# Failures and partitions: docs/peer.md.
+# Failures and partitions: docs/restarts.md.
 
 
 @pytest.mark.parametrize("victim", range(3))
