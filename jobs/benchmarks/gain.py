@@ -19,13 +19,12 @@ worker must send and receive for an all-reduce in float32 at each step. Headers 
 A step sleeps until its time is over, as if for a GPU, and the learning rate follows the clock. The
 exchanges of DDP and PowerSGD overlap with the sleep, but hardly with the computing. The time in
 `peer.step()` and in DiLoCo's hook is added to a step. Joining and the last average are off the clock.
-PowerSGD needs more processor time, so its steps, links and clock are all 1.5 times as slow.
 
 In `bandwidth` each method has its best learning rate on the first seed, among at least three that
 differ by factors of two. That happens at a 32nd, and for DDP on every link. On each link, PowerSGD and
 DiLoCo then try the settings of gains/settings.py; peers keep their defaults. One process and ideal DDP
-are always tuned. In the last three parts, peers take the rate of one process, unless --thorough
-tunes theirs too.
+are tuned too. In the last three parts, peers take the rate of one process, unless --thorough
+tunes theirs. With --usual-rate, all have the same rate.
 """
 
 from __future__ import annotations

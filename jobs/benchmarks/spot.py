@@ -15,13 +15,13 @@ torchrun        Restarts DDP from the checkpoint of the last step.
 ideal           What DDP would learn if arrivals and deaths took no time, computed in one process.
 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code or
-the trace has changed. docs/performance.md explains the figures. The rivals listen on all addresses,
+the trace has changed. docs/library.md explains the figures. The rivals listen on all addresses,
 so each run has a network with only loopback. This needs Linux with user namespaces, `ip` and scipy.
 
 All train on the same batches, with AdamW and --beta1 0.7, which helps peers and DDP alike. A step
 sleeps for 0.5 s, as if for a GPU, and exchanges overlap with the next sleep. The learning rate
-follows the clock, so every method finishes its schedule. Each has the best of three rates on a
-further seed. torchft notices a death after 0.3 s, and gives newcomers the optimizer's state.
+follows the clock, so every method finishes its schedule. Without --rate, each has the best of three
+rates on a further seed. torchft notices a death after 0.3 s, and gives newcomers the optimizer's state.
 torchrun polls every 50 ms, and notices a death after 0.6 s. A kill closes connections at once.
 """
 

@@ -71,6 +71,11 @@ def test_each_method_gets_its_best_rate_and_settings(points):
     assert [row["gain, %"] for row in rows] == ["80 ± 0", "60 ± 0", "40 ± 0", "10 ± 0", "-200 ± 0"]
 
 
+def test_all_methods_have_the_same_steps_and_link(points):
+    runs = [point.series.run for point in points]
+    assert len({(run.steps, run.step_s, run.link_mbit, run.round_trip_ms) for run in runs}) == 1
+
+
 def test_a_bar_that_is_cut_off_still_shows_its_figure(points):
     (axes,) = picture.draw(points).axes
     assert [bar.get_height() for bar in axes.patches] == pytest.approx([80, 60, 40, 10, -25])

@@ -20,7 +20,7 @@ NAMES = {
 TUNING_DIVISOR = 32
 SLOW_DIVISORS = (32, 128)
 
-HALF_MILLION = Run("half-million", steps=300, step_s=0.1)
+HALF_MILLION = Run("half-million", steps=300, step_s=0.15)
 MILLION = Run("million", steps=1500, step_s=0.2, round_trip_ms=40)
 LARGE_BALLAST = Run("transformer", steps=400, step_s=0.2, ballast=10_000_000)
 SMALL_BALLAST = Run("transformer", steps=400, step_s=0.1, ballast=500_000)

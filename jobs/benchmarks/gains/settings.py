@@ -20,9 +20,6 @@ MOST_RANK = 8
 LEAST_DELAY = 2
 """An exchange of DiLoCo holds up its step even on a fast link, so not every step shall have one."""
 
-POWERSGD_SLOWDOWN = 1.5
-"""Its steps, links and clock are slower by this factor, or four workers would exhaust two cores."""
-
 
 @functools.cache
 def _shapes(model: str) -> list[torch.Size]:
@@ -63,13 +60,7 @@ def _powersgd_variants(run: Run) -> list[Run]:
     uncompressed = sum(shape.numel() for shape in shapes if len(shape) == 1)
     values_in_rank = sum(sum(shape) for shape in shapes if len(shape) == 2)
     fitting = int((_values_in_step(run) - uncompressed) / values_in_rank)
-    slowed = replace(
-        run,
-        step_s=run.step_s * POWERSGD_SLOWDOWN,
-        link_mbit=run.link_mbit / POWERSGD_SLOWDOWN,
-        round_trip_ms=round(run.round_trip_ms * POWERSGD_SLOWDOWN),
-    )
-    return [replace(slowed, rank=min(MOST_RANK, max(1, rank))) for rank in (fitting, fitting // 2)]
+    return [replace(run, rank=min(MOST_RANK, max(1, rank))) for rank in (fitting, fitting // 2)]
 
 
 def _diloco_variants(run: Run) -> list[Run]:
