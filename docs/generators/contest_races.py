@@ -19,7 +19,7 @@ TICKS = (0.8, 0.9, 1, 1.1, 1.2, 1.4, 1.7)
 
 
 class Race(NamedTuple):
-    """The time of heal-fast divided by that of its best opponent. verdict: '' if undecided."""
+    """The time of heal-fast divided by that of the all-reduce. verdict: '' if undecided."""
 
     name: str
     ratio: float
@@ -54,7 +54,7 @@ def description() -> str:
 
 
 def draw() -> Figure:
-    figure = Figure(figsize=(7.5, 4.6), dpi=150, layout="constrained")
+    figure = Figure(figsize=(7.5, 5.4), dpi=150, layout="constrained")
     axes = figure.subplots()
     axes.axvline(1, color="black", linewidth=0.8)
     beside = axes.get_yaxis_transform()
@@ -73,7 +73,7 @@ def draw() -> Figure:
     axes.minorticks_off()
     axes.tick_params(left=False)
     axes.spines[["left", "top", "right"]].set_visible(False)
-    axes.set_title("Simulated time of heal-fast / best opponent", loc="left", weight="bold")
+    axes.set_title("Simulated time of heal-fast / all-reduce", loc="left", weight="bold")
     method = (
         "Below 1, heal-fast is faster. Lines are 95 % intervals over paired seeds.\n"
         f"Colour: the verdict survives Holm's correction for {len(rows)} races."

@@ -1,4 +1,4 @@
-"""Draws docs/contest-times.png, the README's summary of the table of results in docs/contest.md.
+"""Draws docs/contest-times.png, a summary of the table of results in docs/contest.md.
 
 python docs/generators/contest_times.py
 """
@@ -12,6 +12,9 @@ from typing import NamedTuple
 from matplotlib.figure import Figure
 
 DOCS = Path(__file__).resolve().parents[1]
+PAGE = DOCS / "contest.md"
+RUN_TABLE = "| field | faults | `heal-fast` |"
+PEER_TABLE = "| field | faults | default |"
 PICTURE = DOCS / "contest-times.png"
 ENTRANTS = {
     "`heal-fast`": "heal-fast",
@@ -35,11 +38,15 @@ class Bar(NamedTuple):
         return f"{'more than ' if self.is_bound else ''}{self.seconds:.0f} s"
 
 
-def races() -> list[dict[str, str]]:
-    """The rows of the table, by column."""
-    page = (DOCS / "contest.md").read_text(encoding="utf-8")
-    (table,) = (part for part in page.split("\n\n") if part.startswith("| field | faults |"))
-    header, _, *rows = ([cell.strip() for cell in line.split("|")] for line in table.splitlines())
+def table_in(page: str, beginning: str) -> str:
+    (table,) = (part for part in page.split("\n\n") if part.startswith(beginning))
+    return table
+
+
+def races(beginning: str = RUN_TABLE) -> list[dict[str, str]]:
+    """The rows of a table, by column."""
+    lines = table_in(PAGE.read_text(encoding="utf-8"), beginning).splitlines()
+    header, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
     return [dict(zip(header, row, strict=True)) for row in rows]
 
 

@@ -4,9 +4,44 @@ import re
 from itertools import pairwise
 
 import contest_races
+import contest_table
 import contest_times
 import packages
 from PIL import Image
+
+
+def test_the_picture_has_the_times_of_the_contest():
+    with Image.open(contest_times.PICTURE) as picture:
+        shown = picture.info["Description"]
+    assert shown == contest_times.description(), "run python docs/generators/contest_times.py"
+
+
+def test_the_tables_of_the_contest_have_its_stored_runs():
+    page = contest_times.PAGE.read_text(encoding="utf-8")
+    assert page == contest_table.renewed_page(), "run python docs/generators/contest_table.py"
+
+
+def test_a_ratio_of_peers_counts_only_common_seeds_and_shows_a_miss(monkeypatch):
+    time = contest_table.ratios.Time
+    runs = {
+        "peer-gpt-spot-s1": time(300, is_missed=True),
+        "peer-tuned-gpt-spot-s1": time(50),
+        "butterfly-gpt-spot-s1": time(100),
+        "butterfly-gpt-spot-s2": time(10),
+    }
+    monkeypatch.setattr(contest_table, "stored", lambda: runs)
+    assert "| | `spot` | >300 | 50 | >3.00 | 0.50 |" in contest_table.renewed_page()
+
+
+def test_a_race_with_more_seeds_weighs_no_more_in_the_mean_of_all(monkeypatch):
+    time = contest_table.ratios.Time
+    runs = {"peer-gpt-none-s1": time(400), "butterfly-gpt-none-s1": time(100)}
+    for seed in range(6):
+        runs |= {f"peer-gpt-spot-s{seed}": time(100), f"butterfly-gpt-spot-s{seed}": time(100)}
+    monkeypatch.setattr(contest_table, "stored", lambda: runs)
+    *_, last_row = contest_table.renewed_rows(contest_times.PEER_TABLE)
+    _, default, _, ratio, _ = (cell.strip() for cell in last_row.split("|")[2:-1])
+    assert (default, ratio) == ("200", "2.00")
 
 
 def test_the_picture_of_the_races_has_all_ratios_of_the_contest():
