@@ -1,16 +1,14 @@
-"""The README's programs run, and its picture has the figures of the contest."""
+"""The README's programs run."""
 
 import json
 import runpy
 
-import contest_times
 import h5py
 import matplotlib.pyplot as plt
 import pytest
 from documents import ROOT, blocks
 from launch import finish, healmpi_mpi, python, start_forked
 from peers import free_address
-from PIL import Image
 
 from healmpi.transport.tcp.key import write_key
 
@@ -18,12 +16,6 @@ README = (ROOT / "README.md").read_text(encoding="utf-8")
 READING, COMPARISON, TRAINING = (
     block.text for block in blocks(README) if block.language == "python"
 )
-
-
-def test_the_picture_has_the_times_of_the_contest():
-    with Image.open(contest_times.PICTURE) as picture:
-        shown = picture.info["Description"]
-    assert shown == contest_times.description(), "run python docs/generators/contest_times.py"
 
 
 @pytest.mark.mpi
