@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from contest_times import DOCS, races
+from contest_times import DOCS, named_races
 from matplotlib.figure import Figure
 
 PICTURE = DOCS / "contest-races.png"
@@ -37,10 +37,8 @@ class Race(NamedTuple):
 
 def ratios() -> Iterator[Race]:
     """The rows of the table, in which a verdict is bold if it survives the correction."""
-    field = ""
-    for row in races():
-        field = row["field"] or field
-        name = f"{field}, {row['faults']}".replace("`", "")
+    for field, faults, row in named_races():
+        name = f"{field}, {faults}"
         numbers, _, verdict = row["ratio"].partition("]")
         ratio, low, high = map(float, re.findall(r"[\d.]+", numbers))
         yield Race(name, ratio, low, high, verdict.strip(" *"), "**" in verdict)

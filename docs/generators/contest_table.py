@@ -16,7 +16,7 @@ import sys
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from contest_times import DOCS, PAGE, PEER_TABLE, RUN_TABLE, races, table_in
+from contest_times import DOCS, PAGE, PEER_TABLE, RUN_TABLE, named_races, table_in
 from healmpi_analysis import metrics, ratios
 from healmpi_analysis.records import read_record
 
@@ -100,12 +100,7 @@ def mean_ratio_text(duels: Collection[ratios.Ratio]) -> str:
 
 
 def rows_of(table: str) -> dict[str, dict[str, str]]:
-    rows = {}
-    field = ""
-    for row in races(table):
-        field = row["field"] or field
-        rows[f"{field}-{row['faults']}".replace("`", "").removesuffix("-")] = row
-    return rows
+    return {f"{field}-{faults}".removesuffix("-"): row for field, faults, row in named_races(table)}
 
 
 def time_column(entrant: str, cells: Cells) -> dict[str, str]:

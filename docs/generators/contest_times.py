@@ -5,6 +5,7 @@ python docs/generators/contest_times.py
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import geometric_mean
 from typing import NamedTuple
@@ -48,6 +49,14 @@ def races(beginning: str = RUN_TABLE) -> list[dict[str, str]]:
     lines = table_in(PAGE.read_text(encoding="utf-8"), beginning).splitlines()
     header, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
     return [dict(zip(header, row, strict=True)) for row in rows]
+
+
+def named_races(beginning: str = RUN_TABLE) -> Iterator[tuple[str, str, dict[str, str]]]:
+    """The field and faults of each row, with the row. Only the first row of a field names it."""
+    field = ""
+    for row in races(beginning):
+        field = row["field"] or field
+        yield field.strip("`"), row["faults"].strip("`"), row
 
 
 def bar_of(column: str) -> Bar:
