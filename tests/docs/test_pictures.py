@@ -49,7 +49,7 @@ def test_the_picture_of_the_races_has_all_ratios_of_the_contest():
         shown = picture.info["Description"]
     assert shown == contest_races.description(), "run python docs/generators/contest_races.py"
     coloured = {race.name: race.verdict for race in contest_races.ratios() if race.survives_holm}
-    assert coloured == {"thousand, none": "loses"}
+    assert coloured == {"phones, hubs": "loses", "thousand, none": "loses"}
 
 
 def test_a_bar_is_a_lower_bound_if_one_of_its_races_has_a_miss(monkeypatch):
