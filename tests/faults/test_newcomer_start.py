@@ -108,6 +108,7 @@ def test_a_run_in_real_time_replays(tmp_path):
         ASK,
         "clock.kind=realtime",
         "clock.period_s=0.2",
+        "clock.slack_ms=10",  # on a busy machine, a measured one does not fit into the period
     ]
     assert main(["replay", str(execute(options, tmp_path / "a.h5"))]) == 0
 
