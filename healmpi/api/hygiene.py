@@ -80,7 +80,7 @@ def like_a_command() -> Iterator[None]:
 
 
 DELICATE = ("healmpi.results.writer", "weakref", "_weakrefset")
-"""Modules in which an interrupt would leave half a cycle in a part, or in which Python drops it."""
+"""Modules in which an interrupt would lose the cycles being written, or Python would drop it."""
 
 AGAIN_S = 0.01
 """An interrupt that has come in such a module is repeated after this time."""

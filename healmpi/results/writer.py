@@ -272,9 +272,7 @@ class Growing:
 class PartWriter:
     """Writes the part file of a rank."""
 
-    _rows: list[CycleRows]
-    _groups: list[GroupRow]
-    _faults: list[FaultRow]
+    _buffered: list[Cycle]
     _last_cycle: int | None
 
     def __init__(
@@ -442,23 +440,22 @@ class PartWriter:
             f"cycle {rows.cycle} after {self._last_cycle}"
         )
         self._last_cycle = rows.cycle
-        self._rows.append(rows)
-        self._groups += groups
-        self._faults += faults
-        if len(self._rows) >= self._flush_every:
+        self._buffered.append((rows, [*groups], [*faults]))
+        if len(self._buffered) >= self._flush_every:
             self.flush()
 
     def flush(self) -> None:
         """Write buffered cycles.
 
-        Raises OSError. Everything that was flushed before remains readable.
+        Raises OSError. After any exception, also one from a signal handler, the part is as after a
+        kill: all that was committed is readable, and the writer can only be closed.
         """
+        # Empty the buffer first, or `close` would write the cycles of an interrupted flush again.
+        cycles, self._buffered = self._buffered, []
         self._check_place()
-        if not self._rows:
+        if not cycles:
             return
-        blocks = (
-            self._cycle_blocks() | self._view_blocks() | self._group_blocks() | self._fault_blocks()
-        )
+        blocks, new_rows = _new_rows(cycles)
         # Tables without a width do not exist, for example if the run sends no messages.
         blocks = {name: block for name, block in blocks.items() if name in self._tables}
         places = {name: self._done[GROWING[name].in_parts] for name in blocks}
@@ -466,8 +463,8 @@ class PartWriter:
             self._tables[name].growth_bytes(places[name], len(blocks[name])) for name in blocks
         )
         self._reserve(CHUNK_BYTES + sum(growth))
-        self._commit({name: self._tables[name].put(places[name], blocks[name]) for name in blocks})
-        self._forget()
+        written = {name: self._tables[name].put(places[name], blocks[name]) for name in blocks}
+        self._commit(written, new_rows)
 
     def sync(self) -> None:
         """Wait until all that was flushed is on the disk, or on the file server. Raises OSError."""
@@ -533,7 +530,7 @@ class PartWriter:
         self._path = path
         self._done = dict.fromkeys(COMMITTED, 0)
         self._last_cycle = None
-        self._forget()
+        self._buffered = []
         # Disable HDF5's chunk cache of 8 MB per table: flushes write only new rows, and nothing is
         # read again.
         self._file = open_file(path, mode, rdcc_nbytes=0)
@@ -554,21 +551,16 @@ class PartWriter:
 
     def _check_place(self) -> None:
         if not self._is_in_place():
-            self._forget()
             text = (
                 "the file was removed or replaced during the run, and everything written "
                 "to it would be lost"
             )
             raise FileNotFoundError(errno.ENOENT, text, str(self._path))
 
-    def _forget(self) -> None:
-        self._rows, self._groups, self._faults = [], [], []
-
     def _reserve(self, growth_bytes: int) -> None:
         try:
             reserve(self._file, growth_bytes)
         except OSError as error:
-            self._forget()  # there is no space for the buffered data
             text = (
                 f"{error.strerror}; the data written so far are kept, and `healmpi "
                 "merge` creates a results file from them"
@@ -654,34 +646,10 @@ class PartWriter:
         self._file[FLUSHES][self._flushed + 1 :] = 0
         self._file.flush()
 
-    # Collect the new rows of each table.
+    # Mark written rows as valid.
 
-    def _cycle_blocks(self) -> dict[str, np.ndarray]:
-        names = ("cycle", *OF_ALL, *(one.name for one in CYCLE_COLUMNS), CLASS_HITS.name)
-        return {
-            f"cycles/{name}": np.stack([row.column(name) for row in self._rows]) for name in names
-        }
-
-    def _view_blocks(self) -> dict[str, np.ndarray]:
-        views = {one.cycle: one.views for one in self._rows if one.views is not None}
-        if not views:
-            return {}
-        return {"overlay/cycle": np.array([*views]), "overlay/views": np.stack([*views.values()])}
-
-    def _group_blocks(self) -> dict[str, np.ndarray]:
-        if not self._groups:
-            return {}
-        members = np.array([node for one in self._groups for node in one.members], np.int32)
-        return _column_blocks("groups", GROUP_COLUMNS, self._groups) | {"groups/members": members}
-
-    def _fault_blocks(self) -> dict[str, np.ndarray]:
-        return _column_blocks("faults", FAULT_COLUMNS, self._faults) if self._faults else {}
-
-    def _commit(self, blocks: Mapping[str, np.ndarray]) -> None:
-        views = sum(one.views is not None for one in self._rows)
-        members = sum(one.size for one in self._groups)
-        written = (len(self._rows), views, len(self._groups), members, len(self._faults))
-        for name, count in zip(COMMITTED, written, strict=True):
+    def _commit(self, blocks: Mapping[str, np.ndarray], new_rows: Sequence[int]) -> None:
+        for name, count in zip(COMMITTED, new_rows, strict=True):
             self._done[name] += count
         counts = [self._done[name] for name in COMMITTED]
 
@@ -700,6 +668,30 @@ class PartWriter:
         self._file.flush()
         self._committed[...] = self._last_row
         self._file.flush()
+
+
+# Collect the new rows of each table.
+
+
+def _new_rows(cycles: Sequence[Cycle]) -> tuple[dict[str, np.ndarray], tuple[int, ...]]:
+    """The block of each table, and the number of rows of each kind in COMMITTED."""
+    rows = [row for row, _, _ in cycles]
+    groups = [group for _, of_cycle, _ in cycles for group in of_cycle]
+    faults = [fault for _, _, of_cycle in cycles for fault in of_cycle]
+    views = {row.cycle: row.views for row in rows if row.views is not None}
+    members = [node for group in groups for node in group.members]
+
+    names = ("cycle", *OF_ALL, *(one.name for one in CYCLE_COLUMNS), CLASS_HITS.name)
+    blocks = {f"cycles/{name}": np.stack([row.column(name) for row in rows]) for name in names}
+    if views:
+        blocks["overlay/cycle"] = np.array([*views])
+        blocks["overlay/views"] = np.stack([*views.values()])
+    if groups:
+        blocks |= _column_blocks("groups", GROUP_COLUMNS, groups)
+        blocks["groups/members"] = np.array(members, np.int32)
+    if faults:
+        blocks |= _column_blocks("faults", FAULT_COLUMNS, faults)
+    return blocks, (len(rows), len(views), len(groups), len(members), len(faults))
 
 
 def _column_blocks(

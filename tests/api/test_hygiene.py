@@ -22,6 +22,7 @@ from healmpi.cli import dispatch
 from healmpi.learning import torch_switches
 from healmpi.machine import blas
 from healmpi.plugins.objects import offered
+from healmpi.results.writer import PartWriter
 
 SMALL = {"data.dataset": "synthetic", "data.samples": 100, "run.nodes": 4, "run.cycles": 2}
 SETS = [f"--set={name}={value}" for name, value in SMALL.items()]
@@ -136,23 +137,54 @@ def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
     assert not merged.valid and merged.curve.equals(whole.curve[:2])
 
 
-def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch):
-    from healmpi.results.writer import PartWriter
+ENDLESS = {"run.algorithm": "elevator", "run.cycles": 100_000, "results.flush_every": 2}
 
-    commit = PartWriter._commit
 
-    def interrupted(self, written):
-        commit(self, written)
-        monkeypatch.setattr(PartWriter, "_commit", commit)
-        signal.raise_signal(signal.SIGINT)
+def signal_in_second_flush(monkeypatch, step: str, number: int) -> None:
+    """Send a signal once, after a step of the flush that writes the cycles 3 and 4."""
+    original = getattr(PartWriter, step)
 
-    monkeypatch.setattr(PartWriter, "_commit", interrupted)
-    endless = {"run.algorithm": "elevator", "run.cycles": 100_000, "results.flush_every": 2}
-    with pytest.raises(KeyboardInterrupt):
-        healmpi.Experiment(endless).run("a.h5")
+    def signalling(writer, *arguments):
+        original(writer, *arguments)
+        if writer._last_cycle == 4:
+            monkeypatch.setattr(PartWriter, step, original)
+            signal.raise_signal(number)
+
+    monkeypatch.setattr(PartWriter, step, signalling)
+
+
+def merged_cycles() -> list[int]:
     dispatch.main(["merge", "a.h5"])
-    cycles = list(healmpi.Result.open("a.h5").curve.index)
-    assert len(cycles) >= 2 and cycles == list(range(1, len(cycles) + 1))
+    return list(healmpi.Result.open("a.h5").curve.index)
+
+
+@pytest.mark.parametrize("step", ["_reserve", "_put_flush", "_commit"])
+def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch, step):
+    signal_in_second_flush(monkeypatch, step, signal.SIGINT)
+    with pytest.raises(KeyboardInterrupt):
+        healmpi.Experiment(ENDLESS).run("a.h5")
+    cycles = merged_cycles()
+    assert len(cycles) >= 4 and cycles == list(range(1, len(cycles) + 1))
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(("step", "kept"), [("_reserve", 2), ("_put_flush", 2), ("_commit", 4)])
+def test_a_handler_of_the_program_that_raises_in_a_flush_leaves_the_committed_cycles(
+    here, monkeypatch, number, step, kept
+):
+    signal_in_second_flush(monkeypatch, step, number)
+    signal.signal(number, lambda *_: sys.exit("stopped"))
+    with pytest.raises(SystemExit, match="stopped"):
+        healmpi.Experiment(ENDLESS).run("a.h5")
+    assert merged_cycles() == list(range(1, kept + 1))
+
+
+def test_ctrl_c_in_a_flush_of_a_called_command_leaves_the_committed_cycles(here, monkeypatch):
+    signal_in_second_flush(monkeypatch, "_commit", signal.SIGINT)
+    given = [f"--set={name}={value}" for name, value in ENDLESS.items()]
+    with pytest.raises(KeyboardInterrupt):
+        dispatch.main(["run", *given, "-o", "a.h5"])
+    assert merged_cycles() == [1, 2, 3, 4]
 
 
 def test_a_run_works_in_another_thread():
