@@ -24,6 +24,16 @@ for number in (signal.SIGINT, signal.SIGHUP):
 
 
 @pytest.fixture(autouse=True)
+def _signal_handlers():
+    """Restore the signal handlers after a test, so that the next one does not depend on it."""
+    handlers = {number: signal.getsignal(number) for number in signal.Signals}
+    yield
+    for number, handler in handlers.items():
+        if handler is not None and signal.getsignal(number) != handler:
+            signal.signal(number, handler)
+
+
+@pytest.fixture(autouse=True)
 def _gpu(request):
     """Without a GPU, give a test that needs one a stand-in, also in the ranks that it starts."""
     with contextlib.ExitStack() as undo:

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import resource
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -237,17 +236,6 @@ def test_the_status_needs_the_key(team, tmp_path, capsys):
     assert "it has another key" in capsys.readouterr().err
 
 
-@pytest.fixture
-def restored_handlers():
-    """`healmpi hub` sets handlers for the rest of its process."""
-    handlers = {number: signal.getsignal(number) for number in signal.Signals}
-    yield
-    for number, handler in handlers.items():
-        if signal.getsignal(number) != handler:
-            signal.signal(number, handler)
-
-
-@pytest.mark.usefixtures("restored_handlers")
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [

@@ -10,7 +10,7 @@ from signal import SIG_DFL, SIG_IGN, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1, 
 import pytest
 from launch import wait_until
 
-from healmpi.peer.shutdown import OTHER_SIGNALS, Shutdown, other_fatal_signals
+from healmpi.peer.shutdown import Shutdown, other_fatal_signals
 
 
 class Program:
@@ -39,17 +39,12 @@ class Program:
 @pytest.fixture
 def program():
     program = Program()
-    handled = (SIGTERM, SIGINT, SIGCHLD)
-    before = {number: signal.getsignal(number) for number in (*handled, *OTHER_SIGNALS)}
-    for number in handled:
+    for number in (SIGTERM, SIGINT, SIGCHLD):
         signal.signal(number, program.handle)
     signal.signal(SIGHUP, SIG_DFL)
     yield program
     program.may_save.set()
     program.shutdown.hold()
-    for number, handler in before.items():
-        if signal.getsignal(number) != handler:
-            signal.signal(number, handler)
 
 
 def test_the_users_handler_runs_once_after_each_save(program):
