@@ -1183,11 +1183,9 @@ def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypat
 
     monkeypatch.setattr(merge, "merge", damaging)
     assert execute(out) == out
-    said = capsys.readouterr().err
-    assert (
-        said.count("rank-00000.h5 is damaged: flushes from cycle 4 onward") == 1
-        and len(said.splitlines()) == 1
-    )
+    data, note = capsys.readouterr().err.splitlines()
+    assert data.startswith("healmpi: data: synthetic")
+    assert note.count("rank-00000.h5 is damaged: flushes from cycle 4 onward") == 1
     reasons = info.conclusion(out)[0]
     assert reasons[0].startswith("the part of rank 0 is damaged: flushes from cycle 4 onward")
     assert "rank 0 did not finish despite having live nodes" in reasons
