@@ -45,8 +45,10 @@ def test_runs_with_equal_names_in_two_folders_are_exported_to_two_files(tmp_path
 
 
 def test_without_tensorboard_its_format_is_rejected(tmp_path, monkeypatch, capsys):
-    monkeypatch.setitem(sys.modules, "tensorboard", None)
-    monkeypatch.setitem(sys.modules, "tensorboardX", None)
+    # A submodule that another test has imported would still be found without its package.
+    imported = [name for name in sys.modules if name.startswith("tensorboard.")]
+    for name in ("tensorboard", "tensorboardX", *imported):
+        monkeypatch.setitem(sys.modules, name, None)
     path = write(tmp_path / "a.h5")
     assert (
         main(["export", str(path), "-o", str(tmp_path / "out"), "--format", "tensorboard", "-q"])
