@@ -1,1 +1,1 @@
-"""The real machine of a process: its cores and its memory."""
+"""The real machine of a process: its cores, its memory, and their limits."""

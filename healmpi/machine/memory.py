@@ -8,7 +8,7 @@ import re
 import resource
 from pathlib import Path
 
-_GROUPS = Path("/sys/fs/cgroup")
+from healmpi.machine import cgroups
 
 _NEGLIGIBLE_BYTES = 2**24
 
@@ -25,7 +25,7 @@ def available_bytes() -> float:
     machine, own = _kilobytes("/proc/meminfo"), _kilobytes("/proc/self/status")
     swap = machine.get("SwapFree", 0)
     found = [machine.get("MemAvailable", math.inf) + swap]
-    found += [limit + swap - own.get("RssAnon", 0) for limit in _limits_of_groups()]
+    found += [limit + swap - own.get("RssAnon", 0) for limit in cgroups.memory_limits()]
     for kind, used in ((resource.RLIMIT_DATA, "VmData"), (resource.RLIMIT_AS, "VmSize")):
         if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
             found.append(limit - own.get(used, 0))
@@ -63,26 +63,5 @@ def _text_of(count: float) -> str:
 
 def _kilobytes(path: str) -> dict[str, int]:
     """The sizes in a file of /proc, in bytes."""
-    found = re.findall(r"^(\w+):\s+(\d+) kB$", _text(Path(path)), re.MULTILINE)
+    found = re.findall(r"^(\w+):\s+(\d+) kB$", cgroups.text_of(Path(path)), re.MULTILINE)
     return {name: 1024 * int(number) for name, number in found}
-
-
-def _limits_of_groups() -> list[int]:
-    """The limits of this process's control group and those above it, as Slurm sets them."""
-    of_version_2 = _limits_in(_GROUPS, "", "memory.max")
-    of_version_1 = _limits_in(_GROUPS / "memory", "memory", "memory.limit_in_bytes")
-    return of_version_2 + of_version_1
-
-
-def _limits_in(root: Path, controller: str, name: str) -> list[int]:
-    found = re.search(rf"^\d+:{controller}:/(.*)$", _text(Path("/proc/self/cgroup")), re.MULTILINE)
-    group = Path(found[1] if found else "")
-    texts = (_text(root / one / name).strip() for one in (group, *group.parents))
-    return [int(text) for text in texts if text.isdecimal()]
-
-
-def _text(path: Path) -> str:
-    try:
-        return path.read_text(encoding="ascii", errors="replace")
-    except OSError:
-        return ""  # another system than Linux, or no such limit

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
 import os
 import time
 from pathlib import Path
 
+from healmpi.machine import cgroups
+
 STAT = Path("/proc/stat")
-QUOTA = Path("/sys/fs/cgroup/cpu.max")
 
 INTERVAL_S = 1
 IDLE_COLUMN = 4
@@ -22,12 +22,12 @@ class IdleCores:
         self._count = 0.0
 
     def count(self) -> float:
-        """Measured anew once a second. A container's quota limits it."""
+        """Measured anew once a second. The quota of a cgroup limits it."""
         elapsed_s = time.monotonic() - self._read_at
         if elapsed_s >= INTERVAL_S:
             idle_s = _idle_s()
             used_s = time.process_time()
-            unused_quota = _quota() - (used_s - self._used_s) / elapsed_s
+            unused_quota = cgroups.cpu_quota() - (used_s - self._used_s) / elapsed_s
             self._count = max(0, min((idle_s - self._idle_s) / elapsed_s, unused_quota))
             self._read_at += elapsed_s
             self._idle_s = idle_s
@@ -43,11 +43,3 @@ def _idle_s() -> float:
     except (OSError, ValueError, IndexError):
         return 0
     return ticks / os.sysconf("SC_CLK_TCK")
-
-
-def _quota() -> float:
-    try:
-        allowed, period = map(int, QUOTA.read_text().split())
-    except (OSError, ValueError):  # it says "max" if there is none
-        return math.inf
-    return allowed / period

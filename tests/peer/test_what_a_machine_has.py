@@ -10,13 +10,28 @@ import pytest
 from peer_network import Network
 
 from healmpi.algorithms.codecs import changes
+from healmpi.machine import cgroups
 from healmpi.peer import idle_cores
 from healmpi.peer.status import status_of
 
+V1 = {
+    "groups": "5:cpuset:/other\n4:cpu,cpuacct:/job/step\n",
+    "cpu/job/cpu.cfs_period_us": "100000\n",
+}
 
-@pytest.mark.parametrize(("quota", "count"), [("max 100000", 1.5), ("50000 100000", 0.5)])
+
+@pytest.mark.parametrize(
+    ("files", "count"),
+    [
+        ({"groups": "0::/\n", "cpu.max": "max 100000\n"}, 1.5),
+        ({"groups": "0::/hidden\n", "cpu.max": "50000 100000\n"}, 0.5),
+        ({"groups": "0::/a/b\n", "a/cpu.max": "25000 100000", "a/b/cpu.max": "1 1"}, 0.25),
+        (V1 | {"cpu/job/cpu.cfs_quota_us": "75000\n"}, 0.75),
+        (V1 | {"cpu/job/cpu.cfs_quota_us": "-1\n"}, 1.5),
+    ],
+)
 def test_only_the_own_idle_cores_count_and_only_within_the_quota(
-    monkeypatch, tmp_path, quota, count
+    monkeypatch, tmp_path, files, count
 ):
     def set_time(seconds):
         ticks = seconds * os.sysconf("SC_CLK_TCK")
@@ -29,9 +44,12 @@ def test_only_the_own_idle_cores_count_and_only_within_the_quota(
         )
 
     monkeypatch.setattr(idle_cores, "STAT", tmp_path / "stat")
-    monkeypatch.setattr(idle_cores, "QUOTA", tmp_path / "quota")
+    monkeypatch.setattr(cgroups, "ROOT", tmp_path)
+    monkeypatch.setattr(cgroups, "OWN_GROUPS", tmp_path / "groups")
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1})
-    idle_cores.QUOTA.write_text(quota)
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
     set_time(10)
     cores = idle_cores.IdleCores()
     set_time(12)
