@@ -31,6 +31,7 @@ COMPUTED_IMPORTS = {
     "bench/benchmarks/__init__.py": "the files of its own folder",
     "cli/dispatch.py": "the file of the command, in its own folder",
     "ledger/optional_packages.py": "packages that may not be installed",
+    "peer/launch/callbacks.py": "the callback of the trainer that a script uses",
     "plugins/finding.py": "the files of the package that it is given, and those of users",
 }
 """Files that import modules whose names they compute, which the graph cannot show."""
@@ -65,7 +66,7 @@ ALLOWED_IMPORTERS = {
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),
     "h5py": ("results/", "datasets/other_formats/advice.py"),
     "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
-    "fcntl": ("files/locks.py",),
+    "fcntl": ("files/locks.py", "peer/launch/addresses.py"),
     "zmq": ("transport/tcp/", "peer/keys/links.py"),
     "tqdm": ("runs/progress.py",),
 }  # fmt: skip

@@ -85,7 +85,9 @@ def _values(action: argparse.Action) -> str:
     choices = "{" + ",".join(map(str, action.choices)) + "}" if action.choices else ""
     name = action.metavar or choices or action.dest.upper()
     forms = {0: "", "?": f"[{name}]", "*": f"[{name} ...]", "+": f"{name} [{name} ...]"}
-    return (forms | {None: name, argparse.PARSER: f"{name} ..."})[action.nargs]
+    return (forms | {None: name, argparse.REMAINDER: name, argparse.PARSER: f"{name} ..."})[
+        action.nargs
+    ]
 
 
 def _names(action: argparse.Action) -> str:

@@ -41,6 +41,7 @@ nav:
       - Ledger: docs/ledger.md
   - Library:
       - Quick start: docs/peer.md
+      - The launcher: docs/launch.md
       - Will it pay?: docs/pays.md
       - Trainer, Lightning, DDP: docs/sites.md
       - Failures and restarts: docs/restarts.md

@@ -44,6 +44,7 @@ COMMANDS = (
     "check-reference",
     "jobs",
     "demo",
+    "launch",
     "key",
     "team",
     "hub",
@@ -52,7 +53,7 @@ COMMANDS = (
 )
 """The commands, in the order of `--help`. Each has a file of its name in this folder."""
 
-FOR_PEERS = ("key", "team", "hub", "status", "predict")
+FOR_PEERS = ("launch", "key", "team", "hub", "status", "predict")
 """Commands that are parsed without the others, whose files load the benchmark and its data sets."""
 
 
@@ -66,10 +67,12 @@ def main(given: Sequence[str] | None = None) -> int:
         # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
         atexit.register(gc.freeze)
     exit_file = None
+    environment = dict(os.environ)  # without healmpi's own settings, for a user's script
     try:
         with borrowed_process():
             options = _parsed(given)
             options.is_called = given is not None
+            options.environment = environment
             exit_file = getattr(options, "exit_file", None)
             with contextlib.suppress(OSError):
                 if exit_file is not None:

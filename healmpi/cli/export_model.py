@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Mapping
 from pathlib import Path
 
 from healmpi.cli.first_rank import by_first_rank
@@ -27,7 +28,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     export.add_argument("file", type=path_of, metavar="OUT.h5|FOLDER", help=text)
     text = (
         "output file: .safetensors, or .pt for torch.load; for a Hugging Face model, this can "
-        "also be a folder for from_pretrained"
+        "also be a folder for from_pretrained, which gets a team's LoRA adapter alone"
     )
     export.add_argument("-o", "--out", type=path_of, required=True, metavar="FILE", help=text)
     text = (
@@ -51,18 +52,20 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
     from healmpi.learning.models import files
     from healmpi.peer.checkpoint.folder import read_latest
+    from healmpi.peer.training.model import pretrained
     from healmpi.peer.training.model.plain_names import listed
     from healmpi.peer.training.model.saved_tensors import SavedTensors
 
     if node is not None:
         raise UsageError("--node", node, "the checkpoint of a team has only one model")
-    files.check_format("-o", out)
+    files.check_format("-o", out if out.suffix else out / pretrained.WEIGHTS_OF[pretrained.CONFIG])
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
 
     snapshot = read_latest(folder, "FOLDER")
     schema = snapshot.schema
     progress = snapshot.progress
+    configs = snapshot.configs
     try:
         model = SavedTensors(
             fragments=snapshot.fragments,
@@ -74,16 +77,42 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     except ValueError as error:
         raise UsageError("FOLDER", str(folder), str(error)) from None
     del snapshot  # its vectors take twice the model's memory, and the writer makes copies
-    unfit = model.keep_real_tensors() if out.suffix == files.SAFETENSORS else []
-    files.write(out, model, {"progress": progress, "absent": [*model.absent, *unfit]})
-
+    unfit = [] if out.suffix in files.TORCH else model.keep_real_tensors()
+    local = schema.options.get("model", {}).get("local")
     lines = [f"wrote {out}: the team's model after {progress} steps"]
+    if not out.suffix:
+        frozen = [] if pretrained.ADAPTER_CONFIG in configs else model.absent
+        _check_folder(out, configs, lacking=listed([*frozen, *unfit, *(local or ())]))
+        pretrained.write_folder(out, configs, model.state_dict())
+        return lines[0]
+
+    files.write(out, model, {"progress": progress, "absent": [*model.absent, *unfit]})
     if model.absent:
         lines.append(f"absent, since they are frozen: {listed(model.absent)}")
     if unfit:
         lines.append(f"absent, since only a .pt file takes them: {listed(unfit)}")
-    if local := schema.options.get("model", {}).get("local"):
+    if local:
         lines.append(f"absent, since each peer has its own: model.local = {local}")
     if model.absent or unfit or local:
         lines.append("load the file with strict=False into a model that has these tensors")
     return "\n".join(lines)
+
+
+def _check_folder(out: Path, configs: Mapping[str, str], lacking: str) -> None:
+    """Raise UsageError unless `from_pretrained` would get the team's whole model from the folder."""
+    from healmpi.peer.training.model.pretrained import WEIGHTS_OF
+
+    expected = "expected a file that ends in .safetensors or .pt"
+    if not configs.keys() & WEIGHTS_OF.keys():
+        why = (
+            "a folder needs the checkpoint of a peer whose model is from transformers, or has LoRA"
+        )
+        raise UsageError("-o", str(out), f"{expected}; {why}")
+    if lacking:
+        why = f"the checkpoint lacks {lacking}, which from_pretrained would draw at random"
+        raise UsageError("-o", str(out), f"{expected}, since {why}")
+    for other in WEIGHTS_OF.keys() - configs.keys():
+        if (out / other).exists():
+            raise UsageError(
+                "-o", str(out), f"expected a folder without the {other} of another model"
+            )

@@ -24,6 +24,7 @@ checkpoint/        saves a team's state, and resumes from it
 training/          reads and loads the user's model, in the user's thread
 privacy/           clipping, noise and their budget
 integrations/      DDP, FSDP, Lightning and the Hugging Face Trainer
+launch/            `healmpi launch`, which runs a script as a peer
 simulation/        a whole team in one thread, on a simulated network
 demo/              `healmpi demo`, which uses Peer as a user's loop would
 """

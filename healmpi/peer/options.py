@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import logging
@@ -12,6 +13,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from healmpi import option_tables
 from healmpi.algorithms import outer_optimizers
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.codecs.changes import CODECS
@@ -25,6 +27,7 @@ from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, sections_of
 from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE, SEED
 from healmpi.messages import Kind
+from healmpi.option_tables import CodeOffering, File
 from healmpi.overlay.roster.topology import RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
@@ -38,7 +41,7 @@ LOG = logging.getLogger("healmpi.peer")
 
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "12"
+PROTOCOL = "13"
 """The version of the wire protocol. Peers that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
@@ -123,6 +126,13 @@ class Plan(NamedTuple):
     def has_momentum(self) -> bool:
         """Whether all members keep an outer momentum."""
         return self.streamed is not None and self.streamed.settings.outer != outer_optimizers.NONE
+
+
+def read_plan(options: Mapping[str, Any] | File | None) -> Plan:
+    """The plan for the argument `options` of Peer. Raises UsageError."""
+    with contextlib.ExitStack() as stack:
+        table, folder = option_tables.read(options, CodeOffering(stack))
+        return plan_of(table, folder)
 
 
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:

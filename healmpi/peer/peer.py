@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
-from collections.abc import Mapping, Sequence, Sized
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from healmpi import option_tables
 from healmpi.learning.privacy.options import SAMPLE
-from healmpi.option_tables import CodeOffering, File
+from healmpi.option_tables import File
 from healmpi.peer.checkpoint.resume import Restart, position_as_json
 from healmpi.peer.event_log import figures_of
 from healmpi.peer.integrations.site import Site
-from healmpi.peer.integrations.sites.process_group import check_alone
-from healmpi.peer.options import Plan, plan_of
+from healmpi.peer.integrations.sites.process_group import check_alone, default_group
+from healmpi.peer.launch.settings import REFUSED, launched
+from healmpi.peer.options import read_plan
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.session import Arguments, Session
+from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus
+from healmpi.peer.training import counted_loops
+from healmpi.peer.training.initial_state import count_in
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.buffer_roles import can_follow
+from healmpi.peer.training.model.schedulers import Schedulers
 from healmpi.peer.training.sampler import TeamSampler
 from healmpi.settings import UsageError
 
@@ -28,7 +31,10 @@ if TYPE_CHECKING:
     from torch import nn
     from torch.distributed import ProcessGroup
     from torch.optim import Optimizer
+    from torch.optim.lr_scheduler import LRScheduler
     from torch.utils.data import DataLoader, Sampler
+
+Batch = TypeVar("Batch")
 
 
 class Peer:
@@ -36,21 +42,29 @@ class Peer:
 
     It returns when it has loaded the team's model into `model`, or has founded a team.
 
+    Under `healmpi launch`, a peer without `listen` and `join` has the launcher's addresses and key.
+    The launcher also gives it a `checkpoint`, a long `linger`, and torch's default process group.
+
     - model: its trainable parameters and floating-point buffers are averaged, except those that
       the option `model.local` names. A tied tensor stays local if one of its names matches, and
       names may omit the prefix of a wrapper such as DDP
     - optimizer: the one that trains `model` or its master weights, or a list of all that do. It may
       be a wrapper, and each rank of `process_group` names its own. Without it, the peer watches all
       optimizers through torch's global hook, and may search the process for master weights
+    - scheduler: one of torch or transformers that your loop steps after each step of `optimizer`,
+      or a list. The peer adds the steps that `global_step` skips, also after a late join or a restart
     - listen: "HOST:PORT" at which other peers reach this one. With `join` alone, it only dials
-      out. With neither, the peers are the ranks of mpirun or srun, which need no `key`
+      out. With neither, it needs `healmpi launch`, or the peers are the ranks of mpirun or srun
     - advertise: the address under which others reach it, if that is not `listen`
     - join: addresses of peers or hubs, of which one must be running. The first peer has none
     - key: the file that `healmpi key` has written, which all peers share, or this member's file
       from `healmpi team invite`
     - options: healmpi's options, or a TOML file with them; all peers have the same
     - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among
-      ranks. If given, it also limits the wait of 180 s for a folder that another machine has locked
+      ranks or with `min_peers`. If given, it also limits the wait of 180 s for a folder that another
+      machine has locked
+    - min_peers: it returns only when so many peers are there, or with a warning after `timeout`. A
+      peer that finds others training does not wait
     - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
       until all have finished. Unless it is 0, steps that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address,
@@ -60,8 +74,8 @@ class Peer:
     - checkpoint: a folder in which it keeps the team's state, and from which it continues; also
       with `{peer}`
     - checkpoint_every: the seconds between two checkpoints: 60
-    - progress: the steps that `model` has had, if you have loaded a checkpoint of your own. The
-      furthest model of all peers wins
+    - progress, global_step: the two counts of steps that `model` has had, if you have loaded a
+      checkpoint of your own. Each is the other's default. The model with the most progress wins
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count
     - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with a streamed
@@ -93,6 +107,9 @@ class Peer:
         progress: int | None = None,
         wait: bool = False,
         trial: int = 0,
+        scheduler: LRScheduler | Sequence[LRScheduler] | None = None,
+        global_step: int | None = None,
+        min_peers: int | None = None,
     ):
         given = Arguments(
             optimizer=optimizer,
@@ -109,19 +126,32 @@ class Peer:
             progress=progress,
             wait=wait,
             trial=trial,
+            global_step=global_step,
+            min_peers=min_peers,
         )
+        self._schedulers = Schedulers(scheduler)
+        if (launch := launched()) is not None:
+            launch.show_messages()
+            given = given.completed_by(launch)
+            options = launch.options if options is None else options
+            process_group = default_group(model) if process_group is None else process_group
         try:
-            self._part = _part_of(model, options, process_group, given, team=None)
-        except SchemaMismatch as other:
-            # The ranks of a launcher can only begin together.
-            if given.are_ranks or not can_follow(model, other.ours, other.theirs):
-                raise
-            self._part = _part_of(model, options, process_group, given, other.theirs)
+            self._part = _joined(model, options, process_group, given)
+        except UsageError as error:
+            if launch is not None:
+                launch.tell(REFUSED, str(error))
+            raise
         self._position = self._restart.position
+        self._step_before = self.global_step
+        self._schedulers.catch_up(self.global_step)
 
     @property
     def _restart(self) -> Restart:
         return self._part.status.restart
+
+    @property
+    def _is_open(self) -> bool:
+        return self._part.is_open
 
     def make_private(
         self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
@@ -186,7 +216,9 @@ class Peer:
             raise UsageError("this Peer is closed; make a new one to join again")
         SHUTDOWN.stay_first()
         shutdowns = self._part.shutdowns
+        self._step_before = self.global_step
         self._part.step(samples)
+        self._schedulers.after_step(self._step_before, self.global_step)
         if self._part.shutdowns > shutdowns:
             SHUTDOWN.hold()  # further steps would be lost
 
@@ -199,13 +231,69 @@ class Peer:
         self._part.record(figures_of(figures))
 
     @property
+    def global_step(self) -> int:
+        """The steps of the fastest peer, with those before any restart. It counts as DDP does.
+
+        Three equal peers that make 100 steps each reach 100, while `progress` is 300. So a loop to
+        the same number takes the time of one machine, and more machines give a better model.
+
+        It changes only in `step` and `close`. A slower peer skips numbers, so loop with `steps` or
+        `batches`, and test `every(k)` in place of `step % k == 0`.
+        """
+        return self._part.status.global_step
+
+    def steps(self, end: int) -> Iterator[int]:
+        """In place of `range(end)`: it yields `global_step` until that has reached `end`.
+
+        Call `step` inside the loop. Raises UsageError.
+        """
+        end = count_in("end", end, "a whole number of steps")
+        return counted_loops.steps_to(end, lambda: self.global_step, self._schedulers.catch_up)
+
+    def batches(self, loader: Iterable[Batch], end: int) -> Iterator[Batch]:
+        """In place of the loops over epochs and batches: it yields a batch for each of `steps(end)`.
+
+        It passes over `loader` as often as that takes. Raises UsageError.
+        """
+        return counted_loops.batches_for(self.steps(end), loader)
+
+    def every(self, steps: int) -> bool:
+        """Whether the last `step` has reached or passed a multiple of so many global steps.
+
+        So `if peer.every(500): save()` is right on a slow peer too. Raises UsageError.
+        """
+        steps = count_in("steps", steps, "a whole number", least=1)
+        return self._step_before // steps < self.global_step // steps
+
+    @property
     def progress(self) -> int:
         """The steps of all peers together, with those before any restart.
 
-        Use it for your scheduler, and to end the loop. Steps of others count about a second after
-        they are submitted. A step of a `process_group` counts once.
+        Three peers that make 100 steps each reach 300, while `global_step` is 100. So a loop to a
+        given progress has a fixed number of batches, and more machines end it sooner.
+
+        It jumps over the steps of the others, about a second after they are submitted, so compare
+        it with >= and never with ==. A step of a `process_group` counts once.
         """
         return self._part.status.progress
+
+    @property
+    def rank(self) -> int:
+        """Which part of a stream is this process's: `islice(stream, rank, None, world_size)`.
+
+        Both numbers change when a peer comes or goes. With `min_peers`, all begin with the same
+        `world_size`. The ranks of a `process_group` divide their peer's part among them.
+        """
+        return self._place.rank
+
+    @property
+    def world_size(self) -> int:
+        """The number of peers that train, times the ranks of this one. See `rank`."""
+        return self._place.size
+
+    @property
+    def _place(self) -> Place:
+        return self._part.place.divided(self._part.in_site)
 
     @property
     def position(self) -> Any:
@@ -292,19 +380,23 @@ class Peer:
             SHUTDOWN.hold()  # a signal may have caused the exception
 
 
+def _joined(model: nn.Module, options: Any, group: Any, given: Arguments) -> Session | Site:
+    try:
+        return _part_of(model, options, group, given, team=None)
+    except SchemaMismatch as other:
+        # The ranks of mpirun can only begin together.
+        if given.are_ranks or not can_follow(model, other.ours, other.theirs):
+            raise
+        return _part_of(model, options, group, given, other.theirs)
+
+
 def _part_of(
     model: nn.Module, options: Any, group: Any, given: Arguments, team: Mapping[str, str] | None
 ) -> Session | Site:
     """team: see BorrowedModel."""
     if group is not None:
-        return Site(model, group, lambda: _plan_of(options), given, team)
-    plan = _plan_of(options)
+        return Site(model, group, lambda: read_plan(options), given, team)
+    plan = read_plan(options)
     check_alone(model)
     borrowed = BorrowedModel(model, plan.config.model.local, team, given.optimizer)
     return Session(borrowed, plan, given)
-
-
-def _plan_of(options: Mapping[str, Any] | File | None) -> Plan:
-    with contextlib.ExitStack() as stack:
-        table, folder = option_tables.read(options, CodeOffering(stack))
-        return plan_of(table, folder)

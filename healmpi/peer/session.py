@@ -24,6 +24,8 @@ from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
 from healmpi.peer.keys.keyring import Keyring
+from healmpi.peer.launch.rendezvous import transport_of
+from healmpi.peer.launch.settings import HAS_PEER, Launch
 from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_streamed
 from healmpi.peer.privacy.guard import Guard
@@ -36,7 +38,7 @@ from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.accumulation import Accumulation
-from healmpi.peer.training.initial_state import model_info_of, steps_in, trial_in
+from healmpi.peer.training.initial_state import count_in, model_info_of, steps_in, trial_in
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -58,6 +60,9 @@ TIMEOUT_S = 60
 LINGER_S = 10
 """The defaults of `timeout` and `linger`."""
 
+GATHER_TIMEOUT_S = 600
+"""The default of `timeout` with `min_peers`, since somebody may have to start the others."""
+
 TIMEOUT_OF_RANKS_S = 600
 LINGER_OF_RANKS_S = LONGEST_WAIT_S
 """The same among ranks. A launcher ends all of them if one dies, so they can wait."""
@@ -76,7 +81,10 @@ SEED_BITS = 31
 
 
 class Arguments(NamedTuple):
-    """The arguments of `Peer`, as the user has given them."""
+    """The arguments of `Peer`, as the user has given them.
+
+    - launch: the settings of `healmpi launch`, if that has started the process
+    """
 
     optimizer: Any
     listen: Any
@@ -92,6 +100,19 @@ class Arguments(NamedTuple):
     progress: Any
     wait: Any
     trial: Any = 0
+    global_step: Any = None
+    min_peers: Any = None
+    launch: Launch | None = None
+
+    def completed_by(self, launch: Launch) -> Arguments:
+        """The user's own arguments stay. A key belongs to its addresses."""
+        given = self._asdict()
+        unset = {name for name, value in given.items() if value is None or value is False}
+        defaults = {name: value for name, value in launch.defaults.items() if name in unset}
+        if self.are_ranks:
+            return self._replace(launch=launch, **launch.place, **defaults)
+        key = launch.place["key"] if self.key is None else self.key
+        return self._replace(launch=launch._replace(place={}), key=key, **defaults)
 
     @property
     def are_ranks(self) -> bool:
@@ -107,6 +128,7 @@ class Status(NamedTuple):
     epsilon: float
     has_budget: bool
     progress: int
+    global_step: int
     seed: int
     place: Place
     shutdowns: int
@@ -127,6 +149,9 @@ class Session:
         self, model: BorrowedModel, plan: Plan, given: Arguments, access: ModelAccess | None = None
     ):
         usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
+        self._min_peers = _min_peers(given.min_peers)
+        if self._min_peers > 1:
+            usual_timeout = GATHER_TIMEOUT_S
         usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
         timeout = _seconds("timeout", given.timeout, usual_timeout)
         self._linger = _seconds("linger", given.linger, usual_linger)
@@ -141,6 +166,10 @@ class Session:
         self._seed = secrets.randbits(SEED_BITS)
         self.in_site = Place()
         self._process = os.getpid()
+        self._launch = given.launch
+        self._remembered: tuple[str, ...] = ()
+        if self._launch is not None:
+            self._launch.tell(HAS_PEER)
         with contextlib.ExitStack() as undo:
             self._set_up(plan, given, timeout, undo)
             self._steps = LastSteps(self._loop, self._thread, access, self.unit)
@@ -158,6 +187,7 @@ class Session:
         except BaseException:
             self.leave()
             raise
+        self._remember_members()
         SHUTDOWN.add(self)
 
     def _set_up(
@@ -165,7 +195,8 @@ class Session:
     ) -> None:
         config = plan.config
         _check_wait(given.wait, plan)
-        steps = steps_in(given.progress)
+        global_step = steps_in(given.global_step, "global_step")
+        steps = global_step if given.progress is None else steps_in(given.progress)
         interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
         trial = trial_in(given.trial)
         if trial and isinstance(given.checkpoint, str | os.PathLike):
@@ -195,10 +226,14 @@ class Session:
             if isinstance(key, Keyring):
                 self._revocations = SavedRevocations(key, checkpoint, "checkpoint", neighbours)
                 undo.callback(self._revocations.close)
-        start, self._restart = start_of(self._model, own, steps or 0, writer, neighbours)
+        start, self._restart = start_of(
+            self._model, own, steps or 0, writer, neighbours, global_step
+        )
         own = own._replace(
             is_counted=steps is not None or start.progress > 0,
             found_after=round(WAITING_SHARE * timeout * TICKS_IN_S),
+            min_peers=self._min_peers,
+            gather_ticks=round(timeout * TICKS_IN_S),
         )
         self._guard = None
         if self.unit != NONE and not watches:
@@ -241,6 +276,14 @@ class Session:
         total = self._accumulation.add(count_of(samples, self.needs_samples))
         if total is not None:
             self._steps.step(count_of(total, self.needs_samples))
+            self._remember_members()
+
+    def _remember_members(self) -> None:
+        """So a launched peer finds its team again, even if the first machine has gone."""
+        if self._launch is not None and (members := self._member.members) != self._remembered:
+            self._remembered = members
+            own = self._transport.address
+            self._launch.remember([*filter(is_reachable, (own, *members))])
 
     @property
     def shutdowns(self) -> int:
@@ -281,6 +324,7 @@ class Session:
             epsilon=self._guard.budget.epsilon if self._guard else math.inf,
             has_budget=self._guard is None or self._guard.budget.left > 0,
             progress=self._loop.progress,
+            global_step=self._loop.global_step,
             seed=self._seed,
             place=self.place,
             shutdowns=self.shutdowns,
@@ -362,6 +406,10 @@ def _seconds(name: str, value: Any, usual: float) -> float:
     return value
 
 
+def _min_peers(value: Any) -> int:
+    return 1 if value is None else count_in("min_peers", value, "a number of peers", least=1)
+
+
 def _check_wait(wait: Any, plan: Plan) -> None:
     if not isinstance(wait, bool):
         raise UsageError("wait", wait, "expected True or False")
@@ -378,7 +426,9 @@ def _check_watcher(given: Arguments) -> None:
 
 def _paths(given: Arguments, address: str) -> list[Path | None]:
     """The paths of `log`, `spent` and `checkpoint`."""
-    if not is_reachable(address) and "{peer}" in str(given.spent):
+    if given.launch is not None:
+        address = given.launch.name
+    elif not is_reachable(address) and "{peer}" in str(given.spent):
         why = "expected a name without {peer}, since a peer without `listen` has no lasting address"
         raise UsageError("spent", given.spent, why)
     paths: dict[str, Path | None] = {}
@@ -407,7 +457,9 @@ def _ranks(given: Arguments, timeout_s: float) -> MpiTransport:
     if launchers.given_rank() is None or launchers.is_started_by_hand():
         why = "expected HOST:PORT at which other peers reach this one, or else `join`"
         raise UsageError(
-            "listen", None, f"{why}, unless mpirun or srun --mpi=... starts the script"
+            "listen",
+            None,
+            f"{why}, unless `healmpi launch`, mpirun or srun --mpi=... starts the script",
         )
     if given.advertise is not None:
         raise UsageError("advertise", given.advertise, "expected it only together with `listen`")
@@ -418,6 +470,16 @@ def _ranks(given: Arguments, timeout_s: float) -> MpiTransport:
 def _tcp_transport(
     given: Arguments, plan: Plan, key: Key | None, largest: int
 ) -> BlockingTransport:
-    if given.listen is None and role_of(key) is Role.TRAIN:
-        require_streamed(plan, "in a Peer without `listen`")
-    return TcpTransport(given.listen, given.join, key, largest, given.advertise)
+    def open_transport(listen: Any, join: Any, advertise: Any) -> TcpTransport:
+        return TcpTransport(listen, join, key, largest, advertise)
+
+    if given.launch is not None and given.launch.place:
+        transport = transport_of(given.launch, open_transport, given.timeout)
+    else:
+        transport = open_transport(given.listen, given.join, given.advertise)
+    with contextlib.ExitStack() as undo:
+        undo.callback(transport.close)
+        if not is_reachable(transport.address) and role_of(key) is Role.TRAIN:
+            require_streamed(plan, "in a Peer without `listen`")
+        undo.pop_all()
+    return transport

@@ -43,6 +43,7 @@ class Update(NamedTuple):
     - is_last, is_awaited: no update of the fragment follows; the loop waits for its offer
     - norm: the Euclidean norm of `values`, if it is known
     - position: the loop's in its data after `step`, as JSON
+    - global_step: the loop's `Peer.global_step` after `step`
     """
 
     epoch: int
@@ -58,6 +59,7 @@ class Update(NamedTuple):
     is_awaited: bool = False
     norm: float = math.inf
     position: str = NO_POSITION
+    global_step: int = 0
 
     def widened(self) -> Update:
         values, base = as_float32(self.values, self.base)
@@ -156,10 +158,22 @@ class Tuning(NamedTuple):
 
 
 class OtherSteps(NamedTuple):
-    """The steps of a team, without those that the loop has counted in `SharedState.steps`."""
+    """How far a team is.
+
+    - steps: of all peers, without those that the loop has counted in `SharedState.steps`
+    - global_step: the highest `Peer.global_step` that any loop has submitted
+    """
 
     epoch: int
     steps: int
+    global_step: int = 0
+
+
+class Rate(NamedTuple):
+    """The highest learning rate that a loop has set for one step. 0: it is not known."""
+
+    global_step: int = 0
+    value: float = 0.0
 
 
 class Place(NamedTuple):
@@ -167,6 +181,10 @@ class Place(NamedTuple):
 
     rank: int = 0
     size: int = 1
+
+    def divided(self, inner: Place) -> Place:
+        """If this place has every n-th item: the place that has a part of those."""
+        return Place(self.rank + self.size * inner.rank, self.size * inner.size)
 
 
 class SharedState:
@@ -178,6 +196,7 @@ class SharedState:
     - position: `Peer.position` as JSON; that of the checkpoint before the thread starts
     - updates: in their order
     - optimizer, gradients: its kind, and by fragment the requested means. The thread takes these
+    - rate: of its last step
     - is_newcomer: it has joined a team that was far ahead of its optimizers
     - fingerprint: of its first steps (training/fingerprint.py)
     - flushed: an event for the thread to set once the updates so far are delivered and saved
@@ -211,6 +230,7 @@ class SharedState:
         self.samples = 0
         self.position = NO_POSITION
         self.updates = queue.SimpleQueue[Update]()
+        self.rate = Rate()
         self.is_newcomer = False
         self.fingerprint = ""
         self.flushed: threading.Event | None = None

@@ -159,6 +159,10 @@ class Shutdown:
         self._handles_others = False  # whether the handlers for OTHER_SIGNALS are installed
         self.children = _ChildSignals()
 
+    @property
+    def has_peers(self) -> bool:
+        return bool(self._participants)
+
     def add(self, participant: Participant) -> None:
         self._participants.append(participant)
         self.stay_first()

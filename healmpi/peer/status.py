@@ -46,7 +46,7 @@ class TeamStatus(dict[str, Any]):
     """The dictionary of `Peer.status` and `healmpi status --json`. `print` shows a table.
 
     - address: the member that has answered
-    - progress, round, steps_per_s: the figures of the team
+    - global_step, progress, round, steps_per_s: the figures of the team
     - members: a list of at most 1,024; empty until the member is in a team
     - access_log: the last 100 entries of the member that has answered. Each has `kind` ("download",
       "refused" or "revoked"), `who`, their number of `events`, and `text` and `age_s` of the last
@@ -86,7 +86,8 @@ class TeamStatus(dict[str, Any]):
         count = "1 member" if len(members) == 1 else f"{len(members)} members"
         head = (
             f"{self['address']} knows {count}: {self['progress']:,} steps, "
-            f"{self['steps_per_s']:.1f} steps/s, round {self['round']:,}"
+            f"{self['steps_per_s']:.1f} steps/s, round {self['round']:,}, "
+            f"global step {self['global_step']:,}"
         )
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -126,6 +127,7 @@ def status_of(
 ) -> TeamStatus:
     return TeamStatus(
         address=address,
+        global_step=progress_table.global_step_in(present),
         progress=progress,
         round=rounds,
         steps_per_s=sum(heard.row.speed for heard in present) / progress_table.SPEED_PERIOD_S,

@@ -4,8 +4,8 @@
 
 All run docs/examples/trainer_peer.py with the same seed and text: healmpi's Shakespeare, whose last
 tenth is held out. After a quarter of the steps, one is killed and replaced by an empty machine.
-After two thirds, all get SIGTERM and return. Then one process without a team makes as many steps as
-the busiest host.
+After two thirds, all get SIGTERM and return. Then one process runs the same script without
+a team.
 
 The exit code is 0 if the team has followed one schedule, ends with one model, and has the lower
 held-out loss. It takes about seven minutes, and needs root for testbed/hosts.py.
@@ -47,7 +47,7 @@ HELD_OUT_SAMPLES = 200
 LONGEST_PHASE_S = 1800
 
 RATE_TOLERANCE = 0.1
-"""Of the first rate. Others' steps count a little late, and a killed peer's last ones never."""
+"""Of the first rate. A host learns of the fastest one's steps a little late."""
 
 
 class Run:
@@ -79,20 +79,20 @@ class Run:
             self._start_peer(host)
         self._finish()
 
-    def train_alone(self, steps: int) -> None:
-        self._start("h1", "alone", "--alone", "--steps", steps)
+    def train_alone(self) -> None:
+        self._start("h1", "alone", "--alone")
         self._finish()
 
     def _start_peer(self, host: str) -> None:
         addresses = {name: f"{self._hosts.address(name)}:{PORT}" for name in self._hosts.names}
         team = "--listen", addresses[host], "--join", *addresses.values()
-        self._start(host, host, *team, "--steps", self._args.steps)
+        self._start(host, host, *team)
 
     def _start(self, host: str, name: str, *options: object) -> None:
         args = self._args
         command = [*self._hosts.on(host), PYTHON, EXAMPLE, "model", "text.txt", name, *options]
         command += ["--lora", LORA_RANK, "--tokens", args.tokens, "--batch", args.batch]
-        command += ["--rate", args.rate, "--seed", args.seed]
+        command += ["--steps", args.steps, "--rate", args.rate, "--seed", args.seed]
         with (args.out / f"{name}.txt").open("a") as output:
             self._running[name] = subprocess.Popen(
                 [*map(str, command)],
@@ -106,8 +106,13 @@ class Run:
         """Wait until each host has made a step, and the team this share of them."""
         out = self._args.out
         self._await(lambda: all(len(rates_of(out, host)) for host in self._running))
-        self._await(lambda: len(rates_of(out)) >= share * self._args.steps)
-        print(f"after {len(rates_of(out))} steps: {event}", flush=True)
+        self._await(lambda: self._global_step() >= share * self._args.steps)
+        print(f"after {self._global_step()} steps: {event}", flush=True)
+
+    def _global_step(self) -> int:
+        """The rate falls linearly with it."""
+        lowest = rates_of(self._args.out).min()
+        return round(self._args.steps * (1 - lowest / self._args.rate))
 
     def _finish(self) -> None:
         self._await(self._has_ended)
@@ -169,9 +174,8 @@ def loss_of(out: Path, adapter: str | None, samples: torch.Tensor) -> float:
 def report(args: argparse.Namespace, hosts: list[str], held_out: torch.Tensor) -> bool:
     """Print the results. Returns whether they are as they should be."""
     shares = rates_of(args.out) / args.rate
-    linear_decay = np.maximum(0, 1 - np.arange(len(shares)) / args.steps)
-    deviation = abs(shares - linear_decay).max()
-    print(f"the rates of {len(shares)} steps are within {deviation:.1%} of one schedule")
+    deviation = (shares - np.minimum.accumulate(shares)).max()
+    print(f"the rates of {len(shares)} steps are within {deviation:.1%} of the furthest host's")
 
     adapters = {(args.out / host / "adapter_model.safetensors").read_bytes() for host in hosts}
     print(f"different models at the end: {len(adapters)}")
@@ -188,7 +192,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("model", help="its name on the Hugging Face Hub, or its folder")
     parser.add_argument("out", type=Path, help="a new folder")
     parser.add_argument("--mbit-per-s", type=float, default=20)
-    parser.add_argument("--steps", type=int, default=450, help="of all peers together")
+    parser.add_argument("--steps", type=int, default=150, help="of the fastest host")
     parser.add_argument("--rate", type=float, default=3e-3, help="the first learning rate")
     parser.add_argument("--tokens", type=int, default=32, help="length of a sample")
     parser.add_argument("--batch", type=int, default=2, help="samples in a step")
@@ -215,7 +219,7 @@ def main() -> None:
         run.train_as_team()
         own_steps = [len(rates_of(args.out, f"{host}*")) for host in hosts.names]
         print(f"steps of each host: {own_steps}", flush=True)
-        run.train_alone(max(own_steps))
+        run.train_alone()
     sys.exit(0 if report(args, hosts.names, held_out) else 1)
 
 

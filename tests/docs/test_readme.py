@@ -1,16 +1,15 @@
 """The README's programs run."""
 
 import json
+import re
 import runpy
 
 import h5py
 import matplotlib.pyplot as plt
 import pytest
 from documents import ROOT, blocks
-from launch import finish, healmpi_mpi, python, start_forked
-from peers import free_address
-
-from healmpi.transport.tcp.key import write_key
+from launch import healmpi_mpi
+from launched import neighbouring_ports, run_launcher
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 READING, COMPARISON, TRAINING = (
@@ -39,14 +38,11 @@ def test_the_comparison_plots_three_valid_runs(here):
 
 
 def test_two_peers_learn_the_same_weights(tmp_path):
-    first, second = free_address(), free_address()
-    (tmp_path / "train.py").write_text(TRAINING.replace("127.0.0.1:7460", first))
-    write_key(tmp_path / "team.key")
-    peers = [
-        start_forked([python(), "train.py", listen], tmp_path, FORK_SERVER_IMPORTS="torch._dynamo")
-        for listen in (second, first)
-    ]
-    one, other = (finish(peer, 280) for peer in peers)
-    assert (one.code, other.code) == (0, 0), one.err + other.err
-    assert one.out == other.out
-    assert json.loads(one.out)[0] == pytest.approx([1, 0, 0, 0], abs=1e-3)
+    assert "    healmpi launch --local-peers 2 train.py" in README
+    (tmp_path / "train.py").write_text(TRAINING)
+    words = "--listen", neighbouring_ports(), "--local-peers", "2", "train.py"
+    done = run_launcher(tmp_path, *words)
+    assert done.code == 0, done.err
+    one, other = re.findall(r"\[\[.*?\]\]", done.out)
+    assert one == other
+    assert json.loads(one)[0] == pytest.approx([1, 0, 0, 0], abs=1e-3)

@@ -72,8 +72,6 @@ class Scripts:
     def __init__(self, hosts, folder):
         self._hosts, self._folder, self.running = hosts, folder, {}
         self.board = np.memmap(folder / "board", BOARD, "w+", shape=7)
-        self._late = np.array([0] * 6 + [SEVENTH_AT])
-        self._step = 0
         write_key(folder / "team.key")
 
     def start(self, place, through=None):
@@ -84,7 +82,7 @@ class Scripts:
             *hosts.on(host),
             *(launch.python(), launch.SUPPORT / "paced_script.py", folder / "board", place),
             *(EXAMPLES / "own_loop_peer.py", "data.npz", "model.pt"),
-            *("--epochs", (STEPS - self._late[place]) // BATCHES),
+            *("--epochs", STEPS // BATCHES),
             *("--listen", hosts.address(host), *join),
         ]
         # An optimizer imports that module, which takes seconds.
@@ -103,7 +101,7 @@ class Scripts:
     def train(self, step, *sides):
         """Train up to a step. Each peer must then know just as many as are on its side."""
         board, places = self.board, [*itertools.chain(*sides)]
-        board["start"], board["stop"], self._step = self._step - self._late, step - self._late, step
+        board["stop"] = step
         self.until(lambda: (board["steps"] >= board["stop"])[places].all(), f"step {step}")
         for side in sides:
             self.until(lambda side=side: (board["members"][side] == len(side)).all(), f"{side}")

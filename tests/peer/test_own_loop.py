@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import torch
 from launch import ROOT, finish, python, run_command, start_forked
+from launched import run_launcher
 from peers import DEADLINE_S, Team, free_address
 from torch import nn
 
@@ -15,18 +16,24 @@ PLAIN, PEER = (ROOT / "docs/examples" / name for name in ("own_loop.py", "own_lo
 FOR_OPTIMIZERS = {"FORK_SERVER_IMPORTS": "torch._dynamo"}
 
 
-def lines_of(path):
-    return [line.strip() for line in path.read_text().splitlines() if line.strip()]
+def shown_change():
+    """The lines of the manual's diff, each with its sign."""
+    manual = (ROOT / "docs/peer.md").read_text()
+    return re.search(r"```diff\n(.*?)```", manual, re.DOTALL)[1].splitlines(keepends=True)
 
 
-def test_the_script_gains_at_most_five_lines_and_loses_none():
-    changes = [one[0] for one in difflib.ndiff(lines_of(PLAIN), lines_of(PEER))]
-    assert 0 < changes.count("+") <= 5 and "-" not in changes
+def changed_script():
+    """The plain script with that diff. Its first line is the import."""
+    imported, *loop = shown_change()
+    before, after = ("".join(line[1:] or "\n" for line in loop if line[0] != sign) for sign in "+-")
+    assert before in PLAIN.read_text()
+    return imported[1:] + PLAIN.read_text().replace(before, after)
 
 
-def test_the_manual_shows_the_loop_unchanged():
-    shown = re.search(r"```python\n(.*?)```", (ROOT / "docs/peer.md").read_text(), re.DOTALL)
-    assert shown[1] in PEER.read_text()
+def test_the_manual_changes_at_most_four_lines_of_the_plain_script():
+    plain, changed = PLAIN.read_text().splitlines(), changed_script().splitlines()
+    signs = [line[0] for line in difflib.ndiff(plain, changed)]
+    assert 0 < signs.count("-") <= signs.count("+") <= 4
 
 
 @pytest.fixture
@@ -62,3 +69,8 @@ def test_the_script_as_a_peer_teaches_a_peer_that_has_no_data(arguments, tmp_pat
     assert accuracy(done) > 0.9
     assert net(torch.eye(3)).argmax(1).tolist() == [0, 1, 2]
     torch.testing.assert_close(torch.load(tmp_path / "a.pt"), net.state_dict())
+
+
+def test_the_changed_script_runs_under_the_launcher(arguments, tmp_path):
+    (tmp_path / "train.py").write_text(changed_script())
+    assert accuracy(run_launcher(tmp_path, "train.py", *arguments)) > 0.9

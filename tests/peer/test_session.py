@@ -27,7 +27,7 @@ def team(tmp_path, monkeypatch):
         ({"wait": True, "options": {"run.algorithm": "gossip"}}, "wait=True` one with a streamed"),
         ({"spent": "file"}, "it needs privacy.unit"),
         ({"log": "same", "checkpoint": "same"}, "another file than `log`"),
-        ({"listen": None}, "unless mpirun or srun"),
+        ({"listen": None}, "unless `healmpi launch`, mpirun or srun"),
         (
             {"listen": None, "through": [1], "options": {"run.algorithm": "gossip"}},
             "streamed round",

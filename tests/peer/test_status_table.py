@@ -42,7 +42,13 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
     assert str(status).startswith("a:7460 knows 1 member: ")
     (member,) = status.pop("members")
     assert status.pop("access_log") == []
-    assert status == {"address": "a:7460", "progress": 2001, "round": 7, "steps_per_s": 4.9}
+    assert status == {
+        "address": "a:7460",
+        "global_step": 0,
+        "progress": 2001,
+        "round": 7,
+        "steps_per_s": 4.9,
+    }
     assert member == {
         "address": "n1~1a2520b3",
         "name": None,
@@ -79,10 +85,10 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
 def test_the_table_has_roles_figures_and_saves():
     flags = IS_HUB | LEADS | HAS_NO_DATA | HAS_FINISHED | HAS_FOLDER
     hub = Row("a:7460", 2, flags=flags, error="no room")
-    finished = Row("b:7460", 3, flags=IS_HUB | HAS_FINISHED, steps=51, speed=100)
+    finished = Row("b:7460", 3, flags=IS_HUB | HAS_FINISHED, steps=51, speed=100, global_step=1950)
     rows = [AgedRow(row, age_ms=400) for row in (hub, finished, CLIENT)]
     assert str(status_of("a:7460", 2001, 7, rows)).splitlines() == [
-        "a:7460 knows 3 members: 2,001 steps, 5.0 steps/s, round 7",
+        "a:7460 knows 3 members: 2,001 steps, 5.0 steps/s, round 7, global step 1,950",
         "member       role                  steps  steps/s   averaged  MB out    MB in"
         "  interval  age  precision  limit  factor",
         "a:7460       leader, hub, no data      -        -      never     0.0      0.0"

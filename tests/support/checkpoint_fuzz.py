@@ -51,6 +51,7 @@ def numbered(progress: int, size: int = 10) -> Snapshot:
         training=Training(7, SAVED, ((7, 1), (8, progress))),
         key="fingerprint",
         keeps_mean=True,
+        global_step=progress,  # as in the files that have none
     )
 
 

@@ -5,7 +5,6 @@
 After each step of its optimizer it writes to its place in the file BOARD, and sleeps.
 """
 
-import itertools
 import os
 import sys
 import time
@@ -15,22 +14,21 @@ import numpy as np
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
-BOARD = np.dtype([(name, "i8") for name in ("pid", "steps", "is_hub", "members", "start", "stop")])
-"""The test sets the last two: a script hurries until step `start`, and waits at step `stop`."""
+BOARD = np.dtype([(name, "i8") for name in ("pid", "steps", "is_hub", "members", "stop")])
+"""Steps are global ones. The test sets `stop`, at which a script waits."""
 
 STEP_S = 0.01
 
 
 def main() -> None:
     _, board, place, *sys.argv = sys.argv
-    mine, names, steps = np.memmap(board, BOARD)[int(place)], {}, itertools.count(1)
+    mine, names = np.memmap(board, BOARD)[int(place)], {}
     mine["pid"] = os.getpid()
 
     def after_step(*_: object) -> None:
         mine["is_hub"], mine["members"] = names["peer"].is_hub, len(names["peer"].members)
-        mine["steps"] = step = next(steps)
-        if step > mine["start"]:
-            time.sleep(STEP_S)
+        mine["steps"] = step = names["peer"].global_step + 1
+        time.sleep(STEP_S)
         while step >= mine["stop"]:  # the test goes on, or kills this process
             mine["is_hub"], mine["members"] = names["peer"].is_hub, len(names["peer"].members)
             time.sleep(5 * STEP_S)

@@ -92,6 +92,7 @@ def _head_of(snapshot: Snapshot) -> bytes:
         "format": FORMAT,
         "version": VERSION,
         "progress": int(snapshot.progress),
+        "global_step": int(snapshot.global_step),
         "round": int(snapshot.round),
         "origin": snapshot.origin,
         "training": snapshot.training.id,
@@ -101,6 +102,8 @@ def _head_of(snapshot: Snapshot) -> bytes:
         "digests": dict(snapshot.digests),
         "terms": json.loads(snapshot.schema.as_json()),
     }
+    if snapshot.configs:
+        fields["configs"] = dict(snapshot.configs)
     if snapshot.position is not None:
         fields["position"] = json.loads(snapshot.position)
     return json.dumps(fields).encode()
@@ -199,9 +202,15 @@ def _parse_head(text: bytes) -> Snapshot:
         raise ValueError("it is no checkpoint of a team")
     if _is_count(fields.get("version")) and fields["version"] > VERSION:
         raise LaterVersion(fields["version"])
+    # Up to healmpi 0.5.0, schedules went by the progress.
+    fields.setdefault("global_step", fields.get("progress"))
+    fields.setdefault("configs", {})
     is_allowed = (
         all(_is_count(fields.get(name)) for name in ("version", "progress", "round"))
         and fields["version"] > 0
+        and _is_count(fields["global_step"])
+        and type(fields["configs"]) is dict
+        and all(type(text) is str for text in fields["configs"].values())
         and type(fields.get("key", "")) is str
         and type(fields.get("keeps_mean", True)) is bool
         and type(fields.get("origin")) is str
@@ -222,6 +231,8 @@ def _parse_head(text: bytes) -> Snapshot:
         training=_training_in(fields),
         key=fields.get("key", ""),
         keeps_mean=fields.get("keeps_mean", True),
+        global_step=fields["global_step"],
+        configs=fields["configs"],
         position=json.dumps(fields["position"]) if "position" in fields else None,
     )
 

@@ -58,14 +58,15 @@ def start_of(
     steps: int,
     writer: CheckpointWriter | None,
     neighbours: Sequence[Path] = (),
+    global_step: int | None = None,
 ) -> tuple[Snapshot, Restart]:
     """The most trained state among a peer's model and its checkpoints. Raises UsageError.
 
-    - steps: how many the model has been trained for
+    - steps, global_step: how many the model has been trained for, as in `state_of`
     - neighbours: the checkpoint folders of other addresses
     """
     if writer is None:
-        return state_of(model, own, steps), Restart()
+        return state_of(model, own, steps, global_step), Restart()
     folder = writer.folder
     saved = folder.load()
     _check_fit(saved, own)
@@ -73,7 +74,7 @@ def start_of(
     _check_fit(further, own)
     best = saved if further is None else further.under_key(folder.key)
     if best is None:
-        return state_of(model, own, steps), Restart()
+        return state_of(model, own, steps, global_step), Restart()
 
     if best.progress >= steps:
         LOG.info("the checkpoint in %s has %d steps", best.folder, best.progress)
@@ -81,7 +82,8 @@ def start_of(
         winner = f"the checkpoint in {best.folder}"
     else:
         training = best.training._replace(history=())
-        start = state_of(model, own, steps)._replace(training=training, keeps_mean=best.keeps_mean)
+        start = state_of(model, own, steps, global_step)
+        start = start._replace(training=training, keeps_mean=best.keeps_mean)
         winner = "your model"
     if saved is not None and not start.training.contains(saved.training):
         LOG.warning(

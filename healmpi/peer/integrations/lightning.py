@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
-
-from lightning.pytorch import Callback, LightningModule, Trainer
-from lightning.pytorch.callbacks import StochasticWeightAveraging
-from lightning.pytorch.utilities.data import extract_batch_size
 
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.lightning_data import (
@@ -14,17 +11,25 @@ from healmpi.peer.integrations.trainers.lightning_data import (
     counted_position,
     epochs_of,
 )
+from healmpi.peer.integrations.trainers.lightning_names import (
+    Callback,
+    LightningModule,
+    Trainer,
+    extract_batch_size,
+    weight_averagings,
+)
 from healmpi.peer.integrations.trainers.lightning_schedule import LightningSchedule
 from healmpi.peer.integrations.trainers.position import Position
 from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
 from healmpi.peer.integrations.trainers.schedule import (
-    before_first_step,
-    check_follow_team,
+    PROGRESS,
+    check_following,
     warn_of_finished_epochs,
     warn_of_finished_team,
 )
 from healmpi.peer.integrations.trainers.trainings import Trainings
 from healmpi.peer.peer import Peer
+from healmpi.peer.training.model.schedulers import before_first_step
 
 
 class PeerCallback(Callback):
@@ -34,40 +39,44 @@ class PeerCallback(Callback):
     samples, and records what the module logs. The peer closes in the last planned step, so the
     validation and the checkpoint after that have the last average.
 
-    Lightning's checkpoints keep the default of `progress`, and the site's position in its data.
+    Lightning's checkpoints keep the team's counts of steps, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
     then stops as usual. Once the training has begun, it runs before all other callbacks, since
     these may put other weights than the trained ones into the model.
 
-    - follow_team: whether `max_steps` counts the steps of all peers together, and a restart goes on
-      from the step and the data of `checkpoint`. Epochs are always this site's own
+    - follow_team: whether the trainer's schedule and end follow the team, and a restart goes on
+      from the step and the data of `checkpoint`
+    - count: what they follow. With "progress", `max_steps` counts the steps of all peers together,
+      so three equal peers make a third each, and epochs are this site's own. With "global_step",
+      steps and epochs are those of the fastest peer, so each makes all of them, as under DDP
     - peer: None until the training begins
     """
 
-    def __init__(self, *, follow_team: bool = True, **arguments: Any):
-        check_follow_team(follow_team)
+    def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
+        check_following(follow_team, count)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
         self._steps = 0
         self._samples = 0
         self._is_training = False
-        self._loaded_progress: int | None = None  # until a peer has begun with it
+        self._loaded_counts: dict[str, int] = {}  # until a peer has begun with them
         self._loaded_position: Position | None = None
-        self._trainings = Trainings()
+        self._trainings = Trainings(count)
         self._data: LightningData | None = None
         self._schedule: LightningSchedule | None = None
         self._followed_step: int | None = None  # as in LightningSchedule, which it outlives
         self._recorded: dict[str, Any] = {}
 
     @property
-    def _progress(self) -> int:
-        if self._loaded_progress is not None:
-            return self._loaded_progress
-        return 0 if self.peer is None else self.peer.progress
+    def _counts(self) -> dict[str, int]:
+        """The team's, as arguments of Peer."""
+        if self._loaded_counts or self.peer is None:
+            return self._loaded_counts or {"progress": 0, "global_step": 0}
+        return {"progress": self.peer.progress, "global_step": self.peer.global_step}
 
     def state_dict(self) -> dict[str, Any]:
-        state: dict[str, Any] = {"progress": self._progress}
+        state: dict[str, Any] = {**self._counts}
         if self._followed_step is not None:
             state["followed_step"] = self._followed_step
         position = self._loaded_position or self._trainings.position
@@ -78,7 +87,9 @@ class PeerCallback(Callback):
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        self._loaded_progress = state_dict["progress"]
+        progress = state_dict["progress"]
+        global_step = state_dict.get("global_step", progress)  # healmpi 0.5.0 has saved none
+        self._loaded_counts = {"progress": progress, "global_step": global_step}
         self._followed_step = state_dict.get("followed_step")
         self._loaded_position = Position.parse(state_dict.get("position"))
         phase_start = state_dict.get("phase_start", 0)
@@ -93,11 +104,12 @@ class PeerCallback(Callback):
         resumed = None
         if trainer.global_step:
             # A checkpoint that was written without this callback has only the trainer's count.
-            defaults["progress"] = self._progress or trainer.global_step
+            counts = self._counts
+            defaults |= counts if counts["progress"] else {"progress": trainer.global_step}
             loaded = self._loaded_position if trainer.ckpt_path else None
             resumed = loaded or counted_position(trainer, self._trainings.position)
-        self.peer = self._trainings.join(module, defaults | self.arguments, resumed)
-        self._loaded_progress = None
+        self.peer = self._trainings.join(module, defaults, self.arguments, resumed)
+        self._loaded_counts = {}
         self._loaded_position = None
         self._samples = 0
         self._is_training = True
@@ -113,9 +125,11 @@ class PeerCallback(Callback):
     def _catch_up(self, trainer: Any) -> None:
         """Skip to the first step and its batch."""
         trainings = self._trainings
-        epochs = epochs_of(trainer)
+        epochs = epochs_of(trainer, trainings.follows_fastest)
         start = trainings.position
-        schedule = LightningSchedule(trainer, self._followed_step) if self.follow_team else None
+        schedule = None
+        if self.follow_team:
+            schedule = LightningSchedule(trainer, self._followed_step, trainings.follows_fastest)
         self._schedule = schedule
         with before_first_step():
             if schedule is not None and not schedule.obstacle:
@@ -128,14 +142,19 @@ class PeerCallback(Callback):
         self._data = LightningData(trainer, trainings, trainings.position.reach > start.reach)
 
     def _close_if_finished(self, trainer: Any) -> None:
-        if 0 <= trainer.max_steps <= trainer.global_step:
-            warn_of_finished_team(self._trainings.team_step, trainer.max_steps)
+        if trainer.global_step >= self._end(trainer):
+            warn_of_finished_team(self._trainings.team_step, int(self._end(trainer)))
             self._close(trainer)
         elif 0 <= trainer.max_epochs <= self._trainings.position.epoch:
             warn_of_finished_epochs()
             self._close(trainer)
         else:
             self._trainings.warn_of_replaced_model()
+
+    def _end(self, trainer: Any) -> float:
+        if self._schedule is not None:
+            return self._schedule.end
+        return trainer.max_steps if trainer.max_steps >= 0 else math.inf
 
     def _follow_team(self) -> None:
         if self._schedule is not None:
@@ -165,7 +184,7 @@ class PeerCallback(Callback):
 
     def _after_step(self, trainer: Any) -> None:
         self._follow_team()
-        is_last = _is_last_step(trainer)
+        is_last = trainer.global_step >= self._end(trainer) or _ends_last_epoch(trainer)
         interval = trainer.log_every_n_steps
         if is_last or (interval and trainer.global_step % interval == 0):
             self._record(trainer)
@@ -180,7 +199,7 @@ class PeerCallback(Callback):
         self._record(trainer)
         self._close(trainer, stops_early=trainer.should_stop)
         steps = self._followed_step or self._trainings.team_step
-        self._trainings.end(min(steps, trainer.max_steps) if trainer.max_steps >= 0 else steps)
+        self._trainings.end(int(min(steps, self._end(trainer))))
         self._release_trainer()
 
     def on_exception(self, trainer: Trainer, module: LightningModule, error: BaseException) -> None:
@@ -203,7 +222,7 @@ class PeerCallback(Callback):
     def _close(self, trainer: Trainer, stops_early: bool = False) -> None:
         if self.peer is not None and self._is_training:
             self._is_training = False
-            with naming_cause(stops_early, self.follow_team and trainer.max_steps < 0):
+            with naming_cause(stops_early, self.follow_team and math.isinf(self._end(trainer))):
                 self.peer.close()
 
     def _release_trainer(self) -> None:
@@ -219,11 +238,8 @@ def _address_of(metric: Any) -> int:
     return metric.data_ptr() if hasattr(metric, "data_ptr") else id(metric)
 
 
-def _is_last_step(trainer: Any) -> bool:
-    is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
-    return 0 <= trainer.max_steps <= trainer.global_step or (
-        is_last_epoch and trainer.is_last_batch
-    )
+def _ends_last_epoch(trainer: Any) -> bool:
+    return trainer.current_epoch + 1 == trainer.max_epochs and trainer.is_last_batch
 
 
 def _move_to_front(callback: Callback, trainer: Any) -> None:
@@ -233,8 +249,4 @@ def _move_to_front(callback: Callback, trainer: Any) -> None:
 
 def _only_renews_statistics(trainer: Any) -> bool:
     """Whether this is the epoch that SWA adds to run BatchNorm with its own weights."""
-    return any(
-        isinstance(callback, StochasticWeightAveraging)
-        and 0 <= callback.swa_end < trainer.current_epoch
-        for callback in trainer.callbacks
-    )
+    return any(0 <= swa.swa_end < trainer.current_epoch for swa in weight_averagings(trainer))

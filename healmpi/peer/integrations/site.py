@@ -144,14 +144,13 @@ class Site:
             work()
             status = self._first.status
             # Each rank adds the steps itself, since only a status that has changed is broadcast.
-            return status._replace(progress=status.progress - self._steps)
+            return _advanced(status, -self._steps)
 
         status = Status(*self._commands.together(call, with_status, may_wait))
-        self.status = status._replace(
+        self.status = _advanced(status, self._steps)._replace(
             members=tuple(status.members),
             place=Place(*status.place),
             restart=Restart(*status.restart),
-            progress=status.progress + self._steps,
         )
         if status.shutdowns != self.shutdowns:
             self.shutdowns = status.shutdowns
@@ -286,3 +285,7 @@ class Site:
         else:
             self._session.leave()
         SHUTDOWN.remove(self)
+
+
+def _advanced(status: Status, steps: int) -> Status:
+    return status._replace(progress=status.progress + steps, global_step=status.global_step + steps)

@@ -15,8 +15,8 @@ from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.position import Position, warn_of_lost_position
 from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
 from healmpi.peer.integrations.trainers.schedule import (
-    before_first_step,
-    check_follow_team,
+    PROGRESS,
+    check_following,
     warn_of_finished_epochs,
     warn_of_finished_team,
     warn_of_own_schedule,
@@ -29,6 +29,7 @@ from healmpi.peer.integrations.trainers.transformers_schedule import (
     skip_to,
 )
 from healmpi.peer.peer import Peer
+from healmpi.peer.training.model.schedulers import before_first_step
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -41,26 +42,30 @@ class PeerCallback(TrainerCallback):
 
     The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
-    The Trainer's checkpoints keep the default of `progress`, and the site's position in its data.
-    It reports samples if `rule.weighting` needs them. After an exception, the peer leaves when the
-    process ends or trains again. Once the training has begun, it runs before your other callbacks,
+    The Trainer's checkpoints keep the team's counts of steps, and the site's position in its data.
+    It reports samples if `rule.weighting` needs them. After an exception, the peer stays in its team
+    if the Trainer starts again, as with `auto_find_batch_size`. Once the training has begun, it runs before your other callbacks,
     since these may put other weights than the trained ones into the model. If one of them stops the
     training, the peer closes after that step's evaluation, or else at the end of the epoch.
 
-    - follow_team: whether `max_steps` counts the steps of all peers together, and a restart goes on
-      from the step and the data of `checkpoint`. Epochs are always this site's own
+    - follow_team: whether the trainer's schedule and end follow the team, and a restart goes on
+      from the step and the data of `checkpoint`
+    - count: what they follow. With "progress", `max_steps` counts the steps of all peers together,
+      so three equal peers make a third each, and epochs are this site's own. With "global_step",
+      steps and epochs are those of the fastest peer, so each makes all of them, as under DDP
     - peer: None until the training begins
     """
 
     _data: TrainerData
 
-    def __init__(self, *, follow_team: bool = True, **arguments: Any):
-        check_follow_team(follow_team)
+    def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
+        check_following(follow_team, count)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
-        self._trainings = Trainings()
+        self._trainings = Trainings(count)
         self._follower: Trainer | None = None  # the Trainer, if it counts the team's steps
+        self._schedule: tuple[Any, TrainerState] | None = None  # of the last training
         self._is_training = False
         self._has_saved_last_average = False
         self._replaced_methods = contextlib.ExitStack()
@@ -69,18 +74,20 @@ class PeerCallback(TrainerCallback):
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
     ) -> None:
         """Join the team. The Trainer has loaded its checkpoint by now."""
-        if self.peer is not None:  # the Trainer tells no callback of an exception
-            self.peer.__exit__(Exception)
-            self._replaced_methods.close()
-        model = objects["model"]
-        defaults = {"process_group": default_group(model)}
-        if not is_layerwise(objects["lr_scheduler"]):
-            defaults["optimizer"] = objects["optimizer"]
-        self._data = TrainerData(self._trainings, args, objects["train_dataloader"])
+        self._replaced_methods.close()
+        batch_size = state.train_batch_size or args.train_batch_size
+        self._data = TrainerData(self._trainings, args, objects["train_dataloader"], batch_size)
         resumed = self._resumed_position(state)
-        if resumed is not None:
-            defaults["progress"] = max(resumed.progress, resumed.phase_start + state.global_step)
-        self.peer = self._trainings.join(model, defaults | self.arguments, resumed)
+        scheduled = 0
+        # The Trainer tells no callback of an exception.
+        is_retry = self._is_training and resumed is None
+        if is_retry and self._trainings.may_go_on(objects["model"], objects["optimizer"]):
+            self._trainings.begin_again_with_peer()
+            if self._schedule and self._schedule[0] is objects["lr_scheduler"]:
+                scheduled = self._schedule[1].global_step
+        else:
+            self._join(objects, resumed, state)
+        self._schedule = objects["lr_scheduler"], state
         self._follower = None
         self._is_training = True
         self._has_saved_last_average = False
@@ -89,9 +96,20 @@ class PeerCallback(TrainerCallback):
             self._surround_others(handler)
         if (trainer := _caller(Trainer)) is not None:
             self._take_over_epochs(trainer)
-            self._catch_up(trainer, control)
+            self._catch_up(trainer, control, scheduled)
         if self._is_training:
             self._trainings.warn_of_replaced_model()
+
+    def _join(self, objects: dict[str, Any], resumed: Position | None, state: TrainerState) -> None:
+        if self.peer is not None:
+            self.peer.__exit__(Exception)
+        model = objects["model"]
+        defaults = {"process_group": default_group(model)}
+        if not is_layerwise(objects["lr_scheduler"]):
+            defaults["optimizer"] = objects["optimizer"]
+        if resumed is not None:
+            defaults |= self._trainings.counts_at(resumed, state.global_step)
+        self.peer = self._trainings.join(model, defaults, self.arguments, resumed)
 
     def _resumed_position(self, state: TrainerState) -> Position | None:
         if not state.global_step:
@@ -101,7 +119,7 @@ class PeerCallback(TrainerCallback):
         if self.follow_team and not self._data.epochs.is_shuffled:
             effect = f"it goes on as if it had made all {state.global_step} steps itself"
             warn_of_lost_position("the Trainer's checkpoint has none", effect)
-        last = self._trainings.position._replace(progress=0)
+        last = self._trainings.position._replace(progress=0, global_step=0)
         return last.after(state.global_step, self._data.epochs)
 
     def _surround_others(self, handler: CallbackHandler) -> None:
@@ -121,7 +139,7 @@ class PeerCallback(TrainerCallback):
             run_epochs = partial(self._data.run_epochs, trainer, trainer._run_epoch)
             self._replace_method(trainer, "_run_epoch", run_epochs)
 
-    def _catch_up(self, trainer: Any, control: TrainerControl) -> None:
+    def _catch_up(self, trainer: Any, control: TrainerControl, scheduled: int) -> None:
         """Skip to the first step. What was due on the way is not made up for."""
         trainings = self._trainings
         epochs = self._data.epochs
@@ -138,7 +156,7 @@ class PeerCallback(TrainerCallback):
         self._follower = trainer if epochs.limit is None else None
         first_step = trainings.team_step if self._follower else self._data.own_step()
         with before_first_step():
-            skip_to(first_step, trainer, TrainerControl())
+            skip_to(first_step, trainer, TrainerControl(), scheduled)
         if state.global_step >= state.max_steps:
             if self._follower:
                 warn_of_finished_team(first_step, state.max_steps)
@@ -163,7 +181,7 @@ class PeerCallback(TrainerCallback):
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
     ) -> None:
         assert self.peer is not None
-        samples = args.train_batch_size * args.gradient_accumulation_steps
+        samples = self._data.batch_size * args.gradient_accumulation_steps
         self._data.step(samples if self.peer.needs_samples else None, state)
         if self._follower is not None:
             skip_to(self._trainings.team_step, self._follower, control)

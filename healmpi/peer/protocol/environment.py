@@ -33,11 +33,13 @@ class MemberTransport(Protocol):
     - address: that of this member. Addresses are texts, whatever carries the bytes
     - seeds: the members to call first, without this one. `changes` and `rename` may change them
     - has_join: whether there are seeds, or may be once their names are resolved
+    - is_rank: mpirun has started all members, so the others will come even if no seed answers
     """
 
     address: str
     seeds: list[str]
     has_join: bool
+    is_rank: bool
 
     @property
     def may_found(self) -> bool:

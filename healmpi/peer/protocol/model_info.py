@@ -21,6 +21,8 @@ class ModelInfo(NamedTuple):
     - has_momentum: whether an outer momentum goes with the model
     - is_counted: whether the user or a checkpoint has said how many steps the model has had
     - found_after: the ticks after which a trained model founds a team, although `join` forbids it
+    - min_peers, gather_ticks: for how many peers its loop waits before it begins, and how long
+    - configs: as in Snapshot
     - room_bytes: the largest carried state (snapshot.py) that fits into memory
     - frozen_digests: returns the digests of the frozen parameters, by name
     - carried, carried_digests: return the carried state, and the digests of its tensors
@@ -31,6 +33,9 @@ class ModelInfo(NamedTuple):
     has_momentum: bool
     is_counted: bool = True
     found_after: int = FOUND_AFTER_TICKS
+    min_peers: int = 1
+    gather_ticks: int = 0
+    configs: Mapping[str, str] = {}
     room_bytes: float = math.inf
     frozen_digests: Callable[[], Mapping[str, str]] = dict
     carried: Callable[[], bytes] = bytes

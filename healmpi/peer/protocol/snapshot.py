@@ -25,6 +25,8 @@ class Snapshot(NamedTuple):
     - folder: from which it was read
     - position: that of the saving peer in its data, as JSON; None up to healmpi 0.4.0
     - keeps_mean: the training has begun with healmpi 0.4.0 or before, whose moves were plain means
+    - global_step: the steps of the fastest peer, as in `Peer.global_step`
+    - configs: those of the saving peer's model (training/model/pretrained.py)
     """
 
     schema: Schema
@@ -40,6 +42,8 @@ class Snapshot(NamedTuple):
     folder: Path | None = None
     position: str | None = None
     keeps_mean: bool = False
+    global_step: int = 0
+    configs: Mapping[str, str] = {}
 
     def under_key(self, key: str) -> Snapshot:
         """This saved state for a member whose key has that fingerprint. MPI ranks have no key."""

@@ -121,6 +121,7 @@ class SimulatedLink(NumberedTransport):
         self.address = str(number) if listens else f"{number}~"
         self.seeds = [*map(str, seeds)]
         self.has_join = bool(seeds)
+        self.is_rank = False
         self.may_found = not seeds
         self.is_killed = False
         self.delay_s = 0.001

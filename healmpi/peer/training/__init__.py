@@ -7,6 +7,7 @@ last_steps.py      submits and saves the last steps after an exception or a sign
 team_statistics.py keeps BatchNorm's statistics those of the whole team when peers have stopped
 initial_state.py   describes the model to the protocol, and fits a checkpoint to it
 accumulation.py    makes one step of accelerate's micro-batches
+counted_loops.py   the loops that end at a global step
 samples.py         checks the number of samples that a step reports
 sampler.py         gives each process its part of a data set that all peers have
 fingerprint.py     sums up the first steps, so that peers with the same batches can be told

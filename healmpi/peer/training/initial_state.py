@@ -18,30 +18,32 @@ from healmpi.peer.protocol.schema import LARGEST, Schema
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.plain_names import listed
+from healmpi.peer.training.model.pretrained import configs_of
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
 
-def steps_in(progress: Any) -> int | None:
-    """The argument `progress` of `Peer` as a plain number. Raises UsageError."""
-    if progress is None:
+def steps_in(steps: Any, argument: str = "progress") -> int | None:
+    """The argument `progress` or `global_step` of `Peer` as a plain number. Raises UsageError."""
+    if steps is None:
         return None
-    return _count_in("progress", progress, "the whole number of steps that the model has had")
+    return count_in(argument, steps, "the whole number of steps that the model has had")
 
 
 def trial_in(trial: Any) -> int:
     """The argument `trial` of `Peer` as a plain number. Raises UsageError."""
-    return _count_in("trial", trial, "a whole number")
+    return count_in("trial", trial, "a whole number")
 
 
-def _count_in(argument: str, value: Any, expected: str) -> int:
+def count_in(argument: str, value: Any, expected: str, least: int = 0) -> int:
+    """Any integer, also of numpy or torch, as a plain one. Raises UsageError."""
     try:
         count = -1 if isinstance(value, bool) else operator.index(value)
     except TypeError:
         count = -1
-    if not 0 <= count <= LARGEST:
-        raise UsageError(argument, value, f"expected {expected}, from 0 to {LARGEST}")
+    if not least <= count <= LARGEST:
+        raise UsageError(argument, value, f"expected {expected}, from {least} to {LARGEST}")
     return count
 
 
@@ -61,7 +63,7 @@ def model_info_of(model: BorrowedModel, plan: Plan, trial: int = 0) -> ModelInfo
         most_carried=model.most_carried,
         fragments=len(layout.fragments),
     )
-    own = ModelInfo(layout, schema, plan.has_momentum)
+    own = ModelInfo(layout, schema, plan.has_momentum, configs=configs_of(model.names().layers[""]))
     captured = model.captured
     captured.renew(model)
     if plan.config.privacy.unit == NONE:
@@ -102,8 +104,13 @@ def _tied_names(model: BorrowedModel) -> dict[str, str]:
     }
 
 
-def state_of(model: BorrowedModel, own: ModelInfo, steps: int) -> Snapshot:
-    """A snapshot of the user's model, which has been trained for `steps` steps."""
+def state_of(
+    model: BorrowedModel, own: ModelInfo, steps: int, global_step: int | None = None
+) -> Snapshot:
+    """A snapshot of the user's model.
+
+    - steps, global_step: its `Peer.progress` and `Peer.global_step`. By default they are equal
+    """
     fragments = [model.read(span) for span in own.layout.fragments]
     origin = origin_of(own.layout, fragments)
     return Snapshot(
@@ -115,6 +122,7 @@ def state_of(model: BorrowedModel, own: ModelInfo, steps: int) -> Snapshot:
         carried=b"",
         digests={},
         origin=origin,
+        global_step=steps if global_step is None else global_step,
     )
 
 

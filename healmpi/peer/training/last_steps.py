@@ -65,6 +65,8 @@ class LastSteps:
         self._unit = unit
         self._trained = TrainedWeights(access.own)
         self._frozen = TrainedWeights(access.own, are_frozen=True)
+        if unit == NONE:  # a guard limits or refuses such changes itself
+            access.own.adjuster.on_begin = self._trained.note_optimizer
         self._captured = access.own.captured
         self._fingerprint = Fingerprint(access.own, self._shared, is_private=unit != NONE)
         self._is_on_gpu = not all(tensor.is_cpu for tensor in access.own.module.parameters())

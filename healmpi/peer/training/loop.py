@@ -21,7 +21,7 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.changes import HALVES, norm_of_halves, widened
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
-from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
+from healmpi.peer.shared_state import Offer, Rate, SharedState, SyncRequest, Update
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.peer.training.team_step import TeamStep
@@ -51,6 +51,7 @@ class Loop:
     - wake: makes the background thread look at the shared state
     - guard: adds the noise of a private peer, which has only one fragment
     - clock_ns: measures how long averaging holds up the loop
+    - global_step: as in `Peer`
     - loads: how often values have been loaded into the model
     - is_interrupted: an exception has come while the model was being loaded or submitted
     - is_hurried: the last fragments wait for no sync request. Any thread may set it
@@ -73,6 +74,7 @@ class Loop:
         self._clock_ns = clock_ns
         self._statistics = TeamStatistics(model, shared)
         self._team_step = TeamStep(model.adjuster, layout, shared)
+        self.global_step = 0
         self.loads = 0
         self.is_interrupted = False
         self.is_hurried = False
@@ -85,6 +87,8 @@ class Loop:
         self._batch: list[Update] = []
         self._last_taken = 0
         self._other_steps = 0
+        self._has_taken_training = False  # in place of the weights that the user has given
+        self._has_told_of_load = False
         self._position = shared.position  # after the last step
         self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
         # By fragment:
@@ -134,19 +138,22 @@ class Loop:
             shared.has_joined.wait(timeout_s)
         self._raise_failure()
         self._offers()
+        self._catch_up()
         return self.is_in_team
 
-    def step(self, samples: int, note_step: Callable[[], None] = lambda: None) -> None:
+    def step(self, samples: int, note_step: Callable[[], bool] = bool) -> None:
         """Count a step of the optimizer, load what is offered, and submit what is requested.
 
         It does not block. If `is_waiting` afterwards, call `await_averages` or `load_awaited`.
 
-        - note_step: called when the model has the result of the step, and no new average yet
+        - note_step: called when the model has the result of the step, and no new average yet.
+          It returns whether the step has begun from weights that the loop has loaded
         """
         shared = self._shared
         self._raise_failure()
         self._model.after_step()
-        note_step()
+        if note_step():
+            self._refuse_loaded()
         self._statistics.after_step()
         if self._guard:
             self._guard.step(self._bases[0])
@@ -156,6 +163,8 @@ class Loop:
         sync_request = shared.sync_request
         shared.samples += samples
         shared.steps += 1
+        shared.rate = Rate(self.global_step, self._model.adjuster.rate)
+        self._count_step()
         self._position = shared.position
         if shared.steps <= FIRST_CAPTURED_STEPS:
             self._model.captured.renew(self._model)
@@ -184,6 +193,37 @@ class Loop:
                 self._model.captured.renew_if_due(self._model)
         if waits:
             self._awaited = set(due)
+
+    def _refuse_loaded(self) -> None:
+        """Drop weights that the loop has loaded, if they would undo the steps of others."""
+        if self._shared.steps:
+            if self._shared.place.size == 1:
+                return
+            is_refused = self.progress > self._shared.steps
+        else:
+            is_refused = self._has_taken_training
+        effect = "They count as one step, so the team gets only this peer's share of them"
+        if is_refused:
+            effect = "They would replace the team's training, so this peer has dropped them"
+            with self._syncing():
+                self._reset(0)
+        if not self._has_told_of_load:
+            self._has_told_of_load = True
+            LOG.warning(
+                "other weights were loaded into the model after Peer(...). %s. Load a checkpoint "
+                "before Peer(...), and pass its steps as global_step=",
+                effect,
+            )
+
+    def _count_step(self) -> None:
+        self.global_step += 1
+        self._catch_up()
+
+    def _catch_up(self) -> None:
+        """Skip the steps by which the fastest peer is ahead."""
+        team = self._shared.progress
+        if team.epoch == self._team:
+            self.global_step = max(self.global_step, team.global_step)
 
     def load_awaited(self) -> None:
         """Load the awaited averages that have come, or a new team's model. It does not block."""
@@ -320,6 +360,7 @@ class Loop:
         """Wait for the team's last model. Returns what that lacks, or ''."""
         self._shared.has_ended.wait()  # the thread has a deadline for that, and sets it if it fails
         self._raise_failure()
+        self._catch_up()
         return self._shared.final_warning or ""
 
     def take_last(self) -> str:
@@ -402,12 +443,16 @@ class Loop:
             LOG.warning("the last %s lost: another team has won before the hand-over", lost)
         self._seen = [*offers]
         self._team = offers[0].epoch
+        self.global_step = self._shared.progress.global_step
         self._serial = 0
         self._serials = [0] * len(offers)
         self._statistics = TeamStatistics(self._model, self._shared)
         self._awaited.clear()
         self._starts.clear()
         self._submitted_steps = [self._shared.steps] * len(offers)
+        if not self._shared.steps and self.progress:
+            given = self._model.read(self._layout.fragments[0])
+            self._has_taken_training |= not np.array_equal(given, offers[0].model)
         for index, offer in enumerate(offers):
             self._bases[index] = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
@@ -544,6 +589,7 @@ class Loop:
             is_awaited=is_awaited,
             norm=norm,
             position=self._position,
+            global_step=self.global_step - (self._shared.steps - step),
         )
         self._serials[index] = self._serial
         if self._team_step.momentum:

@@ -64,7 +64,7 @@ class TeamSampler(Sampler[int]):
             self._place = place
             self._epochs = 0  # as in a newcomer
         of_peer = (place.rank + self._epochs) % place.size
-        return Place(of_peer + place.size * self._in_site.rank, place.size * self._in_site.size)
+        return Place(of_peer, place.size).divided(self._in_site)
 
     def _slots_of(self, part: Place, is_drawn: np.ndarray) -> Iterator[int]:
         """A part's slots without end, first those that this epoch has not had."""

@@ -38,6 +38,9 @@ class WatchingLoop(Loop):
     def unsent_steps(self) -> int:
         return 0
 
+    def _count_step(self) -> None:
+        """Only downloads count."""
+
     def submit_last(self, linger_s: float, patience_s: float = 0) -> None:
         self._warn_if_trained()
         self.end_without_model(linger_s)

@@ -1,7 +1,7 @@
 """The key by which the members of a team authenticate each other over TCP. MPI ranks have none.
 
-- With the shared secret of `healmpi key`, the protocol sees only messages from those who have it,
-  and trusts the sender that they name (healmpi/transport/tcp/links.py).
+- With the shared secret of `healmpi key` or `healmpi launch`, the protocol sees only messages from
+  those who have it, and trusts the sender that they name (healmpi/transport/tcp/links.py).
 - With the keys of `healmpi team`, each connection proves its member's name and role
   (healmpi/peer/keys).
 """
@@ -14,6 +14,7 @@ from typing import Any
 
 from healmpi.peer.keys.key_file import read_member_key
 from healmpi.peer.keys.keyring import Keyring
+from healmpi.peer.launch.team_file import is_team_file, read_team_file
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 from healmpi.transport.identity import Role
@@ -29,6 +30,8 @@ def open_key(file: Any, roles: tuple[Role, ...] = tuple(Role)) -> Key:
         why = "expected the file that `healmpi key team.key` or `healmpi team invite` has written"
         raise UsageError("key", file, why)
     path = path_of(os.fspath(file))
+    if is_team_file(path):
+        return read_team_file(path, "key").key
     if not is_member_key(path):
         return read_key(path)
     keyring = Keyring(read_member_key(path, "key"))

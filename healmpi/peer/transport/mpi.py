@@ -59,6 +59,7 @@ class MpiTransport(NumberedTransport):
         self._seeds = sorted({0, box.rank - 1}) if box.rank else []
         self.seeds = [*map(str, self._seeds)]
         self.has_join = bool(self.seeds)
+        self.is_rank = True
         self._states: dict[int, State | None] = {}  # of the ranks in use, as last reported
         self._finished: set[int] = set()
         self.result: np.ndarray | None = None

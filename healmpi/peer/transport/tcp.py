@@ -112,6 +112,7 @@ class TcpTransport:
         self._up: set[Target] = set()
         self._renew_seeds()
         self.has_join = not all(map(self._is_own, self._joined))
+        self.is_rank = False
         self._links = _links(listen, bound, self.address, key, largest)
         self.limit_queues(0)
         self._warned: set[str] = set()  # names that mean loopback

@@ -43,7 +43,7 @@ def test_lightning_steps_with_its_optimizer_and_closes_before_the_epoch_of_swa(a
     from healmpi.peer.integrations.lightning import PeerCallback
 
     callback = PeerCallback(**arguments)
-    assert callback.state_dict() == {"progress": 0}
+    assert callback.state_dict() == {"progress": 0, "global_step": 0}
     swa = callbacks.StochasticWeightAveraging(0.1)
     swa._max_epochs = 1  # as at the start of `fit`
     trainer = MagicMock(global_step=0, max_steps=-1, max_epochs=2, log_every_n_steps=50)

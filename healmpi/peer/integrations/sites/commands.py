@@ -265,6 +265,10 @@ class _SiteAdjuster:
         self.unreached = self._own.unreached
 
     @property
+    def rate(self) -> float:
+        return self._own.rate
+
+    @property
     def kind(self) -> OptimizerKind:
         return self._own.kind if self._is_whole else self._own.kind._replace(has_gradients=False)
 

@@ -4,10 +4,11 @@ trainings.py               the peer of each training, and where that training be
 position.py                how far a site is in its data
 new_model.py               tells a new trial from a further training of the same model
 reseeding.py               gives a peer its own order of samples and its own noise
+lightning_names.py         Lightning's classes, under either name of its package
 lightning_data.py          begins Lightning's epochs at the site's position
 transformers_data.py       does so for the Trainer
 schedule.py                what both trainers need to follow the team
-lightning_schedule.py      keeps Lightning's learning rates and `max_steps` at the team's progress
-transformers_schedule.py   keeps the Trainer's `global_step` at the team's progress
+lightning_schedule.py      keeps Lightning's learning rates and `max_steps` at the team's step
+transformers_schedule.py   keeps the Trainer's `global_step` at the team's step
 reporting.py               the figures for the peer's log, and why a site ends before its team
 """

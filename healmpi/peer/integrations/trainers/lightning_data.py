@@ -6,21 +6,25 @@ After a restart Lightning keeps its count of batches, but reads its loader from 
 from __future__ import annotations
 
 import itertools
+import math
 from typing import Any
 
-from lightning.pytorch.loops.fetchers import _DataLoaderIterDataFetcher
 from torch.utils.data import DataLoader, IterableDataset
 
+from healmpi.peer.integrations.trainers.lightning_names import is_instance
 from healmpi.peer.integrations.trainers.position import Epochs, Position, warn_of_lost_position
 from healmpi.peer.integrations.trainers.reseeding import is_shuffled
 from healmpi.peer.integrations.trainers.trainings import Trainings
 
 
-def epochs_of(trainer: Any) -> Epochs:
+def epochs_of(trainer: Any, follows_fastest: bool) -> Epochs:
+    """follows_fastest: epochs of a known length then stand for their steps."""
+    are_steps = follows_fastest and math.isfinite(trainer.num_training_batches)
+    counts_epochs = trainer.max_steps < 0 <= trainer.max_epochs and not are_steps
     return Epochs(
         batches=trainer.num_training_batches,
         accumulation=trainer.accumulate_grad_batches,
-        limit=trainer.max_epochs if trainer.max_steps < 0 <= trainer.max_epochs else None,
+        limit=trainer.max_epochs if counts_epochs else None,
         is_shuffled=is_shuffled(_loaders_of(trainer)),
     )
 
@@ -71,9 +75,8 @@ class LightningData:
         trainer = self._trainer
         loaders = _loaders_of(trainer)
         sizes = " and ".join(str(getattr(loader, "batch_size", None)) for loader in loaders)
-        done = self._trainings.begin_epoch(
-            trainer.current_epoch, epochs_of(trainer), loaders, sizes
-        )
+        epochs = epochs_of(trainer, self._trainings.follows_fastest)
+        done = self._trainings.begin_epoch(trainer.current_epoch, epochs, loaders, sizes)
         starts_loaders = self._is_first_epoch and not self._loader_resumes
         self._is_first_epoch = False
         if starts_loaders and all(map(_can_restart, loaders)):
@@ -85,7 +88,7 @@ class LightningData:
             self._skip(done, fetcher)
 
     def _skip(self, batches: int, fetcher: Any) -> None:
-        if isinstance(fetcher, _DataLoaderIterDataFetcher):
+        if is_instance(fetcher, "_DataLoaderIterDataFetcher"):
             cause = "`training_step` draws its own batches"
             warn_of_lost_position(cause, "it begins this epoch again")
             return

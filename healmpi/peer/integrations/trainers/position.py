@@ -15,7 +15,8 @@ class Position(NamedTuple):
     """A site after one of its steps.
 
     - trial, phase: how many new models its callback has had, and how many trainings of this model
-    - phase_start, progress: the team's steps at the start of this training, and now
+    - phase_start: the team's steps at the start of this training, in the count that it follows
+    - progress, global_step: the team's two counts now
     - steps, epoch: the site's own steps and finished epochs in this training
     - batches: how many of the present epoch it has trained on
     - seed: of that epoch's order
@@ -33,6 +34,7 @@ class Position(NamedTuple):
     seed: int = NO_SEED
     batching: str = ""
     site: str = ""
+    global_step: int = 0
 
     @staticmethod
     def parse(fields: Any) -> Position | None:
@@ -40,6 +42,7 @@ class Position(NamedTuple):
         usual = Position._field_defaults
         if not isinstance(fields, dict):
             return None
+        fields = {"global_step": fields.get("progress")} | fields  # healmpi 0.5.0 has saved none
         if any(type(fields.get(name)) is not type(usual[name]) for name in usual):
             return None
         return Position(*(fields[name] for name in usual))
@@ -64,7 +67,7 @@ class Epochs(NamedTuple):
 
     - batches: in each; infinite for a stream
     - accumulation: the batches of a step
-    - limit: after how many the training ends; None if its steps decide that
+    - limit: after how many the training ends; None if the steps of its team decide that
     """
 
     batches: float

@@ -6,32 +6,30 @@ before. It is never stepped past the end, where OneCycleLR raises, and never bac
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import warnings
-from collections.abc import Iterator
 from typing import Any
 
+from healmpi.peer.launch.settings import launched
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
 
-def check_follow_team(value: Any) -> None:
-    if not isinstance(value, bool):
-        raise UsageError("follow_team", value, "expected True or False")
+PROGRESS, GLOBAL_STEP = "progress", "global_step"
+"""The values of `count`."""
 
 
-@contextlib.contextmanager
-def before_first_step() -> Iterator[None]:
-    """Silence torch's warning that a scheduler steps before its optimizer has."""
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", r".*`lr_scheduler\.step\(\)`", UserWarning)
-        yield
+def check_following(follow_team: Any, count: Any) -> None:
+    if not isinstance(follow_team, bool):
+        raise UsageError("follow_team", follow_team, "expected True or False")
+    if count not in (PROGRESS, GLOBAL_STEP):
+        raise UsageError("count", count, f"expected {GLOBAL_STEP!r} or {PROGRESS!r}")
+    if count == GLOBAL_STEP and not follow_team:
+        raise UsageError("count", count, "expected it only with follow_team=True")
 
 
 def warn_of_finished_team(steps: int, end: int) -> None:
-    _warn_of_end(f"the team has already made {steps} of {end} steps", "`max_steps`")
+    _warn_of_end(f"the team has already made {steps} of {end} steps", "`max_steps` or the epochs")
 
 
 def warn_of_finished_epochs() -> None:
@@ -39,11 +37,16 @@ def warn_of_finished_epochs() -> None:
 
 
 def _warn_of_end(cause: str, limit: str) -> None:
+    other_ways = (
+        ", or give PeerCallback follow_team=False. For a new trial or fold, give it trial=NUMBER"
+    )
+    if launched():
+        other_ways = ". For a new training, give `healmpi launch` another file with --team"
     LOG.warning(
-        "%s, so this peer takes the team's model and does not train. To train on, raise %s, or "
-        "give PeerCallback follow_team=False. For a new trial or fold, give it trial=NUMBER",
+        "%s, so this peer takes the team's model and does not train. To train on, raise %s%s",
         cause,
         limit,
+        other_ways,
     )
 
 

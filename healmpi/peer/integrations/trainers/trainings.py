@@ -23,7 +23,9 @@ from healmpi.peer.integrations.trainers.position import (
     warn_of_lost_position,
 )
 from healmpi.peer.integrations.trainers.reseeding import reseed
+from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP
 from healmpi.peer.peer import Peer
+from healmpi.peer.training.model.optimizers import unwrapped
 from healmpi.settings import plural
 
 LOG = logging.getLogger("healmpi.peer")
@@ -35,6 +37,7 @@ _LAST_MODELS: dict[str, ModelHistory] = {}
 class Trainings:
     """All ranks of a site make the same calls.
 
+    - count: that of the callback
     - position: the site's, in the present or last training
     - replaces_new_model: the user's model is new, but belongs to no new trial
     """
@@ -42,7 +45,8 @@ class Trainings:
     peer: Peer
     _model: nn.Module
 
-    def __init__(self) -> None:
+    def __init__(self, count: str) -> None:
+        self.follows_fastest = count == GLOBAL_STEP
         self.position = Position()
         self.replaces_new_model = False
         self._arguments: Mapping[str, Any] = {}
@@ -52,13 +56,35 @@ class Trainings:
 
     @property
     def team_step(self) -> int:
-        """The team's progress in this training."""
-        return self.peer.progress - self.position.phase_start
+        """The team's steps in this training."""
+        steps = self.peer.global_step if self.follows_fastest else self.peer.progress
+        return steps - self.position.phase_start
+
+    def counts_at(self, saved: Position, steps: int) -> dict[str, int]:
+        """The arguments of Peer for a trainer's checkpoint with so many steps in its training."""
+        reached = saved.phase_start + steps
+        if self.follows_fastest:
+            global_step = max(saved.global_step, reached)
+            return {"progress": max(saved.progress, global_step), "global_step": global_step}
+        progress = max(saved.progress, reached)
+        return {"progress": progress, "global_step": saved.global_step or progress}
 
     def join(
-        self, model: nn.Module, arguments: Mapping[str, Any], resumed: Position | None
+        self,
+        model: nn.Module,
+        defaults: Mapping[str, Any],
+        given: Mapping[str, Any],
+        resumed: Position | None,
     ) -> Peer:
-        """Make the peer of a training. resumed: the position that the trainer has restored."""
+        """Make the peer of a training.
+
+        - defaults, given: its arguments from the trainer and from the user
+        - resumed: the position that the trainer has restored
+        """
+        counts = "progress", "global_step"
+        if any(name in given for name in counts):  # the two belong together
+            defaults = {name: value for name, value in defaults.items() if name not in counts}
+        arguments = {**defaults, **given}
         group = arguments["process_group"]
         self._ranks = None if group is None else Ranks(group, model)
         has_own_trial = arguments.get("trial") != self._arguments.get("trial")
@@ -79,6 +105,19 @@ class Trainings:
             self.position = self.position._replace(phase_start=0)
         self.replaces_new_model &= self.peer.progress > 0
         return self.peer
+
+    def may_go_on(self, model: nn.Module, optimizer: Any) -> bool:
+        """Whether the open peer fits a training that begins again after an exception."""
+        earlier = self._arguments.get("optimizer")
+        if model is not self._model or earlier is None or not self.peer._is_open:
+            return False
+        return unwrapped(earlier)[-1] in unwrapped(optimizer)
+
+    def begin_again_with_peer(self) -> None:
+        """In place of `join`. `restore` finds the position in the peer."""
+        last = self.position
+        self.position = Position(last.trial, last.phase, last.phase_start)
+        self.replaces_new_model = False
 
     def _begin_anew(self, model: nn.Module) -> None:
         """Choose the trial and the phase. After an exception, both stay."""
@@ -214,7 +253,9 @@ class Trainings:
             position = position.at(steps, position.epoch + 1)
         self.peer.position = position._asdict()
         self.peer.step(samples)
-        self.position = position._replace(progress=self.peer.progress)
+        self.position = position._replace(
+            progress=self.peer.progress, global_step=self.peer.global_step
+        )
 
 
 def _batches_to_skip(position: Position, epochs: Epochs, batching: str, site: str) -> int:

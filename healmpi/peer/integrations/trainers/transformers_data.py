@@ -29,16 +29,21 @@ def _callback_states(state: TrainerState) -> dict[str, Any]:
 
 
 class TrainerData:
-    """Counts the epochs and batches of one call of `train`."""
+    """Counts the epochs and batches of one call of `train`.
 
-    def __init__(self, trainings: Trainings, args: TrainingArguments, loader: Any):
+    - batch_size: the samples of a batch. `auto_find_batch_size` makes it less than `args` says
+    """
+
+    def __init__(self, trainings: Trainings, args: TrainingArguments, loader: Any, batch_size: int):
+        counts_epochs = args.max_steps < 0 and not trainings.follows_fastest
+        self.batch_size = batch_size
         self._trainings = trainings
         self._args = args
         self._loader = loader
         self.epochs = Epochs(
             batches=len(loader) if has_length(loader) else math.inf,
             accumulation=args.gradient_accumulation_steps,
-            limit=math.ceil(args.num_train_epochs) if args.max_steps < 0 else None,
+            limit=math.ceil(args.num_train_epochs) if counts_epochs else None,
             is_shuffled=is_shuffled([loader]),
         )
         self._epoch = -1
@@ -55,7 +60,7 @@ class TrainerData:
         self._batches = 0 if self._args.ignore_data_skip else done
 
     def _prepare(self, epoch: int) -> int:
-        sizes = f"{self._args.train_batch_size} ({self.epochs.accumulation} in a step)"
+        sizes = f"{self.batch_size} ({self.epochs.accumulation} in a step)"
         return self._trainings.begin_epoch(epoch, self.epochs, [self._loader], sizes)
 
     def count_batch(self) -> None:

@@ -28,15 +28,19 @@ def is_layerwise(scheduler: Any) -> bool:
     return type(scheduler).__name__ == "LayerWiseDummyScheduler"
 
 
-def skip_to(step: int, trainer: Any, control: TrainerControl) -> None:
-    """Raise `global_step`, and ask `control` for the logs, evaluations and saves on the way."""
+def skip_to(step: int, trainer: Any, control: TrainerControl, scheduled: int = 0) -> None:
+    """Raise `global_step`, and ask `control` for the logs, evaluations and saves on the way.
+
+    - scheduled: the steps that the scheduler has had before the training began again
+    """
     state = trainer.state
     flow = DefaultFlowCallback()
     skipped = max(0, min(step, state.max_steps) - state.global_step)
     for _ in range(skipped):
         state.global_step += 1
         flow.on_step_end(trainer.args, state, control)
-        if not isinstance(trainer.lr_scheduler, METRIC_SCHEDULERS):
+        counts_steps = not isinstance(trainer.lr_scheduler, METRIC_SCHEDULERS)
+        if counts_steps and state.global_step > scheduled:
             trainer.lr_scheduler.step()
 
     # The Trainer divides its sums of losses by the steps since these two.

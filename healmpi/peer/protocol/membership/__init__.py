@@ -8,6 +8,7 @@ the others      peer_table.py            their addresses and connections; endpoi
                 alerts.py                warnings about them
 joining         admission.py             founds or joins a team; precedence.py says which
                 download.py              how a newcomer gets the model
+                gathering.py             waits for a number of peers
                 refusals.py              keeps out other models and trainings
 keys            roles.py                 what a member accepts from each role
                 watcher.py               a member that may only download
@@ -16,6 +17,7 @@ progress        progress_table.py        the steps of all; gossip.py spreads it
                 progress_tracker.py      counts the member's own
                 freshness_alert.py       warns if averages are too rare or too late to pay
                 same_batches_alert.py    warns if another peer makes the same changes
+                rate_alert.py            warns if its learning rate is far above the others'
 leaving         final_agreement.py       all end with one model, and the values of proposals.py
                 flush.py                 delivers the last steps after a signal or an exception
                 replica_versions.py      asks whether others have them

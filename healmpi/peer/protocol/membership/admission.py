@@ -179,6 +179,7 @@ class Admission:
         snapshot = Snapshot(
             schema=model.schema,
             progress=progress,
+            global_step=progress_table.global_step_in(rows),
             round=header.round,
             fragments=fragments,
             momentum=momentum,

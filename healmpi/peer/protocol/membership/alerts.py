@@ -9,14 +9,10 @@ from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.environment import MemberTransport
 from healmpi.peer.protocol.membership.peer_table import PeerTable
 from healmpi.peer.protocol.membership.progress_table import HAS_NO_DATA, AgedRow
-from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import is_reachable
 
 LOG = logging.getLogger("healmpi.peer")
-
-WARN_ALONE_AFTER_TICKS = 10 * TICKS_IN_S
-"""After this time without anybody, a member that has `join` says so."""
 
 REFUSED_CALLS = 3
 """So many refusals are told. A member that is crowded, or is dying, may close a single good call."""
@@ -43,12 +39,11 @@ class Alerts:
 
     def note_company(self) -> None:
         self._has_met = True
+        self._has_told_of_loneliness = False
 
-    def review(self, now: int, present: Sequence[AgedRow]) -> None:
-        """Warn of seeds that refuse or are silent, and of members that cannot save."""
+    def review(self, present: Sequence[AgedRow]) -> None:
+        """Warn of seeds that refuse, and of members that cannot save."""
         self._warn_of_refusals()
-        if now >= WARN_ALONE_AFTER_TICKS:
-            self.warn_if_lonely()
         others = [row for row, _ in present if row.name != self._transport.address]
         self.has_seen_hub |= any(row.flags & HAS_NO_DATA for row in others)
         errors = {(row.name, row.error) for row in others if row.error}
@@ -64,9 +59,21 @@ class Alerts:
         self._refusing_seeds = refusing
 
     def warn_if_lonely(self) -> None:
-        if self._transport.has_join and not (self._has_met or self._has_told_of_loneliness):
+        """Call this when the loop begins."""
+        expects_team = self._transport.has_join and not self._transport.is_rank
+        if expects_team and not (self._has_met or self._has_told_of_loneliness):
             self._has_told_of_loneliness = True
             LOG.warning("this member is alone although `join` was given (%s)", self.seed_states())
+
+    def warn_if_bereft(self, last_lost: str) -> None:
+        """For a peer that has no live member. last_lost: as in FailureDetector."""
+        if last_lost and not self._has_told_of_loneliness:
+            self._has_told_of_loneliness = True
+            LOG.warning(
+                "this peer is alone now, since %s has died or cannot be reached. It goes on by "
+                "itself. A member that is only cut off has a model of its own until they meet again",
+                last_lost,
+            )
 
     def seed_states(self) -> str:
         """What has become of the calls to the addresses in `join`."""

@@ -27,6 +27,7 @@ class FailureDetector:
     """Keeps `is_live` and the other signs of life in a peer table up to date. Times are ticks.
 
     - lost: address -> when a peer was lost that had not finished
+    - last_lost: the address of the member that has departed last, if it was lost; otherwise ''
     """
 
     def __init__(self, transport: MemberTransport, peer_table: PeerTable):
@@ -34,6 +35,7 @@ class FailureDetector:
         self._peer_table = peer_table
         self._announced: set[str] = set()  # the addresses whose arrival is in the log
         self.lost: dict[str, int] = {}
+        self.last_lost = ""
 
     def hear(self, envelope: Envelope, sender: Contact, now: int) -> None:
         """Take a message from a member of the same team as a sign of life."""
@@ -52,6 +54,7 @@ class FailureDetector:
             case Goodbye():
                 self._peer_table.disconnect(sender)
                 self.lost.pop(sender.address, None)  # it can come after the connection's end
+                self.last_lost = ""
                 self._announce_departure(sender, "has left")
 
     def review(self, now: int) -> None:
@@ -77,6 +80,7 @@ class FailureDetector:
         live = [contact.address for contact in self._peer_table.live()]
         for address in sorted({*live} - self._announced):
             self._announced.add(address)
+            self.last_lost = ""
             self.lost.pop(address, None)
             LOG.info("the peer at %s has arrived; this one knows %d", address, len(live))
 
@@ -106,6 +110,7 @@ class FailureDetector:
         self._peer_table.disconnect(contact)
         if has_failed and contact.address in self._announced:
             self._announce_departure(contact, "is lost")
+            self.last_lost = contact.address
             if not contact.has_finished:
                 self.lost[contact.address] = now
 

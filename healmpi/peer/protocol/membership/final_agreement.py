@@ -10,6 +10,7 @@ show it, and vouches for them that way.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
@@ -17,6 +18,8 @@ from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.membership.proposals import VALUE_OF, greatest
 from healmpi.transport.clock import TICKS_IN_S
+
+LOG = logging.getLogger("healmpi.peer")
 
 MODEL_DIGEST = ""
 """The name of the model's digest among those of tensors."""
@@ -32,6 +35,8 @@ RECONNECT_TIMEOUT_TICKS = 10 * HEARTBEAT_TICKS
 
 RECENT_LOSS_TICKS = 10 * SUSPICION_TICKS
 """How old a loss may be that it reports."""
+
+TELL_OF_WAIT_TICKS = 15 * TICKS_IN_S
 
 MOST_NAMED = 5
 """Largest number of names in a remark."""
@@ -54,6 +59,7 @@ class FinalAgreement:
         self._carried = carried
         self._patience = 0  # the longest so far, since a new hub's link is not measured yet
         self._had_company = False
+        self._has_told_of_wait = False
         self._busy_at = now  # when a member was last catching up
         self.proposals: dict[str, str] = {}
         self.digests: dict[str, str] = {}
@@ -83,6 +89,9 @@ class FinalAgreement:
         training = [contact.address for contact in live if not contact.has_finished]
         if live:
             training += unseen
+        if training and now > self._begun + TELL_OF_WAIT_TICKS and not self._has_told_of_wait:
+            self._has_told_of_wait = True
+            LOG.info("this peer has finished, and waits for %s to do so too", _listed(training))
         have_finished = all_ranks_finished and not training
         digest = vouched(runner.conclude(now), live) if have_finished and live else ""
         shown = [contact.final_digests for contact in live]
@@ -99,7 +108,8 @@ class FinalAgreement:
         if self.is_agreed:
             return "; ".join(self._remarks(live, lost))
         if have_finished and not live and not awaits_lost:
-            return "; ".join(self._remarks(live, lost)) or self._why_alone(lost)
+            has_outlived = any(moment >= self._begun for moment in lost.values())
+            return "" if has_outlived else self._why_alone()  # a sole survivor is the team
         is_under_way = have_finished or not runner.has_delivered
         self._patience = max(self._patience, runner.patience)
         extension = (
@@ -115,11 +125,9 @@ class FinalAgreement:
             [*self._causes(runner, training, all_ranks_finished), *self._remarks((), lost)]
         )
 
-    def _why_alone(self, lost: Mapping[str, int]) -> str:
+    def _why_alone(self) -> str:
         if self._had_company or self.proof:
             return "the others have gone without confirming that they have the same one"
-        if lost:
-            return f"it lacks any steps that {_listed([*lost])} made after the connection was lost"
         return ""
 
     @staticmethod

@@ -30,9 +30,11 @@ from healmpi.peer.protocol.membership.failure_detector import FailureDetector
 from healmpi.peer.protocol.membership.final_agreement import FinalAgreement
 from healmpi.peer.protocol.membership.flush import Flush
 from healmpi.peer.protocol.membership.freshness_alert import FreshnessAlert
+from healmpi.peer.protocol.membership.gathering import GATHER_POLL_TICKS, Gathering
 from healmpi.peer.protocol.membership.gossip import Gossip
 from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
+from healmpi.peer.protocol.membership.rate_alert import RateAlert
 from healmpi.peer.protocol.membership.replica import Entry, Replica
 from healmpi.peer.protocol.membership.same_batches_alert import SameBatchesAlert
 from healmpi.peer.protocol.membership.states import Event, MemberState, next_state
@@ -91,6 +93,8 @@ class Member:
         self.alerts = Alerts(transport, self.peer_table)
         self._freshness_alert = FreshnessAlert(plan, self.shared)
         self._same_batches_alert = SameBatchesAlert(transport.address, self.shared)
+        self._rate_alert = RateAlert(transport.address, self.shared)
+        self._gathering = Gathering(model, self.shared)
         self._endpoint = Endpoint(environment, self.peer_table)
         self.access_log = self._endpoint.access_log
         self._detector = FailureDetector(transport, self.peer_table)
@@ -133,6 +137,8 @@ class Member:
             self._next_review = now + REVIEW_INTERVAL_TICKS
             self._review()
         wake = now + FLUSH_POLL_TICKS if self._flush else self._next_review
+        if self._gathering.is_waiting:
+            wake = min(wake, now + GATHER_POLL_TICKS)
         return min(wake, runner.wake) if runner else wake
 
     def request_stop(self) -> None:
@@ -147,7 +153,6 @@ class Member:
         """Take the loop's last updates, and say goodbye."""
         if self.runner is not None:
             self._take_updates(self.runner)
-            self.alerts.warn_if_lonely()
         agreed = self._agreement.agreed_digests if self._agreement else {}
         self._gossip.tell(self.peer_table.live(), self._now)
         for contact in self.peer_table.live_or_served():
@@ -187,6 +192,8 @@ class Member:
         self._gossip.write_row(self._now)
         self.progress.review(self._now)
         self.progress.renew_place(connected=())
+        if self.state is MemberState.STARTING:
+            self._gathering.begin(self.progress.trainers, self._now)
         named = (self.peer_table.add(address, self._now) for address in entry.addresses)
         self._greet([*filter(None, named), *known])
 
@@ -197,13 +204,28 @@ class Member:
         if self._admission.is_awaited and not runner.has_company:
             waits_since = max(waits_since, self._admission.served_at)
             is_ready = False
+        if self._gathering.is_due(self._now):
+            self._count_peers(runner)
+        if self._gathering.is_waiting:
+            return
         if is_ready or self._now >= waits_since + HUBS_TIMEOUT_TICKS:
             self._advance(Event.READY)
+            self.alerts.warn_if_lonely()
             self.shared.has_joined.set()
+
+    def _count_peers(self, runner: Runner) -> None:
+        """Gossip far more often than in a review, so that all loops begin at about one time."""
+        asked = self._discovery.some_live(GOSSIP_FANOUT, runner.view)
+        self._gossip.tell(asked, self._now, messages.ProgressRequest)
+        self._gossip.write_row(self._now)
+        self.progress.review(self._now)
+        self._list_members(runner)
+        self._gathering.count(self.progress.trainers, self._now)
 
     def _end_loop(self, runner: Runner, linger: int) -> None:
         self._advance(Event.LOOP_ENDED)
         runner.has_finished = True
+        self._gathering.end()
         model = self.replica.model
         self._agreement = FinalAgreement(self._now, linger, model.carried_digests())
         if self._plan.config.privacy.unit == NONE:
@@ -316,7 +338,8 @@ class Member:
             neighbours = self._discovery.some_live(GOSSIP_FANOUT, {*runner.view, *runner.callers})
             self._gossip.tell(neighbours, now, messages.ProgressRequest)
         self._checkpoints.review(now)
-        self.alerts.review(now, self.progress.present)
+        self.alerts.review(self.progress.present)
+        self._rate_alert.review(self.progress.trainers)
         self._freshness_alert.review(now, runner.round, self.progress.has_learnt)
         self._same_batches_alert.review(self.progress.present)
         if self.environment.event_log:
@@ -353,6 +376,8 @@ class Member:
         self._detector.announce_arrivals()
         if live:
             self.alerts.note_company()
+        elif not self._is_dedicated:
+            self.alerts.warn_if_bereft(self._detector.last_lost)
         if self.environment.event_log:
             self.environment.event_log.saw(self.members)
 
@@ -480,6 +505,7 @@ class Member:
             progress_table.HAS_FINISHED: self._has_finished,
             progress_table.HAS_LEFT: self.state is MemberState.LEAVING,
             progress_table.LACKS_KERNEL: not changes.IS_COMPILED,
+            progress_table.GATHERS: self.replica.model.min_peers > 1,
             progress_table.HAS_FOLDER: self.environment.writer is not None,
         }
         return {

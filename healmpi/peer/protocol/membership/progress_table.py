@@ -44,8 +44,11 @@ SPEED_PERIOD_S = 1000
 STEP_PARTS = 100
 """A row has the interval and the age of averages in hundredths of a step, and its factor too."""
 
-IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER, WATCHES, LACKS_KERNEL = (
-    1 << bit for bit in range(8)
+RATE_PARTS = 10**12
+"""A row has a learning rate in these parts of 1."""
+
+IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER, WATCHES, LACKS_KERNEL, GATHERS = (
+    1 << bit for bit in range(9)
 )
 
 
@@ -57,7 +60,8 @@ class Row(NamedTuple):
     - flags: IS_HUB and the like
     - steps: that it has submitted
     - speed: its steps in SPEED_PERIOD_S
-    - progress: the team's steps, as it knows them
+    - progress, global_step: the team's two counts of steps, as it knows them
+    - rate, rate_step: its last learning rate in RATE_PARTS, and the global step that has had it
     - averaged_ms: when it has last had an average, counted like `lived_ms`; 0: never
     - saved_progress, since_save_ms: the steps of its last good checkpoint, or 0, and its age
     - interval, age, codec, limit: its Freshness (peer/shared_state.py), with steps in STEP_PARTS
@@ -87,6 +91,9 @@ class Row(NamedTuple):
     refusals: int = 0
     issued_us: int = 0
     expires_us: int = 0
+    global_step: int = 0
+    rate: int = 0
+    rate_step: int = 0
     codec: str = ""
     limit: str = ""
     error: str = ""
@@ -189,6 +196,11 @@ def present(rows: list[AgedRow]) -> list[AgedRow]:
     by_entry = sorted(rows, key=lambda heard: -heard.age_ms - heard.row.lived_ms)
     latest = {heard.row.name: heard for heard in by_entry if heard.age_ms < oldest}
     return [heard for _, heard in sorted(latest.items()) if not heard.row.flags & HAS_LEFT]
+
+
+def global_step_in(rows: list[AgedRow]) -> int:
+    """The highest that these members know of."""
+    return max((heard.row.global_step for heard in rows), default=0)
 
 
 def parse(text: str) -> tuple[int, list[AgedRow]]:

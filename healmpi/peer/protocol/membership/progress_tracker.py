@@ -2,6 +2,9 @@
 
 Steps count when they are submitted. Those of a loop that has never changed its model do not, or
 a peer that only watches could seem to have the furthest state.
+
+The *global step* is a logical clock (Lamport 1978). Each step of a loop raises its own by one, or to
+the highest that it has heard of. What it hears is a little old, so equally fast loops skip nothing.
 """
 
 from __future__ import annotations
@@ -15,14 +18,17 @@ from healmpi.config.waits import TICKS_IN_MS
 from healmpi.peer.protocol.environment import KeyTimes
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.progress_table import (
+    GATHERS,
     HAS_FINISHED,
     HAS_NO_DATA,
+    RATE_PARTS,
     SPEED_PERIOD_S,
     STEP_PARTS,
     AgedRow,
     ProgressTable,
     Row,
 )
+from healmpi.peer.protocol.messages import LARGEST
 from healmpi.peer.shared_state import OtherSteps, Place, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import is_reachable
@@ -47,6 +53,7 @@ class ProgressTracker:
     - epoch: how many teams the member has entered
     - incarnation: the key of its row
     - total, rows: the progress table when it enters
+    - global_step: the highest that any loop has submitted
     - present: the members at the last review. The user's thread may read it
     - speed: their steps in a second
     - has_learnt: whether the loop has changed the model in this team
@@ -62,8 +69,10 @@ class ProgressTracker:
         total: int,
         rows: list[AgedRow],
         now: int,
+        global_step: int = 0,
     ):
         self._name = name
+        self.global_step = global_step
         self._shared = shared
         self._epoch = epoch
         self._table = ProgressTable(name, incarnation, total, now // TICKS_IN_MS)
@@ -83,29 +92,36 @@ class ProgressTracker:
         return self._table.total
 
     def _publish(self) -> None:
-        self._shared.progress = OtherSteps(self._epoch, self._table.total - self.counted_step)
+        other_steps = self._table.total - self.counted_step
+        self._shared.progress = OtherSteps(self._epoch, other_steps, self.global_step)
 
     def submitted(self, update: Update) -> None:
         self.has_learnt = self.has_learnt or not update.is_empty(len(update.values))
         if self.has_learnt and update.step > self.counted_step:
             self._table.count(update.step - self.counted_step)
             self.counted_step = update.step
+            self.global_step = min(LARGEST, max(self.global_step, update.global_step))
             self._publish()
 
     def hear(self, text: str, now: int) -> None:
         with contextlib.suppress(ValueError):  # the sender is faulty
             total, rows = progress_table.parse(text)
             self._table.merge(total, rows, now // TICKS_IN_MS)
+            self.global_step = max(self.global_step, progress_table.global_step_in(rows))
             self._publish()
 
     def write(self, now: int, averaged_at: int | None, **figures: Any) -> None:
         """Renew the member's row. figures: further fields of Row."""
         averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
         freshness = self._shared.freshness
+        rate = self._shared.rate
         self._table.write(
             now // TICKS_IN_MS,
             averaged_ms,
             speed=self._own_speed(now),
+            global_step=self.global_step,
+            rate=min(LARGEST, round(RATE_PARTS * rate.value)),
+            rate_step=min(LARGEST, rate.global_step),
             interval=round(STEP_PARTS * freshness.interval),
             age=round(STEP_PARTS * freshness.age),
             step_factor=round(STEP_PARTS * self._shared.optimizer.step_factor),
@@ -149,6 +165,11 @@ class ProgressTracker:
         trainers = sorted((names - idle) | {self._name})
         self._shared.place = Place(trainers.index(self._name), len(trainers))
 
+    @property
+    def trainers(self) -> list[Row]:
+        """The present members that draw samples."""
+        return [row for row, _ in self.present if not _draws_no_samples(row)]
+
     def unseen(self) -> list[str]:
         """The members that have not finished, and with which this one can have no connection."""
         if is_reachable(self._name):
@@ -158,5 +179,5 @@ class ProgressTracker:
 
 
 def _draws_no_samples(row: Row) -> bool:
-    only_watches = not row.steps and row.lived_ms > WATCHING_AFTER_MS
+    only_watches = not (row.steps or row.flags & GATHERS) and row.lived_ms > WATCHING_AFTER_MS
     return only_watches or bool(row.flags & (HAS_NO_DATA | HAS_FINISHED))

@@ -101,7 +101,14 @@ class Replica:
         self._shared.carried = snapshot.carried
         incarnation = self._context.random_bits(INCARNATION_BITS)
         self.progress = ProgressTracker(
-            self._address, self._shared, self.epoch, incarnation, snapshot.progress, entry.rows, now
+            self._address,
+            self._shared,
+            self.epoch,
+            incarnation,
+            snapshot.progress,
+            entry.rows,
+            now,
+            snapshot.global_step,
         )
         position = TeamPosition(
             self.epoch,
@@ -191,11 +198,13 @@ class Replica:
         return Snapshot(
             schema=self.model.schema,
             progress=self.progress.total,
+            global_step=self.progress.global_step,
             round=runner.round,
             fragments=runner.last_values() if is_last else runner.model,
             momentum=[*runner.momentum],
             carried=self.carried(),
             digests=self.model.frozen_digests(),
+            configs=self.model.configs,
             origin=self.origin,
             keeps_mean=self.keeps_mean,
             training=self.training.merged_with(self.team, SAVED),

@@ -9,7 +9,7 @@ the vector         borrowed.py             reads and loads it in place
                    array_views.py          the fast path for float32 on the CPU
                    blocks.py, staging.py   copies of bounded size, through pinned memory
                    local_shards.py         the local shard of a DTensor
-                   trained_weights.py      notices swapped-in weights, such as a moving average
+                   trained_weights.py      notices weights that are swapped in or loaded
                    own_statistics.py       what BatchNorm would have without the loads
 carried state      carried_state.py        integer buffers, and frozen parameters that change
                    dynamic_state.py        extra states, and buffers that are resized or not finite
@@ -17,6 +17,7 @@ carried state      carried_state.py        integer buffers, and frozen parameter
                    adapters.py             the frozen originals that peft keeps, which may differ
                    serialization.py        such values as bytes, without pickle
                    saved_tensors.py        a `state_dict` from a checkpoint
+                   pretrained.py           a Hugging Face folder from that
 optimizers         weight_copies.py        applies each load to copies of the weights too
                    optimizers.py           those that the user names, with all that they wrap
                    master_weights.py       finds the master weights of mixed precision
@@ -28,4 +29,5 @@ their steps        step_adjuster.py        changes the rate and the gradients in
                    warmup.py               eases in a fresh optimizer
                    gradient_corrections.py adds control variates
                    step_hook.py            the hook on `Optimizer.step`
+                   schedulers.py           keeps the user's schedulers at the global step
 """

@@ -6,8 +6,9 @@ unscaled the gradients, and it and its scheduler see only their own rate.
 
 from __future__ import annotations
 
+import math
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -37,7 +38,12 @@ class _Replaced(NamedTuple):
 
 
 class StepAdjuster:
-    """starts: where each trained parameter begins in the vector."""
+    """The hooks in the optimizers of one model.
+
+    - starts: where each trained parameter begins in the vector
+    - rate: the highest learning rate that the loop had set before the last `after_step`, or 0
+    - on_begin: called before each step of these optimizers
+    """
 
     def __init__(self, starts: Mapping[torch.Tensor, int], optimizers: Optimizers):
         self._starts = starts
@@ -57,6 +63,9 @@ class StepAdjuster:
         self._named = [optimizer for optimizer in optimizers.named if self._is_ours(optimizer)]
         self._used_factor = 1.0  # the largest since `after_step`
         self._warmth = 1.0
+        self._highest_rate = 0.0
+        self.rate = 0.0
+        self.on_begin: Callable[[], None] = lambda: None
         self.kind = _kind_of(optimizers.named, has_gradients=False)
         for optimizer in optimizers.named:
             self.before_step(optimizer)
@@ -113,6 +122,8 @@ class StepAdjuster:
         self._restore()
         self.kind = self.kind._replace(step_factor=self._used_factor, warmth=self._warmth)
         self._used_factor = self._warmth = 1.0
+        self.rate = self._highest_rate
+        self._highest_rate = 0.0
 
     def close(self) -> None:
         self._step_hook.remove(self)
@@ -128,6 +139,8 @@ class StepAdjuster:
         if torch.compiler.is_compiling() or optimizer in self._stepping:
             return None
         self._stepping.add(optimizer)
+        self.on_begin()
+        self._highest_rate = max([self._highest_rate, *_rates_of(optimizer)])
         if optimizer not in self._traits:
             self._traits[optimizer] = []
             self._renew_kind()
@@ -200,6 +213,12 @@ class StepAdjuster:
             group, key, users, ours = self._replaced.pop()
             if group[key] is ours:  # or the loop has set a new one meanwhile
                 group[key] = users
+
+
+def _rates_of(optimizer: Optimizer) -> list[float]:
+    """Without those in tensors, since reading one may wait for a GPU."""
+    rates = (group.get("lr") for group in optimizer.param_groups)
+    return [rate for rate in rates if isinstance(rate, float) and math.isfinite(rate)]
 
 
 def _size_of(tensors: set[torch.Tensor]) -> int:

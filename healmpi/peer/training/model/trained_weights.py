@@ -3,6 +3,9 @@
 Between two steps a loop may put others into it, such as a moving average for a validation. A copy
 at each step would cost too much, so a sample of the trained tensors is compared. The same holds for
 frozen weights, into which an evaluation may merge an adapter.
+
+A loop may also load a checkpoint, and train on from there. That shows as a leap between the peer's
+step and the optimizer's next one.
 """
 
 from __future__ import annotations
@@ -59,17 +62,51 @@ class TrainedWeights:
         self._count = SAMPLED_VALUES // max(1, len(self._names))
         self._views = ArrayViews()
         self._steps = deque[_Step](maxlen=RECENT_STEPS)
-        self._last = self._sample()
+        self._versions: dict[torch.Tensor, int] | None = None  # None once the optimizer has begun
+        self._rewritten: Sample | None = None  # what the optimizer has found, if that may be new
+        self.accept()
 
-    def note_step(self) -> None:
-        """Record how far the optimizer's step has moved the weights."""
-        sample = self._sample()
-        self._steps.append(_Step(self._last, sample))
-        self._last = sample
+    def note_optimizer(self) -> None:
+        """Call this before each step of an optimizer.
+
+        A comparison would wait for a GPU. So after the first step it needs a sign that all tensors
+        have been written, as by `load_state_dict`.
+        """
+        if self._versions is None:
+            return
+        versions = self._versions.items()
+        if not self._steps or all(_version_of(tensor) != version for tensor, version in versions):
+            self._rewritten = self._sample()
+        self._versions = None
+
+    def note_step(self) -> bool:
+        """Record how far the optimizer's step has moved the weights.
+
+        Returns whether it has begun from other weights than the trained ones.
+        """
+        trained = self._last
+        rewritten = self._rewritten
+        self.accept()
+        if rewritten is not None and self._has_leapt(trained, rewritten):
+            self._steps.append(_Step(rewritten, self._last))
+            return True
+        self._steps.append(_Step(trained, self._last))
+        return False
+
+    def _has_leapt(self, trained: Sample, rewritten: Sample) -> bool:
+        """Loops such as Lookahead go back a part of their recent way, and others clamp weights."""
+        step = _distance(rewritten, self._last)
+        if not step < _distance(trained, self._last):  # master weights have undone the load
+            return False
+        way = step + sum(_distance(*earlier) for earlier in self._steps)
+        return _distance(trained, rewritten) > STEP_LENGTH_FACTOR * way
 
     def accept(self) -> None:
         """Take the present weights as the trained ones, as after loading an average."""
-        self._last = self._sample()
+        tensors = self._tensors()
+        self._last = self._sample_of(tensors)
+        self._versions = {tensor: _version_of(tensor) for tensor in tensors.values()}
+        self._rewritten = None
 
     def are_present(self) -> bool:
         lengths = [_distance(*step) for step in [*self._steps]]
@@ -78,11 +115,18 @@ class TrainedWeights:
         distance = _distance(self._last, self._sample())
         return distance <= STEP_LENGTH_FACTOR * longest or not math.isfinite(distance)
 
-    def _sample(self) -> Sample:
+    def _tensors(self) -> dict[str, torch.Tensor]:
         if not self._names:
-            return []
+            return {}
         parameters = self._model.names(self._names).parameters
-        tensors = {name: parameters[name] for name in self._names if name in parameters}
+        return {name: parameters[name] for name in self._names if name in parameters}
+
+    def _sample(self) -> Sample:
+        return self._sample_of(self._tensors())
+
+    def _sample_of(self, tensors: dict[str, torch.Tensor]) -> Sample:
+        if not tensors:
+            return []
         views = [self._views.of(name, tensor) for name, tensor in tensors.items()]
         strided = [self._strided(view) for view in views if view is not None]
         if strided and len(strided) == len(views):
@@ -105,6 +149,11 @@ class TrainedWeights:
         size = tensor.numel()
         stride = self._stride(size)
         return tensor.as_strided((size // stride, 1), (stride, 1))
+
+
+def _version_of(tensor: torch.Tensor) -> int:
+    """torch counts the operations that have changed a tensor in place."""
+    return 0 if tensor.is_inference() else tensor._version
 
 
 def _distance(before: Sample, after: Sample) -> float:

@@ -104,12 +104,14 @@ def test_without_a_common_hub_a_warning_names_the_pair_and_close_warns(caplog):
 
 
 @pytest.mark.parametrize("seconds", [0, 100])
-def test_peers_that_are_left_alone_do_not_take_that_for_agreement(seconds):
+def test_peers_that_are_left_alone_say_so_once_and_end_with_their_own_model(seconds, caplog):
     team = counting_team(2)
     team.apart = {1}
     team.run(seconds)
     team.close_all()
-    assert all(team.ended.values())
+    assert team.ended == {0: "", 1: ""}
+    for other in "01":
+        assert caplog.text.count(f"alone now, since {other} has died or cannot be reached") == 1
 
 
 @pytest.mark.parametrize("waits", [False, True])

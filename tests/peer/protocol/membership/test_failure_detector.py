@@ -206,7 +206,7 @@ def test_a_seed_is_reported_when_it_has_refused_three_calls_in_a_row(own, caplog
     counts = []
     for states in [refusal] * 2 + [[State.UP]] + [refusal] * 4:
         own.call_seed(*states)
-        alerts.review(0, [])
+        alerts.review([])
         counts.append(caplog.text.count("9 in `join` refuses this member: it has another key"))
     assert counts == [0] * 5 + [1, 1]
 
@@ -216,6 +216,6 @@ def test_a_seed_that_dies_in_the_handshake_is_not_taken_for_one_with_another_key
     seed = own.call_seed(State.REFUSED)
     for _ in range(12):
         own.call_seed()
-        alerts.review(0, [])
+        alerts.review([])
     assert seed.state is State.LOST
     assert not caplog.text

@@ -73,19 +73,18 @@ def test_peers_with_the_same_digest_or_a_proof_of_it_leave_at_once():
         ([finished(1, "other")], {"linger_s": 0}, 0, "have not confirmed in time"),
         ([finished(1, "other")], {"heard_at": BEGUN + 40 * S}, 76, "have not confirmed in time"),
         ([finished(1, "other")], {"heard_at": 10**4 * S}, 370, "have not confirmed in time"),
-        ([], {"lost": {"1": BEGUN - S, "2": BEGUN - 30 * S}}, 4, "last steps of 1, lost before"),
-        (
-            [],
-            {"lost": {"1": BEGUN, "2": BEGUN - 29 * S}, "linger_s": 2},
-            2,
-            "last steps of 1, 2, lost",
-        ),
     ],
 )
 def test_without_agreement_a_peer_leaves_at_its_deadline_and_says_why(live, case, seconds, told):
     second, missing, proof = ending(live, **case)
     assert (second, proof) == (seconds, {})
     assert told in missing
+
+
+@pytest.mark.parametrize(("linger_s", "seconds"), [(10, 4), (2, 2)])
+def test_a_sole_survivor_waits_a_moment_for_the_lost_and_lacks_nothing(linger_s, seconds):
+    lost = {"1": BEGUN - S, "2": BEGUN - 30 * S}
+    assert ending([], lost=lost, linger_s=linger_s) == (seconds, "", {})
 
 
 def test_a_deadline_stays_when_the_links_seem_faster_again():
@@ -158,17 +157,13 @@ def alerts_of(seeds, listens=True):
 
 
 @pytest.mark.parametrize(("listens", "obstacle"), [(True, "cannot reach"), (False, "has an older")])
-def test_after_ten_seconds_alone_a_member_says_once_what_became_of_its_seeds(
-    caplog, listens, obstacle
-):
+def test_a_member_that_begins_alone_says_once_what_became_of_its_seeds(caplog, listens, obstacle):
     alerts, table = alerts_of([1, 2, 3], listens)
     table.get(2).state = State.LOST
     table.get(3).state = State.UP
-    alerts.review(10 * S - 1, [])
-    assert not caplog.messages
-    alerts.review(10 * S, [])
+    alerts.warn_if_lonely()
     [warning] = caplog.messages
-    alerts.review(11 * S, [])
+    alerts.warn_if_lonely()
     assert caplog.messages == [warning]
     assert (
         f"(1: no answer; 2: the connection has ended; 3: it has not sent the model, or {obstacle}"
@@ -179,11 +174,11 @@ def test_after_ten_seconds_alone_a_member_says_once_what_became_of_its_seeds(
 def test_the_full_disk_of_another_member_is_told_whenever_it_returns(caplog):
     alerts, _ = alerts_of([])
     own = AgedRow(Row("0", 1, flags=HAS_NO_DATA, error="full"), 0)
-    alerts.review(99 * S, [own, AgedRow(Row("2", 3), 0)])
+    alerts.review([own, AgedRow(Row("2", 3), 0)])
     assert not alerts.has_seen_hub
     for error in ("full", "full", "", "full"):
-        alerts.review(0, [own, AgedRow(Row("1", 2, flags=HAS_NO_DATA, error=error), 0)])
-    alerts.review(0, [])
+        alerts.review([own, AgedRow(Row("1", 2, flags=HAS_NO_DATA, error=error), 0)])
+    alerts.review([])
     assert alerts.has_seen_hub
     assert caplog.messages == ["the member at 1 cannot save its checkpoint (full)"] * 2
 

@@ -1,0 +1,95 @@
+"""What `healmpi launch` and the Peer of its script tell each other.
+
+The settings travel in an environment variable, which has the path of the key and never the key. The
+Peer answers in a file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+from pathlib import Path
+from typing import Any, NamedTuple
+
+VARIABLE = "HEALMPI_LAUNCH"
+
+HAS_PEER, REFUSED = "peer", "refused"
+
+MOST_REMEMBERED = 16
+"""Of the members' addresses."""
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+class Launch(NamedTuple):
+    """The settings of one peer.
+
+    - name: of its machine, with its number there. It stands for `{peer}`
+    - place: `listen`, `advertise`, `join` and `key`, for a Peer that is given no address
+    - defaults: for the other arguments of Peer
+    - options: their file, or None
+    - is_first: it listens at an address of the team's file, and so may found the team
+    - memory: the file with the addresses of the members that it has known
+    - report: the file for its answer
+    - prefix: tells its messages from those of the other peers of its machine
+    """
+
+    name: str
+    place: dict[str, Any]
+    defaults: dict[str, Any]
+    options: str | None
+    is_first: bool
+    memory: str
+    report: str = ""
+    prefix: str = ""
+
+    def as_json(self) -> str:
+        return json.dumps(self._asdict())
+
+    def tell(self, outcome: str, why: str = "") -> None:
+        with contextlib.suppress(OSError):  # the launcher has gone
+            Path(self.report).write_text(f"{outcome}\n{why}", encoding="utf-8")
+
+    def told(self) -> tuple[str, str]:
+        """HAS_PEER, or REFUSED and why. Both are empty until the script has made a Peer."""
+        outcome, _, why = _text_of(self.report).partition("\n")
+        return outcome, why
+
+    def remembered(self) -> list[str]:
+        return _text_of(self.memory).split()
+
+    def remember(self, addresses: list[str]) -> None:
+        known = self.remembered()
+        if {*addresses} <= {*known}:
+            return
+        latest = [*dict.fromkeys([*addresses, *known])][:MOST_REMEMBERED]
+        with contextlib.suppress(OSError):  # the team's file still has addresses
+            Path(self.memory).parent.mkdir(parents=True, exist_ok=True)
+            draft = Path(f"{self.memory}.new")
+            draft.write_text("".join(f"{address}\n" for address in latest), encoding="utf-8")
+            draft.replace(self.memory)
+
+    def show_messages(self) -> None:
+        """Print who comes and goes, unless the script has configured healmpi's logger."""
+        parent = logging.getLogger("healmpi")
+        if not any(logger.handlers or logger.level for logger in (LOG, parent)):
+            handler = logging.StreamHandler()
+            handler.setFormatter(logging.Formatter(f"healmpi: {self.prefix}%(message)s"))
+            LOG.addHandler(handler)
+            LOG.setLevel(logging.INFO)
+            LOG.propagate = False
+
+
+def launched() -> Launch | None:
+    """The settings of this process, if `healmpi launch` has started it."""
+    text = os.environ.get(VARIABLE)
+    return Launch(**json.loads(text)) if text else None
+
+
+def _text_of(path: str) -> str:
+    try:
+        return Path(path).read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""
