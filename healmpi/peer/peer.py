@@ -240,7 +240,7 @@ class Peer:
         It changes only in `step` and `close`. A slower peer skips numbers, so loop with `steps` or
         `batches`, and test `every(k)` in place of `step % k == 0`.
         """
-        return self._part.status.global_step
+        return self._part.global_step
 
     def steps(self, end: int) -> Iterator[int]:
         """In place of `range(end)`: it yields `global_step` until that has reached `end`.

@@ -316,6 +316,10 @@ class Session:
         return self._member.shared.place
 
     @property
+    def global_step(self) -> int:
+        return self._loop.global_step
+
+    @property
     def status(self) -> Status:
         return Status(
             round=self._runner.round,

@@ -175,6 +175,10 @@ class Site:
     def place(self) -> Place:
         return self.status.place
 
+    @property
+    def global_step(self) -> int:
+        return self.status.global_step
+
     def team_status(self) -> TeamStatus:
         if self._session is None:
             raise UsageError("only the first rank of process_group knows the status of the team")

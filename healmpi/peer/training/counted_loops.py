@@ -19,6 +19,8 @@ _NO_BATCH = object()
 def steps_to(
     end: int, global_step: Callable[[], int], before_step: Callable[[int], None]
 ) -> Iterator[int]:
+    if global_step() >= end > 0:
+        LOG.info("the team is at step %d already, so a loop to %d makes none", global_step(), end)
     last = -1
     turns = 0
     while (step := global_step()) < end:

@@ -94,6 +94,13 @@ def test_the_counts_of_an_own_checkpoint_reach_a_newcomer(team, given, counts):
     assert (newcomer.progress, newcomer.global_step) == counts
 
 
+def test_a_checkpoint_keeps_both_counts(team, tmp_path):
+    team.add(0, progress=30, global_step=7, checkpoint=tmp_path / "state")
+    team.remove(0)
+    again = team.add(0, checkpoint=tmp_path / "state")
+    assert (again.progress, again.global_step) == (30, 7)
+
+
 # Schedulers.
 
 
@@ -180,6 +187,13 @@ def test_after_a_restart_the_schedule_goes_on(team, tmp_path, loads_scheduler):
     for _ in again.join(team, checkpoint=tmp_path / "state").steps(END):
         again.step("scheduler", "peer")
     assert first.rates + again.rates == plain_rates(warm_then_cosine)
+
+
+def test_a_team_that_is_past_the_end_of_a_schedule_makes_no_step(team, caplog):
+    caplog.set_level("INFO")
+    peer = Learner(one_cycle).join(team, global_step=END + 5)
+    assert [*peer.steps(END)] == []
+    assert "at step 45 already" in caplog.text
 
 
 def test_a_scheduler_that_goes_by_epochs_is_told(team, caplog):

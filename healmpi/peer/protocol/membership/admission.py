@@ -233,6 +233,8 @@ class Admission:
         writer = self._environment.writer
         snapshot = entry.snapshot
         steps = f", with {snapshot.progress} steps" if snapshot.progress else ""
+        if snapshot.global_step != snapshot.progress:
+            steps += f" of all peers, at global step {snapshot.global_step}"
         if entry.through is None:
             LOG.info("the peer at %s has founded a team%s", address, steps)
             if writer and snapshot.folder not in (None, writer.folder.path):

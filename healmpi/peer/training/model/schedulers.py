@@ -1,13 +1,14 @@
 """Keeps the schedulers of a user's loop at the global step.
 
 A scheduler is stepped once for each step that it lacks, since many compute a rate from the one
-before. It is never stepped back, and never past the global step: OneCycleLR raises after its end.
+before. It is never stepped back, and never past the global step.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import warnings
 from collections.abc import Iterator
 from typing import Any
@@ -67,9 +68,10 @@ class _Scheduler:
 
     def advance_to(self, step: int) -> None:
         self._watch_calls()
-        if missing := max(0, step - self._steps):
+        last = getattr(self._counter, "total_steps", math.inf)  # OneCycleLR raises after that
+        if missing := max(0, min(step * self._calls_in_step, last) - self._counter.last_epoch):
             with before_first_step() if self._steps == 0 else contextlib.nullcontext():
-                for _ in range(missing * self._calls_in_step):
+                for _ in range(int(missing)):
                     self._scheduler.step()
         self._left_at = self._steps
 

@@ -62,7 +62,8 @@ class TrainedWeights:
         self._count = SAMPLED_VALUES // max(1, len(self._names))
         self._views = ArrayViews()
         self._steps = deque[_Step](maxlen=RECENT_STEPS)
-        self._versions: dict[torch.Tensor, int] | None = None  # None once the optimizer has begun
+        self._are_frozen = are_frozen
+        self._versions: list[tuple[torch.Tensor, int]] = []  # empty once the optimizer has begun
         self._rewritten: Sample | None = None  # what the optimizer has found, if that may be new
         self.accept()
 
@@ -72,12 +73,10 @@ class TrainedWeights:
         A comparison would wait for a GPU. So after the first step it needs a sign that all tensors
         have been written, as by `load_state_dict`.
         """
-        if self._versions is None:
-            return
-        versions = self._versions.items()
-        if not self._steps or all(_version_of(tensor) != version for tensor, version in versions):
+        are_written = (_version_of(tensor) != version for tensor, version in self._versions)
+        if self._versions and (not self._steps or all(are_written)):
             self._rewritten = self._sample()
-        self._versions = None
+        self._versions = []
 
     def note_step(self) -> bool:
         """Record how far the optimizer's step has moved the weights.
@@ -105,7 +104,8 @@ class TrainedWeights:
         """Take the present weights as the trained ones, as after loading an average."""
         tensors = self._tensors()
         self._last = self._sample_of(tensors)
-        self._versions = {tensor: _version_of(tensor) for tensor in tensors.values()}
+        if not self._are_frozen:
+            self._versions = [(tensor, _version_of(tensor)) for tensor in tensors.values()]
         self._rewritten = None
 
     def are_present(self) -> bool:
