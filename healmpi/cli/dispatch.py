@@ -72,7 +72,8 @@ def main(given: Sequence[str] | None = None) -> int:
         with borrowed_process():
             options = _parsed(given)
             options.is_called = given is not None
-            options.environment = environment
+            if options.command == "launch":  # ranks compare and show the options of others
+                options.environment = environment
             exit_file = getattr(options, "exit_file", None)
             with contextlib.suppress(OSError):
                 if exit_file is not None:

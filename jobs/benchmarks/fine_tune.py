@@ -8,7 +8,7 @@ After two thirds, all get SIGTERM and return. Then one process runs the same scr
 a team.
 
 The exit code is 0 if the team has followed one schedule, ends with one model, and has the lower
-held-out loss. It takes about seven minutes, and needs root for testbed/hosts.py.
+held-out loss. It takes about five minutes, and needs root for testbed/hosts.py.
 """
 
 from __future__ import annotations

@@ -44,9 +44,11 @@ class PeerCallback(TrainerCallback):
     of the last step have the last average, and `load_best_model_at_end` does not reach the team.
     The Trainer's checkpoints keep the team's counts of steps, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. After an exception, the peer stays in its team
-    if the Trainer starts again, as with `auto_find_batch_size`. Once the training has begun, it runs before your other callbacks,
-    since these may put other weights than the trained ones into the model. If one of them stops the
-    training, the peer closes after that step's evaluation, or else at the end of the epoch.
+    if the Trainer starts again, as with `auto_find_batch_size`.
+
+    Once the training has begun, it runs before your other callbacks, since these may put other
+    weights than the trained ones into the model. If one of them stops the training, the peer closes
+    after that step's evaluation, or else at the end of the epoch.
 
     - follow_team: whether the trainer's schedule and end follow the team, and a restart goes on
       from the step and the data of `checkpoint`
@@ -75,15 +77,18 @@ class PeerCallback(TrainerCallback):
     ) -> None:
         """Join the team. The Trainer has loaded its checkpoint by now."""
         self._replaced_methods.close()
-        batch_size = state.train_batch_size or args.train_batch_size
+        trainer = _caller(Trainer)
+        batch_size = getattr(trainer, "_train_batch_size", args.train_batch_size)
+        was_broken_off = self._is_training  # the Trainer tells no callback of an exception
+        has_shrunk = was_broken_off and batch_size < self._data.batch_size
         self._data = TrainerData(self._trainings, args, objects["train_dataloader"], batch_size)
         resumed = self._resumed_position(state)
+        # A retry with a smaller batch resumes the Trainer's state again, but loads no weights.
+        keeps_weights = has_shrunk or (was_broken_off and resumed is None)
         scheduled = 0
-        # The Trainer tells no callback of an exception.
-        is_retry = self._is_training and resumed is None
-        if is_retry and self._trainings.may_go_on(objects["model"], objects["optimizer"]):
-            self._trainings.begin_again_with_peer()
-            if self._schedule and self._schedule[0] is objects["lr_scheduler"]:
+        if keeps_weights and self._trainings.may_go_on(objects["model"], objects["optimizer"]):
+            self._trainings.begin_again_with_peer(resumed)
+            if resumed is None and self._schedule and self._schedule[0] is objects["lr_scheduler"]:
                 scheduled = self._schedule[1].global_step
         else:
             self._join(objects, resumed, state)
@@ -94,7 +99,7 @@ class PeerCallback(TrainerCallback):
 
         if (handler := _caller(CallbackHandler)) is not None:
             self._surround_others(handler)
-        if (trainer := _caller(Trainer)) is not None:
+        if trainer is not None:
             self._take_over_epochs(trainer)
             self._catch_up(trainer, control, scheduled)
         if self._is_training:

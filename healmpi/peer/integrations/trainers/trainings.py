@@ -113,10 +113,10 @@ class Trainings:
             return False
         return unwrapped(earlier)[-1] in unwrapped(optimizer)
 
-    def begin_again_with_peer(self) -> None:
+    def begin_again_with_peer(self, resumed: Position | None) -> None:
         """In place of `join`. `restore` finds the position in the peer."""
         last = self.position
-        self.position = Position(last.trial, last.phase, last.phase_start)
+        self.position = resumed or Position(last.trial, last.phase, last.phase_start)
         self.replaces_new_model = False
 
     def _begin_anew(self, model: nn.Module) -> None:

@@ -136,11 +136,13 @@ def test_a_scheduler_that_is_told_the_epoch_or_the_step_follows(
 
 
 @only_transformers
-@pytest.mark.parametrize("scheduler", [lambda _: None, decaying])
+@pytest.mark.parametrize(
+    ("scheduler", "first"), [(lambda _: None, 0), (decaying, 0), (decaying, 5)]
+)
 def test_a_trainer_that_runs_out_of_memory_keeps_its_peer_and_its_schedule(
-    run_of, callback_of, scheduler
+    run_of, callback_of, tmp_path, scheduler, first
 ):
-    rates = run_of(scheduler=scheduler).train().each("rate")
+    rates = run_of(scheduler=scheduler, save_steps=5).train().each("rate")
     callback = callback_of(count="global_step", options={"rule.weighting": "samples"})
     run = run_of(callback, scheduler=scheduler, auto_find_batch_size=True)
     peers = []
@@ -151,10 +153,11 @@ def test_a_trainer_that_runs_out_of_memory_keeps_its_peer_and_its_schedule(
             raise RuntimeError("CUDA out of memory.")
 
     run.before_step = before_step
-    assert run.train().each("rate") == rates
+    run.train(tmp_path / f"out/checkpoint-{first}" if first else None)
+    assert run.each("rate") == rates[first:]
     assert {*peers} == {callback.peer}
     assert {*map(len, run.each("samples"))} == {4, 3}
-    assert callback.peer._part._member.shared.samples == 7 * 4 + 13 * 3
+    assert callback.peer._part._member.shared.samples == 7 * 4 + (13 - first) * 3
 
 
 def test_a_wrong_count_is_refused(callback_of):
