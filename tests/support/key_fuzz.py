@@ -1,4 +1,4 @@
-"""Damages the files and notes of members with their own keys. peer_fuzz.py calls these functions."""
+"""Damages key files, and the notes of members with their own keys. peer_fuzz.py calls these functions."""
 
 import contextlib
 import tempfile
@@ -9,7 +9,9 @@ from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.keys.handshake import Note, first_note, introduction_in
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.keys.owner import create_team, invite, revoke
+from healmpi.peer.launch.team_file import create_team_file, read_team_file
 from healmpi.peer.transport.authentication import open_key
+from healmpi.transport.tcp.address import Address
 
 INSERTED = b"", b"", b"0", b"f", b" ", b"\n", b"\0", b"\xff", b"9" * 5000, b"train", "٣".encode()
 
@@ -45,6 +47,21 @@ def key_files(rng, count=300):
                     read = open_key(path).key
                     assert read[:3] == key[:3]
                     assert {*read.revocations} <= {*key.revocations}
+
+
+def team_files(rng, count=600):
+    """A launcher's damaged file has the same key, or is refused without showing that."""
+    with tempfile.TemporaryDirectory() as name:
+        path = Path(name, "team.toml")
+        create_team_file(path, Address("alpha", 7460), "--team")
+        whole = path.read_bytes()
+        key = open_key(path).hex()
+        for _ in range(count):
+            path.write_bytes(_damaged(whole, rng))
+            try:
+                assert read_team_file(path, "--team").key.hex() == key
+            except UsageError as error:
+                assert key[:16] not in str(error) and key[-16:] not in str(error)
 
 
 def revocation_files(rng, count=300):

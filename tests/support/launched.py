@@ -13,7 +13,8 @@ def start_launcher(folder, *words, on=(), **environment):
     """A new team stays on loopback, unless `on` leads to a test host."""
     is_first = not on and not (folder / "team.toml").exists()
     listen = ["--listen", free_address()] if is_first and "--listen" not in words else []
-    command = [*on, python(), "-m", "healmpi", "launch", *listen, *words]
+    # A shell that runs the tests in the background may ignore some signals.
+    command = ["env", "--default-signal", *on, python(), "-m", "healmpi", "launch", *listen, *words]
     return start(
         command, folder, **{"GLOO_SOCKET_IFNAME": "lo", "PYTHONUNBUFFERED": "1"} | environment
     )

@@ -16,7 +16,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 import numpy as np
 from checkpoint_fuzz import folders
-from key_fuzz import key_files, notes, revocation_files
+from key_fuzz import key_files, notes, revocation_files, team_files
 from observed_models import Odd
 from peer_network import SIZE, Network
 from peers import DEADLINE_S, free_address
@@ -45,7 +45,7 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 
 def everything(seed: int) -> None:
-    of_keys = key_files, revocation_files, notes, access_logs
+    of_keys = key_files, team_files, revocation_files, notes, access_logs
     for fuzz in (envelopes, pieces, contents, progress_tables, schema, folders, carried, *of_keys):
         try:
             fuzz(random.Random(seed))

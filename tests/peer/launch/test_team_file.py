@@ -1,6 +1,5 @@
 """The file of `healmpi launch`, as people copy, edit and damage it."""
 
-import random
 import re
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +10,6 @@ from peers import free_address
 from healmpi.cli.dispatch import main
 from healmpi.peer.launch.team_file import create_team_file, read_team_file
 from healmpi.peer.transport.authentication import open_key
-from healmpi.settings import UsageError
 from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.key import write_key
 
@@ -79,16 +77,11 @@ def test_a_damaged_or_foreign_file_gets_a_sentence_and_stays(file, capsys, damag
     assert file.read_bytes() == data
 
 
-def test_any_changed_byte_gives_the_same_key_or_a_refusal_without_it(file):
-    whole, key = file.read_bytes(), key_in(file)
-    rng = random.Random(1)
-    for _ in range(1000):
-        place = rng.randrange(len(whole))
-        file.write_bytes(whole[:place] + rng.randbytes(rng.randrange(3)) + whole[place + 1 :])
-        try:
-            assert read_team_file(file, "--team").key.hex() == key
-        except UsageError as error:
-            assert key[:16] not in str(error) and key[-16:] not in str(error)
+def test_a_file_of_version_1_opens(file):
+    key = bytes(range(32))
+    lines = 'format = "healmpi-launch"', "version = 1", 'id = "a0e7449e"', f'key = "{key.hex()}"'
+    file.write_text("\n".join([*lines, 'addresses = ["127.0.0.1:7460"]']))
+    assert read_team_file(file, "--team") == (key, (FIRST,))
 
 
 def test_a_file_that_all_can_read_and_a_plain_key_are_refused(file, tmp_path, capsys):

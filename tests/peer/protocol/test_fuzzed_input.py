@@ -22,7 +22,9 @@ def test_damaged_schemas_are_rejected_or_within_the_limit_of_a_hub():
     peer_fuzz.schema(random.Random(0), 1000)
 
 
-@pytest.mark.parametrize("name", ["key_files", "revocation_files", "notes", "access_logs"])
+@pytest.mark.parametrize(
+    "name", ["key_files", "team_files", "revocation_files", "notes", "access_logs"]
+)
 def test_damaged_files_and_notes_of_members_are_rejected_or_prove_nothing_new(name):
     getattr(peer_fuzz, name)(random.Random(0))
 
