@@ -53,7 +53,7 @@ ELSEWHERE = {
     r"sbatch|srun|sbcast|venv\.tar|local-cluster\.sh|SLURM_CONF": "tested by test_slurm.py on a local Slurm",
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
-    r"with healmpi\.Peer\(model|in peer\.steps|peer\.world_size": "part of a loop; the examples in docs/examples are tested",
+    r"with healmpi\.Peer\(model|in peer\.steps|peer\.sampler": "part of a loop; the examples in docs/examples are tested",
     r"alpha\.h5": "needs the logs of a team; tested by test_report_of_peers.py",
     r"import PeerCallback": "part of a program; tested by test_trainer_callbacks.py",
     r"healmpi demo": "tested by test_demo.py",
