@@ -235,7 +235,7 @@ class Peer:
         """The steps of the fastest peer, with those before any restart. It counts as DDP does.
 
         Three equal peers that make 100 steps each reach 100, while `progress` is 300. So a loop to
-        the same number takes the time of one machine, and more machines give a better model.
+        the same number takes the time of one machine, and more machines usually give a better model.
 
         It changes only in `step` and `close`. A slower peer skips numbers, so loop with `steps` or
         `batches`, and test `every(k)` in place of `step % k == 0`.

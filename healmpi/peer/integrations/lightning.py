@@ -10,6 +10,7 @@ from healmpi.peer.integrations.trainers.lightning_data import (
     LightningData,
     counted_position,
     epochs_of,
+    max_steps_of,
 )
 from healmpi.peer.integrations.trainers.lightning_names import (
     Callback,
@@ -71,8 +72,10 @@ class PeerCallback(Callback):
     @property
     def _counts(self) -> dict[str, int]:
         """The team's, as arguments of Peer."""
-        if self._loaded_counts or self.peer is None:
-            return self._loaded_counts or {"progress": 0, "global_step": 0}
+        if self._loaded_counts:
+            return self._loaded_counts
+        if self.peer is None:
+            return {"progress": 0, "global_step": 0}
         return {"progress": self.peer.progress, "global_step": self.peer.global_step}
 
     def state_dict(self) -> dict[str, Any]:
@@ -152,9 +155,7 @@ class PeerCallback(Callback):
             self._trainings.warn_of_replaced_model()
 
     def _end(self, trainer: Any) -> float:
-        if self._schedule is not None:
-            return self._schedule.end
-        return trainer.max_steps if trainer.max_steps >= 0 else math.inf
+        return max_steps_of(trainer) if self._schedule is None else self._schedule.end
 
     def _follow_team(self) -> None:
         if self._schedule is not None:

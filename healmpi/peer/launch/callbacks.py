@@ -18,18 +18,14 @@ def add_callback(trainer: Any, library: str) -> None:
     """Call this before each training. library: the package of the trainer."""
     is_lightning = library != "transformers"
     callbacks = trainer.callbacks if is_lightning else trainer.callback_handler.callbacks
-    kind = _callback_class(library)
-    has_callback = any(isinstance(callback, _integration(library)) for callback in callbacks)
+    integration = _integration(library)
+    has_callback = any(isinstance(callback, integration) for callback in callbacks)
     has_own_peer = SHUTDOWN.has_peers and not _CALLBACKS
-    if (
-        launched() is None
-        or has_callback
-        or has_own_peer
-        or getattr(trainer, "fast_dev_run", False)
-    ):
+    is_dry_run = getattr(trainer, "fast_dev_run", False)
+    if launched() is None or has_callback or has_own_peer or is_dry_run:
         return
     if library not in _CALLBACKS:
-        _CALLBACKS[library] = kind(count=GLOBAL_STEP)
+        _CALLBACKS[library] = _callback_class(library)(count=GLOBAL_STEP)
     callbacks.append(_CALLBACKS[library])
 
 

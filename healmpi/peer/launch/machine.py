@@ -115,9 +115,10 @@ class Machine:
 
 def _own_address(team: TeamFile) -> Address | None:
     """One of the team's file, or else the one that faces the team. None: there is no route."""
-    own = next(filter(addresses.is_own, team.addresses), None)
+    if own := next(filter(addresses.is_own, team.addresses), None):
+        return own
     ip = next(filter(None, map(addresses.ip_towards, team.addresses)), None)
-    return own or (None if ip is None else Address(ip, team.addresses[0].port))
+    return None if ip is None else Address(ip, team.addresses[0].port)
 
 
 def _is_among(own: Address | None, listed: tuple[Address, ...]) -> bool:

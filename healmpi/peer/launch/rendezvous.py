@@ -15,10 +15,9 @@ from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership.alerts import REFUSED_CALLS
 from healmpi.peer.protocol.messages import NO_SCHEMA, AddressRequest, Envelope, Header
 from healmpi.peer.protocol.serializer import serialize
-from healmpi.peer.transport.tcp import TcpTransport
+from healmpi.peer.transport.tcp import TcpTransport, is_address
 from healmpi.settings import UsageError
 from healmpi.transport.connection_state import State
-from healmpi.transport.tcp.address import PORTS, Address
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -39,7 +38,7 @@ def transport_of(launch: Launch, open_transport: Opener, timeout_s: float | None
     """One that listens, unless the team cannot call it. Raises UsageError."""
     listen, advertise = launch.place["listen"], launch.place["advertise"]
     own = advertise or listen
-    remembered = [*filter(_is_address, launch.remembered())]
+    remembered = [*filter(is_address, launch.remembered())]
     others = [address for address in remembered if address != own]
     join = [*dict.fromkeys([*launch.place["join"], *others])]
     if launch.is_first or own in remembered:
@@ -59,11 +58,6 @@ def transport_of(launch: Launch, open_transport: Opener, timeout_s: float | None
                 return transport
         LOG.info("no member has called this machine back at %s, so this peer only dials out", own)
     return open_transport(None, join, None)
-
-
-def _is_address(text: str) -> bool:
-    address = Address.parse(text)
-    return address is not None and address.port in PORTS
 
 
 def _await_team(transport: TcpTransport, launch: Launch, timeout_s: float) -> None:

@@ -13,6 +13,8 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from healmpi.files.atomic import replacing
+
 VARIABLE = "HEALMPI_LAUNCH"
 
 HAS_PEER, REFUSED = "peer", "refused"
@@ -66,10 +68,10 @@ class Launch(NamedTuple):
             return
         latest = [*dict.fromkeys([*addresses, *known])][:MOST_REMEMBERED]
         with contextlib.suppress(OSError):  # the team's file still has addresses
-            Path(self.memory).parent.mkdir(parents=True, exist_ok=True)
-            draft = Path(f"{self.memory}.new")
-            draft.write_text("".join(f"{address}\n" for address in latest), encoding="utf-8")
-            draft.replace(self.memory)
+            memory = Path(self.memory)
+            memory.parent.mkdir(parents=True, exist_ok=True)
+            with replacing(memory) as draft:
+                draft.write_text("".join(f"{address}\n" for address in latest), encoding="utf-8")
 
     def show_messages(self) -> None:
         """Print who comes and goes, unless the script has configured healmpi's logger."""

@@ -289,14 +289,15 @@ def _new_name() -> str:
 @functools.lru_cache(maxsize=REMEMBERED_ADDRESSES)
 def _is_member_address(text: str) -> bool:
     place = _without_name(text)
-    return bool(NAME.fullmatch(place)) or _is_address(place)
+    return bool(NAME.fullmatch(place)) or is_address(place)
 
 
 def _without_name(text: str) -> str:
     return place_in(text) if MEMBER_NAME.fullmatch(name_in(text)) else text
 
 
-def _is_address(text: str) -> bool:
+def is_address(text: str) -> bool:
+    """Whether a member that listens may have this address, written just so."""
     address = Address.parse(text)
     if address is None or address.port not in PORTS or str(address) != text:
         return False
@@ -316,7 +317,7 @@ def _advertised(advertise: Any, bound: Address | None) -> Address:
     if bound is None:
         raise UsageError("advertise", advertise, "expected it only together with `listen`")
     shown = address_in("advertise", advertise, bound.port)
-    if not _is_address(str(shown)):
+    if not is_address(str(shown)):
         why = "expected the name or address under which the other peers reach this one"
         raise UsageError("advertise", advertise, why)
     return shown

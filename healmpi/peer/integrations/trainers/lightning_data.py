@@ -29,6 +29,11 @@ def epochs_of(trainer: Any, follows_fastest: bool) -> Epochs:
     )
 
 
+def max_steps_of(trainer: Any) -> float:
+    """Infinite where Lightning has -1."""
+    return trainer.max_steps if trainer.max_steps >= 0 else math.inf
+
+
 def counted_position(trainer: Any, last: Position) -> Position:
     """The position by Lightning's own counters."""
     epochs = trainer.fit_loop.epoch_progress.current

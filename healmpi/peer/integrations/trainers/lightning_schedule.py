@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from healmpi.peer.integrations.trainers.lightning_data import epochs_of, set_count
+from healmpi.peer.integrations.trainers.lightning_data import epochs_of, max_steps_of, set_count
 from healmpi.peer.integrations.trainers.lightning_names import weight_averagings
 from healmpi.peer.integrations.trainers.position import Position
 from healmpi.peer.integrations.trainers.schedule import warn_of_own_schedule
@@ -41,7 +41,7 @@ class LightningSchedule:
         self.obstacle = self._obstacle()
         has_length = math.isfinite(self._epochs.steps)
         self._follows_epochs = follows_fastest and has_length and not self.obstacle
-        self.end = trainer.max_steps if trainer.max_steps >= 0 else math.inf
+        self.end = max_steps_of(trainer)
         if self._follows_epochs and trainer.max_epochs >= 0:
             self.end = min(self.end, trainer.max_epochs * self._epochs.steps)
         self._max_steps = trainer.max_steps

@@ -3,7 +3,7 @@
 Steps count when they are submitted. Those of a loop that has never changed its model do not, or
 a peer that only watches could seem to have the furthest state.
 
-The *global step* is a logical clock (Lamport 1978). Each step of a loop raises its own by one, or to
+The *global step* is a logical clock. Each step of a loop raises its own by one, or to
 the highest that it has heard of. What it hears is a little old, so equally fast loops skip nothing.
 """
 

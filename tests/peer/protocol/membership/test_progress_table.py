@@ -120,7 +120,7 @@ def test_steps_count_from_the_first_change_of_the_model():
     assert totals == [100, 105, 105, 105, 106]
     tracker.hear("[200]", 0)
     tracker.hear("damaged", 0)
-    assert shared.progress[:2] == (2, 190)
+    assert shared.progress == (2, 190, 0)
 
 
 def test_the_speed_is_that_of_all_present_members_and_ends_with_a_pause():
