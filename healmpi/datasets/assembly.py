@@ -228,7 +228,10 @@ def _scaled(data: Dataset, inputs: Features | WholeSamples) -> Dataset:
         return data.with_scaling()
     moments = census.owner_moments(data.peers, "sums of features", data.train_x, data.owners)
     mean, std = for_scaling(moments.mean, np.sqrt(moments.variance))
-    notes = mismatches.of_inputs(inputs, moments, data.owner_names)
+    measured = moments
+    if data.train_gaps is not None:
+        measured = census.without_gaps(moments, data.peers, data.train_gaps, data.owners)
+    notes = mismatches.of_inputs(inputs, measured, data.owner_names)
     return replace(data, mean=mean, std=std).noting(*notes)
 
 

@@ -205,6 +205,25 @@ def owner_moments(
     return OwnerMoments(mean, variance, counts, means, variances)
 
 
+def without_gaps(
+    moments: OwnerMoments, peers: Peers, gaps: np.ndarray, owners: np.ndarray
+) -> OwnerMoments:
+    """The moments of the values that were not filled in. `counts` becomes [owners, features].
+
+    - gaps: bool [samples, features], the values that were set to the mean of all
+    """
+    sums = _sums(peers, "numbers of samples", gaps, owners, lambda rows: rows.sum(axis=0))
+    known = np.array([count - filled for count, filled in sums]).astype(np.int64)
+    # A value at the mean of all adds nothing to the sums around that mean.
+    factor, offsets = moments.counts[:, None] / np.maximum(known, 1), moments.means - moments.mean
+    around_mean = factor * (moments.variances + offsets**2)
+    variances = around_mean - (factor * offsets) ** 2
+    variances[variances < _ROUNDING * around_mean] = 0
+    return moments._replace(
+        counts=known, means=moments.mean + factor * offsets, variances=variances
+    )
+
+
 def _sums(
     peers: Peers, topic: str, x: Samples, owners: np.ndarray, term: Callable[[np.ndarray], Any]
 ) -> list[tuple[int, np.ndarray]]:

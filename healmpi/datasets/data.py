@@ -133,9 +133,14 @@ _KEPT_WITH_VALIDATION = (
     "may_lack_channel",
     "digest",
     "encoding",
-    "notes",
+    "has_random_training",
 )
 """Fields of a Dataset that `split` does not know, and that stay when a validation set is split off."""
+
+_TRANSFORMED_VALIDATION = (
+    "the validation samples have the random transforms of train, so their scores are too low; to "
+    "score without them, pass your validation samples as test and leave data.validation_fraction at 0"
+)
 
 
 @record
@@ -178,6 +183,8 @@ class Dataset:
       samples of this rank's owners and of a public test file, so they can be empty
     - census: with `data.local`, the numbers of the samples of all owners; else None
     - train_gaps: bool in the shape of train_x, the values that `with_gaps_filled` has put in
+    - has_random_training: whether the training samples have random transforms
+    - notes_on_test: those of `notes` that no longer hold if a validation set is scored instead
     """
 
     name: str
@@ -210,6 +217,8 @@ class Dataset:
     sites: Sites | None = None
     census: Census | None = None
     train_gaps: np.ndarray | None = None
+    has_random_training: bool = False
+    notes_on_test: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -377,7 +386,9 @@ class Dataset:
         )
         source = f"{self.source}; {remark}" if self.source else remark
         kept = {name: getattr(self, name) for name in _KEPT_WITH_VALIDATION}
-        return replace(divided, **kept, source=source).noting(*divided.notes)
+        kept["notes"] = tuple(note for note in self.notes if note not in self.notes_on_test)
+        transformed = _TRANSFORMED_VALIDATION if self.has_random_training else ""
+        return replace(divided, **kept, source=source).noting(*divided.notes, transformed)
 
     def tested_on(self, rows: np.ndarray) -> Dataset:
         """A copy with only these test samples."""

@@ -14,7 +14,7 @@ from healmpi.datasets import census, features
 from healmpi.datasets.census import OwnerMoments
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.phrases import first_of
-from healmpi.datasets.plan import Category, Features, Number, WholeSamples
+from healmpi.datasets.plan import EMPTY, Category, Features, Number, WholeSamples
 
 _FEWEST_SAMPLES = 10
 """Fewer samples, of an owner or of a category, can differ by chance."""
@@ -91,18 +91,22 @@ class _Comparison:
     """Compares each owner with a typical one. Its methods return '' if nothing is odd."""
 
     def __init__(self, moments: OwnerMoments, owners: Sequence[str]):
-        is_large = moments.counts >= _FEWEST_SAMPLES
+        # With gaps, an owner has a count for each feature.
+        counts = np.broadcast_to(moments.counts.reshape(len(owners), -1), moments.means.shape)
+        is_large = counts.max(axis=1, initial=0) >= _FEWEST_SAMPLES
         self._owners = np.array(owners)[is_large]
-        self._counts = moments.counts[is_large]
+        self._counts = counts[is_large]
         self._means = moments.means[is_large]
         self._deviations = np.sqrt(moments.variances[is_large])
 
     def numbers(self, feature: int, origin: float = 0.0) -> str:
         """How the values of a feature differ. origin: what was subtracted from them."""
-        if len(self._owners) < 2:
+        has_enough = self._counts[:, feature] >= _FEWEST_SAMPLES
+        owners = self._owners[has_enough]
+        if len(owners) < 2:
             return ""
-        means = self._means[:, feature] + origin
-        deviations = self._deviations[:, feature]
+        means = self._means[has_enough, feature] + origin
+        deviations = self._deviations[has_enough, feature]
         typical = np.argsort(means, kind="stable")[len(means) // 2]
         is_odd = _are_unlike(means, deviations, means[typical], deviations[typical])
         is_odd |= _are_unlike(means[typical], deviations[typical], means, deviations)
@@ -110,7 +114,7 @@ class _Comparison:
             return ""
 
         def values(owner: int) -> str:
-            return f"{means[owner]:.4g} (s.d. {deviations[owner]:.3g}) in {self._owners[owner]}"
+            return f"{means[owner]:.4g} (s.d. {deviations[owner]:.3g}) in {owners[owner]}"
 
         odd = first_of([*map(values, np.flatnonzero(is_odd).tolist())])
         return (
@@ -123,7 +127,7 @@ class _Comparison:
         if len(self._owners) < 2:
             return ""
         shares = self._means[:, span]
-        has_text = shares > 0
+        has_text = (shares > 0) & (np.array(texts) != EMPTY)  # nobody has spelt a gap
         typical = (shares @ has_text.sum(axis=0)).argmax()
         for owner in range(len(shares)):
             only_own = has_text[owner] & ~has_text[typical]
@@ -142,7 +146,7 @@ class _Comparison:
     def _are_many(self, owner: int, span: slice, is_unmatched: np.ndarray) -> bool:
         """Whether too many of an owner's samples have these texts for another to lack them by chance."""
         shares = self._means[owner, span][is_unmatched]
-        repeats = shares.sum() * self._counts[owner] - len(shares)
+        repeats = shares.sum() * self._counts[owner, span.start] - len(shares)
         return bool(shares.sum() >= _FREQUENT and repeats >= max(_FEWEST_SAMPLES, 3 * len(shares)))
 
 

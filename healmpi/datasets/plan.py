@@ -22,6 +22,9 @@ TRAIN, TEST = range(2)
 
 _ROWS_AT_ONCE = 2**15
 
+EMPTY = "(empty)"
+"""The category of the gaps in a column of texts."""
+
 
 @dataclass(frozen=True, slots=True)
 class Coding:

@@ -24,6 +24,7 @@ TABLE_LOG = "the log that says which files belong to a table is ignored"
 KEY_ORDER = "keys that the first record lacks are the last columns"
 DEEP_COLOUR = "images with 16 bits are cut to 8"
 IMAGE_FOLDERS = "folders of images are left out, or mistaken for training and test parts"
+ROW_NUMBERS = "a column of row numbers is a feature, because some rows do not count on"
 
 
 class Remedy(NamedTuple):
@@ -46,6 +47,7 @@ REMEDIES = {
     KEY_ORDER: Remedy(6, "the columns have the order of the keys in the records"),
     DEEP_COLOUR: Remedy(6, "images keep all 16 bits"),
     IMAGE_FOLDERS: Remedy(6, "folders of images that are named like parts are classes or owners"),
+    ROW_NUMBERS: Remedy(9, "a column of row numbers is left out"),
 }
 """The faults that versions after 0.1 still had."""
 

@@ -47,8 +47,8 @@ class Task:
     - name: name of a shipped one
     - Settings: its options
     - targets: what the targets of a sample are: 'classes', numbered from 0; 'numbers', float32 of
-      any shape, also for masks; 'flags', 0 or 1; or 'tokens'. csv and npz files are read
-      accordingly. '': whatever another data set has
+      any shape, also for masks (see `output_shape`); 'flags', 0 or 1; or 'tokens'. csv and npz
+      files are read accordingly. '': whatever another data set has
     - scores: the scores, the main one first; tables, figures and comparisons use the main one
     - weight_decay: the usual value of `learner.weight_decay`
     - factory: the value of `task.factory` for a custom task; else ''
@@ -101,6 +101,7 @@ class Task:
         """Shape of a model's output for one sample; None: any.
 
         For numbers it is that of the targets, since torch would silently broadcast another one.
+        So a task for masks of several classes must define this, and `outputs`.
         """
         return data.train_y.shape[1:] if data.train_y.dtype == np.float32 else None
 

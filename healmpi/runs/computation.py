@@ -32,7 +32,7 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
-VERSION = 8
+VERSION = 9
 
 UNRECORDED = 2
 """The version to assume for results that record none: those of healmpi 0.1."""

@@ -86,16 +86,23 @@ class Parts(NamedTuple):
         digests = (np.array([shard.digest for shard in part]) for part in (self.train, self.test))
         return digest_of([*digests, np.array([self.is_per_node, self.has_own_tests])])
 
+    @property
+    def has_random_training(self) -> bool:
+        return any(shard.is_random for shard in self.train)
+
     def notes(self) -> list[str]:
         """Sentences for the user about test samples that may mislead."""
-        if not self.test and any(shard.is_random for shard in self.train):
+        if not self.test and self.has_random_training:
             return [
                 "the held-out samples have the random transforms of train; pass test to score "
                 "the models without them"
             ]
+        notes = []
         if {shard.digest for shard in self.train} & {shard.digest for shard in self.test}:
-            return ["test has the same samples as train, so the scores are too good"]
-        return []
+            notes.append("test has the same samples as train, so the scores are too good")
+        if any(shard.is_random for shard in self.test):
+            notes.append("test has random transforms, which can lower the scores")
+        return notes
 
 
 def load(reading: Reading, given: Parts, seed: int) -> Dataset:
@@ -119,7 +126,9 @@ def load(reading: Reading, given: Parts, seed: int) -> Dataset:
         data = replace(data, labels=tuple(given.classes[int(number)] for number in data.labels))
     may_lack_channel = data.train_x.ndim == 3 and not reading.settings.channels
     data = replace(data, may_lack_channel=may_lack_channel, digest=given.digest())
-    return data.noting(given.note_on_classes, *given.notes())
+    on_test = tuple(given.notes())
+    data = replace(data, has_random_training=given.has_random_training, notes_on_test=on_test)
+    return data.noting(given.note_on_classes, *on_test)
 
 
 def _joined(

@@ -82,7 +82,8 @@ def _single_labels(reading: Reading, part: Part) -> np.ndarray:
         y.shape == (len(part.x),),
         f"expected one label per sample, as an array with one axis or one-hot; {part.titles[Y]} "
         f"has the shape {part.y.shape}; for several targets per sample, "
-        "set task.name = 'multi-label' or 'regression'",
+        "set task.name = 'multi-label' or 'regression'"
+        + ("; masks need a task of your own with targets = 'numbers'" if y.ndim > 2 else ""),
     )
     return np.char.decode(y, "utf-8", "replace") if y.dtype.kind == "S" else y
 

@@ -7,11 +7,10 @@ from dataclasses import replace
 
 import numpy as np
 
-from healmpi.datasets.plan import Category, Feature, Features, Number, Time
+from healmpi.datasets.plan import EMPTY, Category, Feature, Features, Number, Time
 from healmpi.datasets.scaling import origins
 from healmpi.datasets.tables import dates
 from healmpi.datasets.tables.samples import Samples
-from healmpi.datasets.tables.text_columns import EMPTY
 
 _FIRST_ROWS = 100
 _SURELY_WIDE = 100

@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.datasets.plan import EMPTY
 from healmpi.datasets.tables import roles
 from healmpi.datasets.tables.decisions import Question, undecided
 from healmpi.datasets.tables.layout import FEWEST_OF_A_CLASS, MANY_CLASSES
 from healmpi.datasets.tables.samples import Samples
-from healmpi.datasets.tables.text_columns import EMPTY
 from healmpi.datasets.targets import NUMBERS
 
 _TIME = re.compile(r"(?:^|[\W_])(?:date|timestamp)$", re.IGNORECASE)

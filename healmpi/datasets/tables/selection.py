@@ -17,6 +17,9 @@ from healmpi.datasets.targets import CLASSES
 
 _SHOWN = 10
 
+_COUNTED = 0.9
+"""Least share of the rows whose number follows that of the row before."""
+
 ALL_DIFFERENT = "with a different text in nearly every sample"
 
 
@@ -66,7 +69,7 @@ def _useless_numbers(samples: Samples, place: int) -> str:
         return "with sample ids"
     if samples.peers.is_local:
         return ""  # `agreement.about_ids` has asked about the others
-    if _counts(column, place, layout):
+    if _counts(column, place, layout) or _counts_beside_other_rows(samples, place):
         return "with sample ids"
     if _may_be_id(column, place, layout):
         problem = f"{layout.title(place)} could be a sample id or a feature"
@@ -152,6 +155,33 @@ def _counts(column: np.ndarray, place: int, layout: Layout) -> bool:
     if layout.names or place or column.min() not in (0, 1):
         return False
     return np.array_equal(np.sort(column), np.arange(len(column)) + column.min())
+
+
+def _counts_beside_other_rows(samples: Samples, place: int) -> bool:
+    """Whether a column numbers the samples, apart from rows that have no number or no label.
+
+    Examples are a last row with means, and a row that was emptied or deleted.
+    """
+    layout, column = samples.layout, samples[place]
+    is_named = roles.like_id(layout.name(place))
+    may_be_unordered = is_named or (roles.is_id(layout.name(place)) if layout.names else place == 0)
+    if not may_be_unordered and not (np.diff(column[: 5 * FEWEST_COUNTED]) == 1).any():
+        return False  # most columns, which are then not read
+    is_filled = ~np.isnan(column)
+    is_labelled = samples.columns.are_filled(layout.labels)
+    for cells in (column[is_filled], column[is_filled & is_labelled]):
+        is_named_id = is_named and len(cells) > 1 and _share_of_different(cells) == 1
+        if is_named_id or _counts(cells, place, layout) or _counts_up_mostly(cells):
+            return not uncorrected_data.tolerates(uncorrected_data.ROW_NUMBERS)
+    return False
+
+
+def _counts_up_mostly(cells: np.ndarray) -> bool:
+    """Whether numbers count up from the start, with few of them missing."""
+    if len(cells) < FEWEST_COUNTED or cells[0] not in (0, 1, 2):
+        return False
+    steps = np.diff(cells)
+    return bool((steps >= 1).all() and not (steps % 1).any() and (steps == 1).mean() >= _COUNTED)
 
 
 def _may_be_id(column: np.ndarray, place: int, layout: Layout) -> bool:

@@ -27,7 +27,6 @@ MOST_TEXTS = 100
 """Largest number of categories in a feature column, apart from those for rare texts and gaps."""
 
 OTHER = "(other)"
-EMPTY = "(empty)"
 
 _TELLING = 0.25
 """Share of the samples that must keep their text, for categories to be proposed."""

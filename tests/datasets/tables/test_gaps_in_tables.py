@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from data_files import csv, table
+from data_files import csv, load, table
 
+from healmpi.datasets import uncorrected_data
+from healmpi.datasets.formats.tables import Csv
 from healmpi.settings import UsageError
 
 
@@ -142,3 +144,66 @@ def test_a_split_that_assigns_nothing_is_rejected(tmp_path, split, reason):
     text = table("a,era,label", [1.5, 2], ["old", "old", "new"], "xy")
     with pytest.raises(UsageError, match=rf"data\.split = .*{reason}"):
         csv(tmp_path, text, split=split, label="label").load(1)
+
+
+def notes_on_clinics(folder, cell):
+    """The notes on a column whose cell(clinic, rng) is given."""
+    rng = np.random.default_rng(1)
+    for clinic in ("east", "west", "north"):
+        rows = [f"{rng.integers(30, 80)},{cell(clinic, rng)},{rng.integers(2)}" for _ in range(600)]
+        (folder / f"{clinic}.csv").write_text("\n".join(["age,stays,label", *rows]))
+    notes = load(Csv, 1, folder=str(folder), gaps="fill").notes
+    return [note for note in notes if "stays differs" in note]
+
+
+@pytest.mark.parametrize("values", [[0, 0, 0, 1, 1, 2, 4], ["low", "high"]])
+@pytest.mark.parametrize("share", [0, 0.01, 0.04])
+def test_values_that_were_filled_in_do_not_make_owners_differ(tmp_path, values, share):
+    def cell(clinic, rng):
+        return rng.choice(values) if clinic == "east" or rng.random() < share else ""
+
+    assert notes_on_clinics(tmp_path, cell) == []
+
+
+def test_another_unit_is_found_among_many_gaps_with_the_measured_values(tmp_path):
+    def cell(clinic, rng):
+        if clinic != "west":
+            return rng.choice([60, 80])
+        return 154 if rng.random() < 0.1 else ""
+
+    (note,) = notes_on_clinics(tmp_path, cell)
+    assert "it is 154 (s.d. 0) in west" in note
+
+
+ROWS = [f"{n};{(7 * n) % 11}.5;{'xyz'[(n - 1) // 20]}" for n in range(1, 61)]
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        [*ROWS, ";5.5;"],
+        [*ROWS, "30.5;5.5;"],
+        [*ROWS[:20], ";4.5;", *ROWS[20:40], ";6.5;", *ROWS[40:]],
+        [*ROWS[:10], *ROWS[12:]],
+        [";0.5;", *ROWS[1:]],
+        [*ROWS[:5], ROWS[5][1:], *ROWS[6:]],
+    ],
+    ids=["means", "mean number", "subtotals", "deleted", "first", "gap"],
+)
+@pytest.mark.parametrize("name", ["plant", "id", "Patient"])
+def test_row_numbers_are_left_out_also_beside_other_rows(tmp_path, rows, name):
+    text = "\n".join([f"{name};height;label", *rows])
+    assert csv(tmp_path, text).load(1).features == ("height",)
+
+
+def test_a_finished_run_of_0_5_is_rebuilt_with_its_row_numbers(tmp_path):
+    data = csv(tmp_path, "\n".join(["plant;height;label", *ROWS, ";5.5;"]))
+    with uncorrected_data.as_in(8) as doubts:
+        assert data.load(1).features == ("plant", "height")
+    assert doubts == [uncorrected_data.ROW_NUMBERS]
+
+
+def test_a_sorted_measurement_is_no_row_number(tmp_path):
+    rows = [f"{n + n // 3};{n % 7}.5;{'xy'[n % 2]}" for n in range(60)]
+    text = "\n".join(["days;height;label", *rows, ";5.5;"])
+    assert csv(tmp_path, text).load(1).features == ("days", "height")
