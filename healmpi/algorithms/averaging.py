@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import copy
 import math
+import weakref
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -23,8 +24,22 @@ CACHED_VALUES = 2**15
 """So many differences stay in the processor's cache."""
 
 
+MOST_AT_ONCE = 2**20
+"""Longer vectors do not fit into the cache, so each pass over them counts."""
+
+_FINITE = weakref.WeakValueDictionary[int, np.ndarray]()
+"""Long vectors that are known to be finite, by their id."""
+
+
+def note_finite(vector: np.ndarray) -> None:
+    """Spare `is_finite` its pass over a long vector that is finite, and will never change."""
+    _FINITE[id(vector)] = vector
+
+
 def is_finite(vector: np.ndarray) -> bool:
     """Whether float32 [size] has no NaN or infinity."""
+    if len(vector) > MOST_AT_ONCE and id(vector) in _FINITE:
+        return True
     # This is one pass without a temporary array. Squares of large numbers can overflow, so if the
     # dot product is not finite, each element is checked.
     return math.isfinite(vector.dot(vector)) or bool(np.isfinite(vector).all())
@@ -125,6 +140,7 @@ class Average(Configured):
     _node: int = 0
     _counts: Counts | None = None
     _gather: Gather | None = None
+    _out: np.ndarray | None = None
 
     def __init__(self, settings: Any = None):
         self.settings = settings
@@ -152,6 +168,12 @@ class Average(Configured):
         """
         found = copy.copy(self)
         found._gather = gather
+        return found
+
+    def into(self, out: np.ndarray) -> Average:
+        """Return a copy that may write its result into this array, instead of a new one."""
+        found = copy.copy(self)
+        found._out = out
         return found
 
     def total(self, rows: Iterable[np.ndarray]) -> np.ndarray:
@@ -196,7 +218,7 @@ class Average(Configured):
         if self.propagates_nan and vectors and (weights is None or 0 not in weights):
             # The fast path for nearly all calls.
             result = self._made(vectors, [1] * len(vectors) if weights is None else weights, own)
-            if math.isfinite(result.dot(result)):
+            if is_finite(result):
                 return result
         found = self.sift(vectors, weights, own)[0]
         if found is None and vectors and (weights is None or any(weights)):
@@ -352,13 +374,18 @@ class Average(Configured):
         return self(vectors, weights, own) if self.centred else self.serial(vectors, weights)
 
 
-def sum_in_order(vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
-    """Return the weighted sum of one or more float32 vectors, added in the given order."""
+def sum_in_order(
+    vectors: Sequence[np.ndarray], weights: Sequence[int], out: np.ndarray | None = None
+) -> np.ndarray:
+    """Return the weighted sum of one or more float32 vectors, added in the given order.
+
+    out: where to write it; None: into a new array
+    """
     if len(vectors) > 1 and weights[0] == weights[1] == 1:
         # The same sum with one fewer pass over memory.
-        result, rest = vectors[0] + vectors[1], 2
+        result, rest = np.add(vectors[0], vectors[1], out=out), 2
     else:
-        result, rest = vectors[0] * np.float32(weights[0]), 1
+        result, rest = np.multiply(vectors[0], np.float32(weights[0]), out=out), 1
     for vector, weight in zip(vectors[rest:], weights[rest:], strict=True):
         result += vector if weight == 1 else vector * np.float32(weight)
     return result

@@ -100,17 +100,21 @@ class GuardedAverage:
         self.failure: Exception | None = None
 
     def __call__(
-        self, vectors: Sequence[np.ndarray], weights: Sequence[int], gather: Gather | None = None
+        self,
+        vectors: Sequence[np.ndarray],
+        weights: Sequence[int],
+        gather: Gather | None = None,
+        out: np.ndarray | None = None,
     ) -> np.ndarray | None:
         """Average as the rule does.
 
         gather: exchanges sums with other ranks. If the vectors are slices, rules that use distances
             or norms need it.
+        out: an array in which the rule may return its result
         """
         try:
-            return (self._average if gather is None else self._average.in_slices(gather))(
-                vectors, weights
-            )
+            average = self._average if gather is None else self._average.in_slices(gather)
+            return (average if out is None else average.into(out))(vectors, weights)
         except Exception as error:
             self.failure = self.failure or error
             return np.zeros_like(vectors[0])

@@ -7,10 +7,16 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.averaging import CACHED_VALUES, Average, sum_in_order
+from healmpi.algorithms.averaging import (
+    MOST_AT_ONCE,
+    Average,
+    is_finite,
+    note_finite,
+    sum_in_order,
+)
 
-MOST_AT_ONCE = 2**20
-"""Longer vectors are averaged in blocks, whose sums stay in the cache. The bits are the same."""
+BLOCK_VALUES = 2**17
+"""A long mean is added, divided and checked in such blocks, which stay in the cache."""
 
 
 class Mean(Average):
@@ -20,16 +26,29 @@ class Mean(Average):
     propagates_nan: ClassVar[bool] = True
 
     def average(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray:
-        total_weight = np.float32(sum(weights))
-        if len(vectors[0]) <= MOST_AT_ONCE:
-            result = sum_in_order(vectors, weights)
-            result /= total_weight
+        if len(vectors[0]) > MOST_AT_ONCE:
+            result = np.empty_like(vectors[0])
+            _write_mean(vectors, weights, result)
             return result
-        result = np.empty_like(vectors[0])
-        for start in range(0, len(result), CACHED_VALUES):
-            block = slice(start, start + CACHED_VALUES)
-            total = sum_in_order([vector[block] for vector in vectors], weights)
-            np.divide(total, total_weight, out=result[block])
+        result = sum_in_order(vectors, weights)
+        result /= np.float32(sum(weights))
+        return result
+
+    def _made(
+        self, vectors: Sequence[np.ndarray], weights: Sequence[int], own: np.ndarray | None
+    ) -> np.ndarray:
+        if len(vectors[0]) <= MOST_AT_ONCE or type(self) is not Mean:
+            return super()._made(vectors, weights, own)
+        # This result is read-only, unlike that of `average`. So it need be neither new nor checked
+        # again.
+        if [*weights] == [1] and not vectors[0].flags.writeable:
+            result, is_sound = vectors[0], is_finite(vectors[0])
+        else:
+            result = np.empty_like(vectors[0]) if self._out is None else self._out.view()
+            is_sound = _write_mean(vectors, weights, result)
+            result.setflags(write=False)
+        if is_sound:
+            note_finite(result)
         return result
 
     def serial(self, vectors: Sequence[np.ndarray], weights: Sequence[int]) -> np.ndarray | None:
@@ -48,3 +67,17 @@ class Mean(Average):
             if weight:
                 result = result + np.float32(weight) * vector
         return result / np.float32(total)
+
+
+def _write_mean(vectors: Sequence[np.ndarray], weights: Sequence[int], out: np.ndarray) -> bool:
+    """Compute the mean with one pass over memory. Returns whether it is finite."""
+    total_weight, is_sound = int(sum(weights)), True
+    for start in range(0, len(out), BLOCK_VALUES):
+        block = slice(start, start + BLOCK_VALUES)
+        total = sum_in_order([vector[block] for vector in vectors], weights, out[block])
+        if total_weight.bit_count() == 1:
+            total *= np.float32(1 / total_weight)  # the bits of the division, in half its time
+        else:
+            total /= np.float32(total_weight)
+        is_sound = is_sound and is_finite(total)
+    return is_sound

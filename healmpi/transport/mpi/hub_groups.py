@@ -142,18 +142,27 @@ class MpiGroupBackend:
                     [reduction.vectors[member] for member in reduction.members], reduction.counted
                 )
             return
-        averaged = self._average_received(reduction)
-        # The scatter is complete. Its buffers go before the gather takes as much memory again.
+        own = self._own_slice(reduction) if self._sliced else None
+        averaged = self._average_received(reduction, own)
         collectives.received = None
         collectives.own = []
         collectives.buffers.clear()
-        if self._sliced:
-            self._start_gather(reduction, averaged)
+        if own is not None:
+            self._start_gather(reduction, own, averaged)
         else:
             collectives.result = averaged
 
-    def _average_received(self, reduction: Reduction) -> np.ndarray | None:
-        """Complete the scatter, and average what it has brought to this rank."""
+    def _own_slice(self, reduction: Reduction) -> np.ndarray:
+        """Create the vector that is gathered. Returns this rank's slice of it, without a checksum."""
+        collectives: _Collectives = reduction.handle
+        place = reduction.ranks.index(self._rank)
+        low, high = (bound + place * self._extra for bound in collectives.slices[place])
+        checksums = self._extra * len(reduction.ranks)
+        collectives.result = np.empty(collectives.size + checksums, np.float32)
+        return collectives.result[low:high]
+
+    def _average_received(self, reduction: Reduction, out: np.ndarray | None) -> np.ndarray | None:
+        """Complete the scatter, and average what it has brought to this rank, if possible in `out`."""
         collectives: _Collectives = reduction.handle
         assert collectives.received is not None
         collectives.requests.pop().Wait()  # cannot hang: all ranks of the group have started it
@@ -162,7 +171,8 @@ class MpiGroupBackend:
         rows = self._checked(received, "the model of node", senders)
         row_of = dict(zip((*senders, *reduction.hosted), (*rows, *collectives.own), strict=True))
         sums = functools.partial(self._gather_sums, collectives) if self._average.measures else None
-        return self._average([row_of[one] for one in reduction.members], reduction.counted, sums)
+        vectors = [row_of[one] for one in reduction.members]
+        return self._average(vectors, reduction.counted, sums, out)
 
     def _gather_sums(self, collectives: _Collectives, own: np.ndarray) -> np.ndarray:
         """Gather the block sums of all ranks, in order: float64 [rows, blocks]. Raises StepTimeout.
@@ -211,7 +221,7 @@ class MpiGroupBackend:
                 reduction, [np.zeros(collectives.size, np.float32)] * len(reduction.hosted)
             )
         elif not reduction.complete and self._average.elementwise:
-            self._start_gather(reduction, None)
+            self._start_gather(reduction, self._own_slice(reduction), None)
         del self._communicators[reduction.epoch]
         self._abandoned.append(collectives)
 
@@ -280,20 +290,21 @@ class MpiGroupBackend:
             )
         )
 
-    def _start_gather(self, reduction: Reduction, part: np.ndarray | None) -> None:
+    def _start_gather(self, reduction: Reduction, own: np.ndarray, part: np.ndarray | None) -> None:
+        """Start to gather in place. own: see `_own_slice`; part: its values, or None for zeros."""
         collectives: _Collectives = reduction.handle
-        assert collectives.comm is not None
-        lengths = [high - low for low, high in collectives.slices]
-        if part is None:
-            part = np.zeros(lengths[reduction.ranks.index(self._rank)], np.float32)
+        assert collectives.comm is not None and collectives.result is not None
+        if part is None or not np.may_share_memory(part, own):
+            own[:] = 0 if part is None else part
+        lengths = [high - low + self._extra for low, high in collectives.slices]
+        offsets = _offsets(lengths)
         if self._checks is not None:
-            part, lengths = with_sum(part), [length + 1 for length in lengths]
-        collectives.result = np.empty(sum(lengths), np.float32)
-        collectives.buffers += [part, collectives.result]
+            start = offsets[reduction.ranks.index(self._rank)]
+            collectives.result[start : start + len(own) + 1] = with_sum(own)
+        collectives.buffers.append(collectives.result)
         collectives.requests.append(
             collectives.comm.Iallgatherv(
-                [part, len(part), MPI.FLOAT],
-                [collectives.result, (lengths, _offsets(lengths)), MPI.FLOAT],
+                MPI.IN_PLACE, [collectives.result, (lengths, offsets), MPI.FLOAT]
             )
         )
 
