@@ -41,6 +41,7 @@ class AdPsgd(Rule):
     """
 
     name: ClassVar[str] = "adpsgd"
+    peak_models: ClassVar[float] = 2.6
     needs: ClassVar[str] = PEERS
     kinds: ClassVar[tuple[Kind, ...]] = (PAIR_MODEL, PAIR_ANSWER)
     ticks: ClassVar[int] = 2

@@ -194,6 +194,7 @@ class FedBuff(AsynchronousServer):
     """
 
     name: ClassVar[str] = "fedbuff"
+    peak_models: ClassVar[float] = 2.2
     Settings: ClassVar[type[Section]] = FedBuffSettings
     sends_updates: ClassVar[bool] = True
     unsaved: ClassVar[frozenset[str]] = frozenset(("_tail",))

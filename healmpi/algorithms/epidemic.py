@@ -44,6 +44,7 @@ class Epidemic(Rule):
     """Train, then average with the models of neighbours."""
 
     name: ClassVar[str] = "epidemic"
+    peak_models: ClassVar[float] = 2
     Settings: ClassVar[type[Section]] = EpidemicSettings
     asynchronous: ClassVar[bool] = True
     open_membership: ClassVar[bool] = True

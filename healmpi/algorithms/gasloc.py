@@ -40,6 +40,7 @@ class GASLoC(PeerRound):
     """Average with neighbours, and take an outer step with Nesterov's momentum."""
 
     name: ClassVar[str] = "gasloc"
+    peak_models: ClassVar[float] = 5
     Settings: ClassVar[type[Section]] = GASLoCSettings
     unsaved: ClassVar[frozenset[str]] = frozenset(("_before",))
 

@@ -38,6 +38,7 @@ class GradientTracking(PeerRound):
     """Train with corrected gradients; average models and balance corrections with neighbours."""
 
     name: ClassVar[str] = "gradient-tracking"
+    peak_models: ClassVar[float] = 11
     message_vectors: ClassVar[tuple[str, ...]] = ("model", "flow")
     keeps_record: ClassVar[bool] = False
     direct: ClassVar[bool] = False

@@ -29,6 +29,7 @@ class Isolated(Rule):
     """Train, and send nothing."""
 
     name: ClassVar[str] = "isolated"
+    peak_models: ClassVar[float] = 2
     Settings: ClassVar[type[Section]] = IsolatedSettings
     kinds: ClassVar[tuple[Kind, ...]] = ()
     ticks: ClassVar[int] = 0

@@ -60,6 +60,7 @@ class NoLoCo(PeerRound):
     """Pairs of nodes take an outer step with momentum."""
 
     name: ClassVar[str] = "noloco"
+    peak_models: ClassVar[float] = 5
     Settings: ClassVar[type[Section]] = NoLoCoSettings
     unsaved: ClassVar[frozenset[str]] = frozenset(("_start",))
 

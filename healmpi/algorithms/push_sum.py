@@ -54,6 +54,7 @@ class PushSum(Rule):
     """Train, then push equal shares of the model and its weight to all neighbours."""
 
     name: ClassVar[str] = "push-sum"
+    peak_models: ClassVar[float] = 2
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL, INQUIRY, RECEIPT)
     ticks: ClassVar[int] = 2
     asynchronous: ClassVar[bool] = True

@@ -54,6 +54,7 @@ class RelaySum(Rule):
     """Relay the models of all nodes along two trees, and average them with equal weights."""
 
     name: ClassVar[str] = "relaysum"
+    peak_models: ClassVar[float] = 5
     Settings: ClassVar[type[Section]] = RelaySumSettings
     needs: ClassVar[str] = TREES
     asynchronous: ClassVar[bool] = True

@@ -49,6 +49,7 @@ class Sparta(PeerRound):
     """Average a few random entries with all neighbours."""
 
     name: ClassVar[str] = "sparta"
+    peak_models: ClassVar[float] = 2
     Settings: ClassVar[type[Section]] = SpartaSettings
     sends_entries: ClassVar[bool] = True
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import itertools
 import math
 from collections.abc import Callable
 from pathlib import Path
@@ -38,6 +39,7 @@ class Model:
     - needs_images: whether it accepts only images of 28 x 28 pixels
     - reads_tokens: whether its inputs are tokens, int64 [batch, positions]
     - cost: computation per sample, in arbitrary units
+    - sized_by: the options that make it smaller, in parentheses, for messages
     - start: file with the initial weights of all networks of the run, including those of newcomers;
       None: random weights
     - remarks: sentences for the user about the network that `build` has created
@@ -48,6 +50,7 @@ class Model:
     needs_images: ClassVar[bool] = False
     reads_tokens: ClassVar[bool] = False
     cost: ClassVar[float] = 2.0
+    sized_by: ClassVar[str] = ""
 
     settings: Any
     start: Start | None = None
@@ -97,6 +100,17 @@ class Model:
         """
         return None
 
+    def sizes(self, input_shape: tuple[int, ...], classes: int) -> tuple[int, int]:
+        """The parameters of the network, and the floats that training keeps for each sample.
+
+        The arguments are those of `build`. Both are 0 if only a network that is built can tell.
+        """
+        if self.hidden_widths is None:
+            return 0, 0
+        widths = (math.prod(input_shape), *self.hidden_widths, classes)
+        parameters = sum((inside + 1) * outside for inside, outside in itertools.pairwise(widths))
+        return parameters, 2 * sum(widths)
+
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create a network with torch's default initialisation and default generator.
 
@@ -114,6 +128,13 @@ def _tokens_hint(data: Dataset) -> str:
     if first.dtype != np.float32 or first.ndim != 2 or (first != np.floor(first)).any():
         return ""
     return ". If the samples are tokens, set data.scaling = 'none' to keep them as whole numbers"
+
+
+_SHAPE_OF_TASK = (
+    "; if the model is right, as with a channel for each class of a mask, let the task's "
+    "output_shape(data) return the shape for one sample, or None for any. Its outputs(data) is the "
+    "number that a model's factory gets"
+)
 
 
 class CustomModel(Model):
@@ -135,7 +156,7 @@ class CustomModel(Model):
             self._wanted = model_arguments.BOTH
         elif self._wanted == model_arguments.OPTIONAL and is_of_session(factory):
             self._wanted = model_arguments.NONE
-        self._hint = ""
+        self._hint = self._shape_hint = ""
         self._extras: tuple[str, ...] = ()
         self._sample: tuple[Any, tuple[int, ...] | None] | None = None
         """The dtype of the inputs, and the output shape for one sample (None: any shape).
@@ -147,6 +168,7 @@ class CustomModel(Model):
         kind = np.int64 if data.train_x.dtype == np.int64 else np.float32
         self._sample = kind, task.output_shape(data)
         self._hint, self._extras = _tokens_hint(data), tuple(data.train_extras)
+        self._shape_hint = _SHAPE_OF_TASK if task.factory else ""
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create the network. Raises UsageError if the function or its module is not usable."""
@@ -258,7 +280,7 @@ class CustomModel(Model):
             samples = "one sample" if count == 1 else "two samples"
             allowed = f"its module must return the shape {wanted} for {samples}, not {found}"
             why = "" if was_told else f"; the data need {plural(classes, 'output')} for each sample"
-            self.require(found == wanted, allowed + why)
+            self.require(found == wanted, allowed + (self._shape_hint or why))
 
     def refusal(self, allowed: str) -> UsageError:
         """The exception to raise if the factory cannot be used.

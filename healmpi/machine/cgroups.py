@@ -10,12 +10,23 @@ ROOT = Path("/sys/fs/cgroup")
 OWN_GROUPS = Path("/proc/self/cgroup")
 
 
-def memory_limits() -> list[int]:
-    """In bytes, as a container, systemd or Slurm sets them."""
+def memory_limits() -> dict[Path, int]:
+    """In bytes, as a container, systemd or Slurm sets them, by the folder of their group."""
     of_version_2 = [folder / "memory.max" for folder in _folders("")]
     of_version_1 = [folder / "memory.limit_in_bytes" for folder in _folders("memory")]
-    texts = (text_of(path).strip() for path in of_version_2 + of_version_1)
-    return [int(text) for text in texts if text.isdecimal()]
+    texts = {path.parent: text_of(path).strip() for path in of_version_2 + of_version_1}
+    return {folder: int(text) for folder, text in texts.items() if text.isdecimal()}
+
+
+def swap_limit() -> float:
+    """The bytes of swap that the groups allow; infinite without a limit."""
+    texts = [text_of(folder / "memory.swap.max").strip() for folder in _folders("")]
+    found = [int(text) for text in texts if text.isdecimal()]
+    for folder in _folders("memory"):
+        both, alone = (text_of(folder / f"memory.{part}limit_in_bytes") for part in ("memsw.", ""))
+        if both.strip().isdecimal() and alone.strip().isdecimal() and int(both) < 2**62:
+            found.append(int(both) - int(alone))
+    return min(found, default=math.inf)
 
 
 def cpu_quota() -> float:

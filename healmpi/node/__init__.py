@@ -326,6 +326,8 @@ class Rule(Stateful):
     - all_reduces: all nodes average in one hub group. It implies `follows_rounds`
     - follows_rounds: its rounds are not bound to cycles. `begin_cycle` is called, and so is `begin`
       even if the last round continues
+    - peak_models: the models that a run holds for each node at its peak, for the estimate of
+      memory. Measured with 32 nodes in one process, in lockstep, from cycle 2 on
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
       (clocks/lockstep/direct_rounds.py). The rule must only send and train, and if nothing takes
       time, all nodes must end a round in the same tick. Custom rules always exchange real messages
@@ -357,6 +359,7 @@ class Rule(Stateful):
     keeps_record: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = False
+    peak_models: ClassVar[float] = 3
     direct: ClassVar[bool] = False
     unsaved: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))
     not_owned: ClassVar[frozenset[str]] = unsaved

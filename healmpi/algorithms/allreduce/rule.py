@@ -134,6 +134,7 @@ class AllReduce(Rule):
     """All nodes train, then average in one group."""
 
     name: ClassVar[str] = "allreduce"
+    peak_models: ClassVar[float] = 1.1
     Settings: ClassVar[type[Section]] = AllReduceSettings
     needs: ClassVar[str] = HUBS
     kinds: ClassVar[tuple[Kind, ...]] = (*quorum.KINDS, GROUP_REDUCTION, OUTER_MOMENTUM)

@@ -91,6 +91,7 @@ class HealFast(Rule):
     """Each hub averages one slice of all models, while the nodes train on."""
 
     name: ClassVar[str] = "heal-fast"
+    peak_models: ClassVar[float] = 8
     Settings: ClassVar[type[Section]] = FastSettings
     needs: ClassVar[str] = SLICES
     kinds: ClassVar[tuple[Kind, ...]] = exchange.KINDS

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import math
 from collections import OrderedDict
 from typing import TYPE_CHECKING, ClassVar
 
@@ -20,25 +22,38 @@ class Cnn(Model):
     name: ClassVar[str] = "cnn"
     cost: ClassVar[float] = 150.0
 
+    def sizes(self, input_shape: tuple[int, ...], classes: int) -> tuple[int, int]:
+        shapes = _shapes(image_shape(self, input_shape))
+        kernels = sum((9 * one[0] + 1) * other[0] for one, other in itertools.pairwise(shapes))
+        parameters = kernels + (math.prod(shapes[-1]) + 1) * _WIDTH + (_WIDTH + 1) * classes
+        # Four values before pooling, their gradients, and the result with its index.
+        return parameters, 10 * sum(map(math.prod, shapes[1:]))
+
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         from torch import nn
 
-        channels, rows, columns = image_shape(self, input_shape)
+        shapes = _shapes(image_shape(self, input_shape))
         layers: OrderedDict[str, nn.Module] = OrderedDict()
-        number = 0
-        while number < 2 or max(rows, columns) > _LAST_SIDE:
-            number += 1
-            width = _FIRST_WIDTH if number == 1 else _WIDTH
-            layers[f"conv{number}"] = nn.Conv2d(channels, width, 3, padding=1)
+        for number, (before, after) in enumerate(itertools.pairwise(shapes), 1):
+            layers[f"conv{number}"] = nn.Conv2d(before[0], after[0], 3, padding=1)
             # Pooling before ReLU gives the same result with a quarter of the work.
             layers[f"pool{number}"] = nn.MaxPool2d(2, ceil_mode=True)
             layers[f"relu{number}"] = nn.ReLU()
-            channels, rows, columns = width, (rows + 1) // 2, (columns + 1) // 2
         layers["flatten"] = nn.Flatten()
-        layers["hidden"] = nn.Linear(channels * rows * columns, _WIDTH)
+        layers["hidden"] = nn.Linear(math.prod(shapes[-1]), _WIDTH)
         layers["relu"] = nn.ReLU()
         layers["output"] = nn.Linear(_WIDTH, classes)
         return nn.Sequential(layers)
+
+
+def _shapes(image: tuple[int, int, int]) -> list[tuple[int, int, int]]:
+    """Channels, rows and columns of an image, and of the output of each pooling."""
+    shapes = [image]
+    while len(shapes) < 3 or max(shapes[-1][1:]) > _LAST_SIDE:
+        _, rows, columns = shapes[-1]
+        width = _FIRST_WIDTH if len(shapes) == 1 else _WIDTH
+        shapes.append((width, (rows + 1) // 2, (columns + 1) // 2))
+    return shapes
 
 
 def image_shape(model: Model, input_shape: tuple[int, ...]) -> tuple[int, int, int]:

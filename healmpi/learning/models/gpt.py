@@ -47,6 +47,7 @@ class Gpt(Model):
     name: ClassVar[str] = "gpt"
     reads_tokens: ClassVar[bool] = True
     cost: ClassVar[float] = 400.0
+    sized_by: ClassVar[str] = " (model.width, model.layers)"
     settings: Settings
 
     def expect(self, data: Dataset, task: Task) -> None:
@@ -54,6 +55,11 @@ class Gpt(Model):
         if task.targets not in (TOKENS, ""):
             allowed = "this model needs task.name = 'next-token'; for other tasks use 'huggingface' or 'custom'"
             raise UsageError("model.name", self.name, allowed)
+
+    def sizes(self, input_shape: tuple[int, ...], classes: int) -> tuple[int, int]:
+        positions, width, layers = input_shape[0], self.settings.width, self.settings.layers
+        parameters = (classes + positions + 1) * width + layers * (12 * width + 2) * width
+        return parameters, positions * (layers * 18 * width + 3 * classes)
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         """Create the network. It maps int64 [batch, positions] to [batch, positions, classes]."""

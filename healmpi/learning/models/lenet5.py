@@ -39,6 +39,9 @@ class Lenet5(Model):
     needs_images: ClassVar[bool] = True
     cost: ClassVar[float] = 12.0
 
+    def sizes(self, input_shape: tuple[int, ...], classes: int) -> tuple[int, int]:
+        return 60_856 + 85 * classes, 20_000
+
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         from torch import nn
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import math
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
@@ -14,10 +13,6 @@ from healmpi.settings import Section, option
 
 if TYPE_CHECKING:
     from torch import nn
-
-
-COPIES = 3
-"""Least memory to train a node, in model sizes: the node's model, the network, the gradients."""
 
 
 class Mlp(Model):
@@ -33,6 +28,7 @@ class Mlp(Model):
         )
 
     name: ClassVar[str] = "mlp"
+    sized_by: ClassVar[str] = " (model.hidden)"
     settings: Settings
 
     @property
@@ -40,17 +36,6 @@ class Mlp(Model):
         return self.settings.hidden
 
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
-        """Create the network. Raises UsageError if the machine has too little memory."""
-        widths = (math.prod(input_shape), *self.settings.hidden, classes)
-        size = sum((inside + 1) * outside for inside, outside in itertools.pairwise(widths))
-        needed = COPIES * 4 * size
-        there = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-        if needed > there:
-            allowed = (
-                "the network does not fit into memory: training it takes "
-                f"{needed / 1e9:.3g} GB, but the machine has {there / 1e9:.3g} GB; use smaller widths"
-            )
-            raise self.settings.refusal("hidden", allowed)
         return perceptron(self.settings.hidden, input_shape, classes)
 
 

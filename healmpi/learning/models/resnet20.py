@@ -43,6 +43,10 @@ class Resnet20(Model):
     cost: ClassVar[float] = 700.0
     settings: Settings
 
+    def sizes(self, input_shape: tuple[int, ...], classes: int) -> tuple[int, int]:
+        channels, rows, columns = image_shape(self, input_shape)
+        return 268_640 + 144 * channels + 65 * classes, 450 * rows * columns
+
     def build(self, input_shape: tuple[int, ...], classes: int) -> nn.Module:
         from torch import nn
 
