@@ -13,12 +13,14 @@ from healmpi.config.configuration import Config
 from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.plugins.objects import is_of_session
+from healmpi.results import baselines
 from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_one
 from healmpi.runs.model_export import KeptNetwork
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared
+from healmpi.runs.process import note
 from healmpi.runs.progress import RunBar, Show
 from healmpi.runs.ranks import Ranks, refresh
 
@@ -197,6 +199,8 @@ class Experiment:
         with ranks.fail_together():
             refresh(out.path.parent)
             result = Result(out.path, self._objects, is_temporary, is_new)
+        for text in baselines.notes(result.figures):
+            note(text)
         # A cell or a lambda may build something else later, after its variables have changed.
         is_fleeting = is_of_session(config.model.factory) and hasattr(learner, "flat")
         if is_fleeting and config.results.save_models:

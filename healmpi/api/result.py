@@ -19,7 +19,7 @@ import numpy as np
 from healmpi.api import call, groups, labels
 from healmpi.api.call import File
 from healmpi.api.inputs import Objects, flat
-from healmpi.results import ResultsError, final_models, overview
+from healmpi.results import ResultsError, baselines, final_models, overview
 from healmpi.settings import UsageError, installing, plural
 
 if TYPE_CHECKING:
@@ -60,6 +60,8 @@ class Result:
     Attributes:
         valid: Whether the run has passed all checks. Do not use the figures of one that has not.
         reasons: Why the run is not valid; empty if it is.
+        notes: Remarks that do not affect the verdict, such as that the models end no better than
+            a constant prediction.
         figures: The figures of merit by name, such as `figures["accuracy_mean"]`.
         options: All options of the run by their full names, such as `options["run.nodes"]`.
         path: The results file; `None` if the run had no `out`.
@@ -67,6 +69,7 @@ class Result:
 
     valid: bool
     reasons: list[str]
+    notes: list[str]
     figures: dict[str, float]
     options: dict[str, Any]
     path: Path | None
@@ -81,6 +84,7 @@ class Result:
         self._network: KeptNetwork | None = None
         self.valid = not run.reasons
         self.reasons = run.reasons
+        self.notes = list(run.notes)
         self.figures = run.figures
         self.options = flat(run.config)
         self.path = None if is_temporary else path.absolute()
@@ -190,6 +194,8 @@ class Result:
         facts = [plural(self.options["run.nodes"], "node"), plural(run.last_cycle, "cycle")]
         if (name := f"{run.score.name}_mean") in self.figures:
             facts.append(f"{name} {self.figures[name]:.4g}")
+        if baseline := baselines.matched_baseline(self.figures):
+            facts.append(f"no better than {baseline}")
         verdict = "VALID" if self.valid else f"INVALID: {'; '.join(self.reasons)}"
         return f"<Result of {labels.title(run)}: {', '.join(facts)}, {verdict}>"
 

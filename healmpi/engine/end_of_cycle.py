@@ -7,10 +7,11 @@ clocks/realtime/deferred_evaluation.py.
 
 from __future__ import annotations
 
+import itertools
 import time
 import zlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -30,6 +31,7 @@ from healmpi.engine.recorder import (
     Evaluations,
     Sink,
 )
+from healmpi.engine.scoring import Scorer
 from healmpi.faults import plan
 from healmpi.learning.learners.learner import Evaluation
 from healmpi.learning.poisoning import BACKDOOR, backdoor_success
@@ -51,6 +53,7 @@ class Progress:
 
     - score: mean of the main score over the evaluated live nodes; NaN without evaluation
     - averaged_score: the same for their last averaged models
+    - evaluation_s, wall_s: this rank's time for evaluations and for all, in the cycles so far
     """
 
     cycle: int
@@ -58,6 +61,8 @@ class Progress:
     hubs: int
     score: float
     averaged_score: float = float("nan")
+    evaluation_s: float = 0.0
+    wall_s: float = 0.0
 
 
 class RankResult(NamedTuple):
@@ -117,11 +122,10 @@ class EndOfCycle(ABC):
         self._transport, self._population = context.transport, context.population
         self._learner, self._recorder = context.learner, context.recorder
         self._sink, self._watch, self._guard = sink, watch, context.guard
-        self._tests_backdoor = BACKDOOR in plan.poisonings(config.fault_events())
         self.complaints: list[str] = []
         self.tail_s = 0.0
-        # Averaged models that their nodes no longer held, with their results at the last evaluation.
-        self._evaluated: list[tuple[np.ndarray, Evaluation]] = []
+        self._evaluation_s = self._wall_s = 0.0  # of all cycles so far
+        self._scorer, self._backdoor_scorer = self._scorers()
         # Id of an array that a node held at the last evaluation -> its CRC-32.
         self._checksums: dict[int, int] = {}
         self._labels_of: dict[int, np.ndarray] = {}
@@ -130,6 +134,20 @@ class EndOfCycle(ABC):
         # If set, each average is audited where it is made.
         self._recomputed = average if isinstance(average, Recomputed) else None
         self.audited = self._recomputed is not None
+
+    def _scorers(self) -> tuple[Scorer | None, Scorer | None]:
+        """Those for the common test set, without and with a backdoor's trigger, if there is need."""
+        learner = self._learner
+        census = learner and learner.dataset.census
+        if learner is None or (census and not census.public):
+            return None, None
+        has_backdoor = BACKDOOR in plan.poisonings(self._config.fault_events())
+        return Scorer(learner), Scorer(learner, with_trigger=True) if has_backdoor else None
+
+    @property
+    def models_scored(self) -> float:
+        """How many models this rank has scored on the common test set, see Scorer."""
+        return self._scorer.scored if self._scorer else 0.0
 
     @abstractmethod
     def _measure(self, cycle: int, evaluates: bool) -> None:
@@ -163,6 +181,8 @@ class EndOfCycle(ABC):
             is_last = True
             self._transport.drain()  # the last rows account for the messages under way
         evaluated = time.perf_counter()
+        self._evaluation_s += evaluated - ended
+        self._wall_s += evaluated - started + self.tail_s
         self._report(cycle)
         self._account(evaluated - ended, time.perf_counter() - started + self.tail_s)
 
@@ -195,30 +215,36 @@ class EndOfCycle(ABC):
                 found[node.id] = held, held if average is model else whole(node.id, average)
         return found
 
+    def _share(self, of_cycles: Sequence[Models]) -> None:
+        """Score the models that other ranks hold too. Called on all ranks together."""
+        pairs = [pair for both in of_cycles for pair in both.values()]
+        if self._scorer is not None:
+            self._scorer.share(itertools.chain(*pairs), self._transport, self._guard)
+        if self._backdoor_scorer is not None:
+            self._backdoor_scorer.share((held for held, _ in pairs), self._transport, self._guard)
+
     def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
-        """Evaluate these models. evaluations: receives the results."""
+        """Evaluate these models, after `_share`. evaluations: receives the results."""
         assert self._learner is not None
         if not both:
             return
-        census = self._learner.dataset.census
-        if census is not None and not census.public:
+        if self._scorer is None:
             self._evaluate_at_home(both, evaluations)
             return
-        tested, index = self._learner.tested, self._recorder.index
+        indices = [*map(self._recorder.index, both)]
         models = {node: held for node, (held, _) in both.items()}
-        known = {id(model): found for model, found in self._evaluated}
-        averages = [average for _, average in both.values()]
-        wanted = {id(model): model for model in averages if id(model) not in known}
-        wanted |= {id(model): model for model in models.values()}
-        known |= zip(wanted, self._learner.evaluate([*wanted.values()]), strict=True)
-        self._evaluated = [(one, known[id(one)]) for held, one in both.values() if one is not held]
-        evaluations.add_averaged([*map(index, both)], [known[id(model)] for model in averages])
-        self._add_held(models, [known[id(model)] for model in models.values()], evaluations)
-        if self._tests_backdoor:
-            for node, found in zip(
-                models, self._learner.evaluate([*models.values()], with_trigger=True), strict=True
-            ):
-                evaluations.backdoor_success[index(node)] = backdoor_success(found.hits, tested)
+        found = self._scorer.score([*itertools.chain(*both.values())])
+        evaluations.add_averaged(indices, found[1::2])
+        self._add_held(models, found[::2], evaluations)
+        if self._backdoor_scorer is not None:
+            evaluations.backdoor_success[indices] = [
+                backdoor_success(one.hits, self._learner.tested)
+                for one in self._backdoor_scorer.score([*models.values()])
+            ]
+
+    def _finish_evaluation(self) -> None:
+        for scorer in filter(None, (self._scorer, self._backdoor_scorer)):
+            scorer.finish()
 
     def _evaluate_at_home(self, both: Models, evaluations: Evaluations) -> None:
         """Evaluate the models of each node on its own test samples, since there are no others."""

@@ -17,10 +17,12 @@ from healmpi.engine.driver import Context
 from healmpi.engine.end_of_cycle import (
     LARGEST_COMPLAINT_COUNT,
     EndOfCycle,
+    Models,
     Progress,
     Watch,
     wants_audit,
 )
+from healmpi.engine.hub_rounds import HubRounds
 from healmpi.engine.kept_steps import count_steps
 from healmpi.engine.recorder import Sink
 from healmpi.engine.spending import GlobalModels
@@ -34,6 +36,7 @@ class JointEndOfCycle(EndOfCycle):
         super().__init__(context, sink, watch)
         chosen, learner = context.config.chosen, context.learner
         self._global_models = GlobalModels(context) if GlobalModels.can_follow(context) else None
+        self.hub_rounds = HubRounds(context) if HubRounds.are_needed(context) else None
         # Views and records can be compared only if all nodes end their cycles together.
         in_step = not context.transport.clock.pace.asynchronous
         self._counts_common = in_step and learner is None and chosen.topology.hubs_wanted > 0
@@ -49,9 +52,13 @@ class JointEndOfCycle(EndOfCycle):
 
     def _measure(self, cycle: int, evaluates: bool) -> None:
         if evaluates:
-            evaluations = self._recorder.evaluations
-            self._guard(lambda: self._evaluate_models(self._models(cycle), evaluations))
+            models = self._guard.value(lambda: self._models(cycle), Models())
+            self._share([models])
+            self._guard(lambda: self._evaluate_models(models, self._recorder.evaluations))
+            self._finish_evaluation()
         self._compare_nodes(evaluates)
+        if self.hub_rounds is not None:
+            self.hub_rounds.note(cycle)
 
     def _compare_nodes(self, evaluates: bool) -> None:
         """Count the steps that were kept, and measure the consensus. Called on all ranks together.
@@ -105,7 +112,8 @@ class JointEndOfCycle(EndOfCycle):
         if self._transport.rank == 0:
             score = total / evaluated if evaluated else float("nan")
             averaged_score = averaged_total / evaluated if evaluated else float("nan")
-            self._watch(Progress(cycle, int(live), int(hubs), score, averaged_score))
+            times = self._evaluation_s, self._wall_s
+            self._watch(Progress(cycle, int(live), int(hubs), score, averaged_score, *times))
         if reporting:
             self._gather(cycle, records, objections)
 

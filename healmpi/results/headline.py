@@ -34,11 +34,13 @@ class _Cycles(NamedTuple):
     - seconds: wall time of the slowest rank, without evaluation
     - training_s: the longest training of a rank. No model travels before it has ended
     - trained: number of nodes that have trained
+    - busiest_bytes: the most bytes of models that a node has received, or sent
     """
 
     seconds: np.ndarray
     training_s: np.ndarray
     trained: np.ndarray
+    busiest_bytes: np.ndarray
     is_whole: np.ndarray
 
 
@@ -62,8 +64,17 @@ def figures(file: h5py.File) -> dict[str, float]:
         found["cycle_s"] = np.median(cycles.seconds[is_timed])
         models = np.median(cycles.trained[is_timed])
         found["averaged_gb_per_s"] = models * model_gb / found["cycle_s"]
-        found["averaging_s"] = np.median((cycles.seconds - cycles.training_s)[is_timed])
+        averaging_s = (cycles.seconds - cycles.training_s)[is_timed]
+        found["averaging_s"] = np.median(averaging_s)
         found["averaging_gb_per_s"] = models * model_gb / found["averaging_s"]
+        found["averaging_gb_per_s_min"] = models * model_gb / averaging_s.max()
+        found["averaging_gb_per_s_max"] = models * model_gb / averaging_s.min()
+        found["busiest_link_models"] = np.median(cycles.busiest_bytes[is_timed]) / 1e9 / model_gb
+        if "allreduce_s" in ranks:
+            found["allreduce_ratio"] = found["allreduce_s"] / found["averaging_s"]
+        if "bare_s" in ranks:
+            found["bare_s"] = ranks["bare_s"][0]
+            found["bare_ratio"] = found["bare_s"] / found["averaging_s"]
     if (whole_again := np.flatnonzero(cycles.is_whole[~is_before])).size:
         found["healing_cycles"] = whole_again[0] + 1
         found["healing_s"] = cycles.seconds[~is_before][: whole_again[0] + 1].sum()
@@ -77,8 +88,9 @@ def _cycles(file: h5py.File) -> _Cycles:
     phases = [phase != "evaluation" for phase in PHASES]
     hub_count = file.attrs["hub_count"]
     with_small_group = file["groups/cycle"][:][file["groups/size"][:] < hub_count]
+    carries_model = group["carries_model"][:] != 0
     blocks = []
-    for start, stop in row_ranges([group["seconds"]]):
+    for start, stop in row_ranges([group["seconds"], group["bytes_in"], group["bytes_out"]]):
         of_nodes = group["seconds"][start:stop]
         of_ranks_s = np.array([of_nodes[:, as_index(nodes)].sum(axis=1) for nodes in hosted])
         seconds = of_ranks_s[:, :, phases].sum(axis=2).max(axis=0)
@@ -89,7 +101,9 @@ def _cycles(file: h5py.File) -> _Cycles:
         are_apart = np.isin(group["cycle"][start:stop], with_small_group)
         is_whole = alive.any(axis=1) & ~is_stale.any(axis=1) & has_hubs & ~are_apart
         trained = group["trained"][start:stop].sum(axis=1)
-        blocks.append(_Cycles(seconds, training_s, trained, is_whole))
+        ways = [group[f"bytes_{way}"][start:stop][:, :, carries_model] for way in ("in", "out")]
+        busiest_bytes = np.sum(ways, axis=3).max(axis=(0, 2))
+        blocks.append(_Cycles(seconds, training_s, trained, busiest_bytes, is_whole))
     return _Cycles(*map(np.concatenate, zip(*blocks, strict=True)))
 
 

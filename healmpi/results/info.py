@@ -54,14 +54,17 @@ def describe(path: Path, *, verify: bool = True) -> str:
     return _read(path, lambda file: _describe(file, True), verify)
 
 
-def conclusion(path: Path, *, verify: bool = True) -> tuple[list[str], list[FigureOfMerit]]:
+def conclusion(
+    path: Path, *, verify: bool = True, new: bool = False
+) -> tuple[list[str], list[FigureOfMerit]]:
     """The stored reasons for INVALID (empty: VALID) and the figures of merit.
 
     - verify: whether to check the SHA-256 of all data
+    - new: whether this job has written or checked the file, which then needs no check
 
     Raises ResultsError.
     """
-    return _read(path, _conclusion, verify)
+    return _read(path, _conclusion, verify, _open_new if new else open_run)
 
 
 def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list[FigureOfMerit]]]:
@@ -78,8 +81,15 @@ def with_conclusion(
     path: Path, work: Callable[[Any], Value], *, new: bool = False
 ) -> tuple[Value, tuple[list[str], list[FigureOfMerit]]]:
     """Like `ending`, with what `work` reads from the open file in place of the summary."""
-    opening = (lambda path, verify: open_file(path, "r")) if new else open_run
+    opening = _open_new if new else open_run
     return _read(path, lambda file: (work(file), _conclusion(file)), opening=opening)
+
+
+def _open_new(path: Path, verify: bool) -> h5py.File:
+    try:
+        return open_file(path, "r")
+    except OSError:
+        return open_run(path, verify)  # it says what has become of the file
 
 
 def identity(path: Path, *, verify: bool = True) -> tuple[bool, Identity]:

@@ -30,6 +30,7 @@ class Overview(NamedTuple):
     - score: the main score
     - curve: columns by name, with a row for each evaluated cycle, or for each cycle if none is
     - crashes: cycle -> number of nodes that crashed in it
+    - notes: remarks that do not affect the verdict
     """
 
     run_id: str
@@ -41,6 +42,7 @@ class Overview(NamedTuple):
     curve: dict[str, np.ndarray]
     last_cycle: int
     crashes: dict[int, int]
+    notes: tuple[str, ...] = ()
 
     @property
     def seed(self) -> int:
@@ -76,6 +78,7 @@ def _course(file: Any) -> Overview:
         _curve(file),
         int(cycles["cycle"][:].max(initial=0)),
         Counter(int(cycle) for cycle, node, kind in faults if kind == b"crash" and node >= 0),
+        tuple(printable(text, None) for text in file["summary"].attrs.get("notes", ())),
     )
 
 

@@ -21,7 +21,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.18"
+SCHEMA_VERSION = "1.19"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -370,9 +370,12 @@ _RANKS = (
     Column("startup_s", "f8", _RANK, "s", np.nan, "wall time of the start-up"),
     Column("checkpoint_s", "f8", _RANK, "s", np.nan, "wall time of saving checkpoints"),
     Column("tail_s", "f8", _RANK, "s", np.nan, "wall time after the last cycle: writing it, and waiting for other ranks that do so"),
+    Column("models_scored", "f8", _RANK, "model", np.nan, "models evaluated since the last start; a shared one counts in part"),
     Column("peak_memory_bytes", "i8", _RANK, "B", 0, "largest resident memory of the process up to the last cycle, libraries included"),
+    Column("expected_memory_bytes", "i8", _RANK, "B", 0, "the estimate of `peak_memory_bytes` before the run"),
     Column("model_bytes", "i8", _RANK, "B", 0, "size of a model; only with `results.headline`"),
     Column("allreduce_s", "f8", _RANK, "s", np.nan, "see the figure of merit; it is the same for all ranks"),
+    Column("bare_s", "f8", _RANK, "s", np.nan, "see the figure of merit; it is the same for all ranks"),
     Column("core_wait_share", "f8", _RANK, "1", np.nan, "share of its time that the rank waited for a core; only with `results.headline`"),
     Column("damage", _TEXT, _RANK, "text", b"", "what is wrong with the rank's part file; empty: nothing"),
     Column("incident", _TEXT, _RANK, "text", b"", "real time: the death or the longest silence of the rank, in a sentence; empty: none"),
@@ -412,6 +415,7 @@ _AFTER_FAULTS = {
 }  # fmt: skip
 
 _OTHER_FIGURES = {
+    "majority_accuracy": ("1", "accuracy of always choosing the most frequent class of the test samples"),
     "epsilon": ("1", "privacy that the node with the largest loss has spent, at `privacy.delta`, against a hub that sees single updates"),
     "epsilon_global": ("1", "the same against somebody who sees only global models; only with the unit 'node'"),
     "models_averaged_min": ("model", "fewest models in a global model that a node has taken; only if `epsilon_global` counts them"),
@@ -425,7 +429,7 @@ _OTHER_FIGURES = {
     "common_hubs": ("node",
         "number of ids common to the last recorded views of all live, non-Byzantine nodes; only if the run has Byzantine nodes"),
     "lying_hubs": ("node", "number of Byzantine nodes among the `common_hubs`"),
-    "ledger_share": ("1", "share of the ledger in the time of all phases except `evaluation`; it is part of `messaging_share`"),
+    "ledger_share": ("1", "share of the ledger in the time of all phases except `evaluation`; it counts as `messaging`"),
     "ledger_bytes_share": ("1", "bytes that nodes fetched from the ledger, divided by the bytes of all messages"),
     "ledger_stored_bytes": ("B", "bytes that a node added to the ledger in a learning cycle, on average"),
     "checks": ("model", "global models that clients have recomputed with the ledger"),
@@ -441,16 +445,10 @@ _OTHER_FIGURES = {
     "hubs": ("node", "number of live nodes that considered themselves hubs in the last cycle"),
     "wall_s": ("s", "longest wall time of a rank, start-up excluded"),
     "cycles_per_s": ("1/s", "recorded cycles, warm-up included, divided by `wall_s`"),
+    "startup_s": ("s", "longest start-up of a rank: importing torch, reading the data and building the model"),
     **{
-        f"{phase}_share": (
-            "1",
-            (
-                f"share of phase `{phase}` in the time of all phases except `evaluation`, over "
-                "all nodes and cycles"
-            ),
-        )
+        f"{phase}_share": ("1", f"share of phase `{phase}` in the time of all phases, over all nodes and cycles")
         for phase in PHASES
-        if phase != "evaluation"
     },
     "messages_per_cycle": ("message", "messages sent, of all kinds, per recorded cycle"),
     "model_messages_per_cycle": ("message", "messages sent that carry a model, per learning cycle"),
@@ -471,6 +469,12 @@ HEADLINE_FIGURES = {
     "cycle_s": ("s", "median wall time of a cycle before the first fault in which each node gets an average, without evaluation"),
     "averaged_gb_per_s": ("GB/s", "size of the models that are trained in such a cycle, divided by `cycle_s`"),
     "averaging_s": ("s", "like `cycle_s`, but without the training of the rank that has trained longest"),
+    "busiest_link_models": ("model", "most models that a node receives, or sends, in such a cycle; the median over these cycles"),
+    "allreduce_ratio": ("1", "`allreduce_s` divided by `averaging_s`"),
+    "bare_s": ("s", "median wall time of bare MPI calls that move and add the bytes of these cycles; only for HEAL's rule over MPI"),
+    "bare_ratio": ("1", "`bare_s` divided by `averaging_s`"),
+    "averaging_gb_per_s_min": ("GB/s", "like the headline figure, for the slowest of these cycles"),
+    "averaging_gb_per_s_max": ("GB/s", "like the headline figure, for the fastest of these cycles"),
     "averaging_gb_per_s": ("GB/s", "the headline figure: size of the models that are trained in such a cycle, divided by `averaging_s`"),
 }  # fmt: skip
 

@@ -15,7 +15,7 @@ import h5py
 import numpy as np
 
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, Byzantine
-from healmpi.results import caveats, custom_rule, headline, privacy
+from healmpi.results import baselines, caveats, custom_rule, headline, privacy
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.integrity import Opened
 from healmpi.results.schema import (
@@ -74,7 +74,9 @@ def conclude(file: h5py.File) -> Conclusion:
     spent, remarks = privacy.conclude(file)
     notes += _history(file) + remarks + _untrained(file) + custom_rule.notes(file)
     notes += headline.notes(file) + caveats.handicaps_in(file["provenance"].attrs)
-    return Conclusion(_reasons(file, survey, diverged), notes, _figures(file, survey, **spent))
+    figures = _figures(file, survey, **spent)
+    notes += baselines.notes({one.name: one.value for one in figures})
+    return Conclusion(_reasons(file, survey, diverged), notes, figures)
 
 
 def _history(file: h5py.File) -> list[str]:
@@ -357,6 +359,8 @@ def _figures(file: h5py.File, survey: _Survey, **spent: float) -> list[FigureOfM
         | _ledger(file, survey)
         | headline.figures(file)
     )
+    if "accuracy_mean" in learnt and baselines.MAJORITY in file["provenance"].attrs:
+        values[baselines.MAJORITY] = file["provenance"].attrs[baselines.MAJORITY]
     if _had_byzantine(file, np.inf):
         values |= _honest_learning(file) | _honest_hubs(file)
     return [
@@ -533,12 +537,11 @@ def _work(file: h5py.File, survey: _Survey) -> dict[str, float]:
     wall_s = float(np.nanmax(walls)) if np.isfinite(walls).any() else 0.0
     if wall_s > 0:
         found |= {"wall_s": wall_s, "cycles_per_s": len(cycles) / wall_s}
+    if np.isfinite(startups := file["ranks"].get("startup_s", np.zeros(0))[:]).any():
+        found["startup_s"] = float(np.nanmax(startups))
     seconds = dict(zip(PHASES, survey.seconds.tolist(), strict=True))
-    total = sum(seconds.values()) - seconds["evaluation"]
-    if total > 0:
-        found |= {
-            f"{phase}_share": seconds[phase] / total for phase in PHASES if phase != "evaluation"
-        }
+    if (total := sum(seconds.values())) > 0:
+        found |= {f"{phase}_share": seconds[phase] / total for phase in PHASES}
     found |= {
         "messages_per_cycle": int(survey.sent.sum()) / len(cycles),
         "bytes_per_cycle": survey.bytes_sent / len(cycles),

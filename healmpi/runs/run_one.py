@@ -30,12 +30,15 @@ from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.end_of_cycle import Progress, Watch
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
+from healmpi.engine.joint_end_of_cycle import JointEndOfCycle
 from healmpi.engine.recorder import Sink
 from healmpi.ledger import optional_packages
+from healmpi.machine import memory
 from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
+from healmpi.runs.long_evaluation import noting_long_evaluation
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
@@ -169,6 +172,7 @@ def _execute(
         started(index.step if index else 0)
         if ranks.rank == ranks.first:
             watch = stack.enter_context(trackers.following(config, folder, run_id, watch))
+            watch = noting_long_evaluation(config, watch)
         _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
         # From here on all parts are complete.
         return out.finish(ranks, options, plan)
@@ -259,7 +263,7 @@ def _run(
             taps.put_on(host, transport, prepared.learner, writer, saver)
         host.run()
         host.finish()
-        facts: dict[str, Any] = transport.facts.counts | saver.seconds() | baseline
+        facts: dict[str, Any] = transport.facts.counts | baseline
         if config.results.headline:
             facts["core_wait_share"] = core_wait.share()
         faults = list(
@@ -270,6 +274,10 @@ def _run(
             end = host.end_of_cycle
             with ranks.fail_together():
                 facts = real.end(end) | facts
+        facts |= saver.seconds()
+        if isinstance(host, Host) and prepared.learner is not None:
+            facts["models_scored"] = host.end_of_cycle.models_scored
+            facts |= _bare_calls(prepared, ranks, host)
         with ranks.fail_together():
             facts |= {} if ledger is None else ledger.close()
             ending = host.result(config.results.save_models)
@@ -288,6 +296,19 @@ def _baseline(prepared: Prepared, ranks: Ranks) -> dict[str, float]:
 
         facts["allreduce_s"] = allreduce_seconds(prepared.model_size)
     return facts
+
+
+def _bare_calls(prepared: Prepared, ranks: Ranks, host: Host) -> dict[str, float]:
+    """Like `_baseline`, for the facts that follow from the cycles."""
+    end = host.end_of_cycle
+    noted = end.hub_rounds if isinstance(end, JointEndOfCycle) else None
+    if noted is None or not (rounds := noted.timed(ranks.allgather)):
+        return {}
+    from healmpi.transport.mpi.baseline import bare_seconds  # needs mpi4py
+
+    peak = memory.peak_bytes()  # without the buffers of these calls
+    seconds = bare_seconds(rounds, prepared.placement.rank_of, prepared.vector_size)
+    return {"bare_s": seconds, "peak_memory_bytes": peak}
 
 
 def _transport(prepared: Prepared, ranks: Ranks) -> Transport:

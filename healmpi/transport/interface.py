@@ -12,7 +12,7 @@ wraps any of them, so that nodes can crash.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
@@ -276,6 +276,18 @@ class Channel(Protocol):
 
     def close(self) -> None:
         """Free all resources, on all ranks together."""
+
+
+class HubRound(NamedTuple):
+    """The models that travel in a round in which all hubs average together.
+
+    - sent: (client, hub) for each model in a hub's average, its own too
+    - answered: (hub, client) for each global model
+    """
+
+    hubs: tuple[int, ...]
+    sent: Sequence[tuple[int, int]]
+    answered: Sequence[tuple[int, int]]
 
 
 class Job(Protocol):

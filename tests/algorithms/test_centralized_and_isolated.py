@@ -13,7 +13,7 @@ from simulate import execute, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
-from healmpi.runs import run_one
+from healmpi.runs import run_one, run_suite
 from healmpi.runs import suite_file as suites
 from healmpi.runs.options import Options
 from healmpi.runs.preparation import prepare
@@ -162,7 +162,8 @@ def test_in_a_suite_centralized_training_ignores_the_number_of_nodes(tmp_path):
     with pytest.raises(
         UsageError, match=r"ring-crash: run.nodes = 6 is not allowed: at least one node per rank"
     ):
-        suites.load(str(tmp_path / "suite.toml"), ranks=8)
+        suite = suites.load(str(tmp_path / "suite.toml"), ranks=8)
+        run_suite._check_nodes(suite.spreading("always"), 8)
 
 
 @pytest.mark.mpi

@@ -9,11 +9,10 @@ from compare import assert_same, tables
 from simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.config.configuration import Config
-from healmpi.engine.end_of_cycle import Progress
 from healmpi.results import info
 from healmpi.results.schema import ResultsError
-from healmpi.runs.progress import SuiteBar
-from healmpi.runs.ranks import Refused
+from healmpi.runs.progress import BEGUN, CYCLES, ENDED, SuiteBar
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.suite_file import Suite
 from healmpi.settings import UsageError
 
@@ -97,12 +96,12 @@ def test_a_stopped_run_with_seconds_names_no_number_of_cycles(tmp_path):
 def test_the_bar_of_a_suite_never_goes_back_after_a_run_with_many_cycles():
     config = Config.load(None, [*SMALL, *TIMED, "run.seconds=200"]).resolve()
     both = [SimpleNamespace(name=name, config=config) for name in "ab"]
-    with SuiteBar(Suite("two", tuple(both)), both, True) as bar:
-        bar.begin(both[0])
+    with SuiteBar(Suite("two", tuple(both)), both, Ranks()) as bar:
+        bar.show((BEGUN, "a"))
         for cycle in range(1, 101):
-            bar.watch(Progress(cycle, 6, 1, 0.5))
+            bar.show((CYCLES, "a", cycle, 0.5))
         before = bar._bar.n
-        bar.end(both[0], None)
+        bar.show((ENDED, "a", None))
         assert before <= bar._bar.n == pytest.approx(bar._bar.total / 2)
 
 

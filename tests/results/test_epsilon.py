@@ -14,7 +14,7 @@ from simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.engine.recorder import Recorder
 from healmpi.engine.spending import shares_of
-from healmpi.results import merge
+from healmpi.results import baselines, merge
 from healmpi.runs.ranks import Refused
 
 accountants = pytest.importorskip("opacus.accountants")
@@ -42,10 +42,11 @@ def of_opacus(*uses):
 
 
 def summary(path):
-    """Figures of merit, notes, and the number of samples of each node."""
+    """Figures of merit, notes other than that on poor learning, and the number of samples of each node."""
     with h5py.File(path) as file:
         figures = {name: float(one[()]) for name, one in file["summary"].items()}
-        notes = " ".join(file["summary"].attrs.get("notes", ()))
+        all_notes = file["summary"].attrs.get("notes", ())
+        notes = " ".join(note for note in all_notes if note not in baselines.notes(figures))
         return figures, notes, np.diff(file["partition/node_offsets"][:])
 
 

@@ -5,7 +5,7 @@ import subprocess
 
 import h5py
 import pytest
-from launch import healmpi_mpi, sets
+from launch import SUPPORT, healmpi_mpi, mpirun, run_command, sets
 from results_sample import config, finish, group_row, open_writer, random_run, write_run
 
 from healmpi.config.configuration import Config
@@ -17,7 +17,12 @@ from healmpi.runs import suite_file
 from healmpi.settings import UsageError
 
 SECONDS = [50, 2, 4, 9, 10, 20, 40]
-FACTS = {"model_bytes": 2 * 10**9, "allreduce_s": 0.5, "peak_memory_bytes": 7 * 10**6}
+FACTS = {
+    "model_bytes": 2 * 10**9,
+    "allreduce_s": 0.5,
+    "bare_s": 1.8,
+    "peak_memory_bytes": 7 * 10**6,
+}
 
 
 def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]:
@@ -29,6 +34,8 @@ def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]
             row.seconds[:, PHASES.index("train")] = seconds / 8  # rank 0 has two nodes
             row.seconds[:, PHASES.index("messaging")] = 3 * seconds / 8
             row.seconds[:, PHASES.index("evaluation")] = 1000
+            row.bytes_in[:], row.bytes_out[:] = 0, 0
+            row.bytes_in[0, :] = 10**9 * seconds  # of all kinds
             row.trained[:] = True
             row.staleness[:] = row.cycle in stale
             row.is_hub[:] = row.cycle not in without_hub
@@ -41,7 +48,10 @@ def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]
 
 @pytest.mark.parametrize("flaw", ["stale", "without_hub", "apart"])
 def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
-    assert figures_with(tmp_path, **{flaw: (4, 5)}) == {
+    figures = figures_with(tmp_path, **{flaw: (4, 5)})
+    with h5py.File(tmp_path / "a.h5") as file:
+        kinds_with_models = file["cycles/carries_model"][:].sum()
+    assert figures == {
         "peak_memory_mb": 7,
         "healing_cycles": 2,
         "healing_s": 10 + 20,
@@ -50,6 +60,12 @@ def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
         "cycle_s": 3,
         "averaged_gb_per_s": 3 * 2 / 3,
         "averaging_s": 2.25,
+        "busiest_link_models": kinds_with_models * 3 / 2,
+        "allreduce_ratio": 0.5 / 2.25,
+        "bare_s": 1.8,
+        "bare_ratio": 1.8 / 2.25,
+        "averaging_gb_per_s_min": 3 * 2 / 3,
+        "averaging_gb_per_s_max": 3 * 2 / 1.5,
         "averaging_gb_per_s": 3 * 2 / 2.25,
     }
 
@@ -144,3 +160,12 @@ def test_class_c_ends_with_its_figures_and_records_the_memory_of_each_rank(tmp_p
         assert (file["ranks/peak_memory_bytes"][:] > 10**7).all()
         assert (file["ranks/core_wait_share"][:] < 1).all()
         assert file["ranks/communicators_created"][:].all()
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("mpich", 3)])
+def test_the_bare_calls_move_the_bytes_of_the_run_and_add_all_models(flavour, ranks, tmp_path):
+    done = run_command(
+        [*mpirun(flavour, ranks), "-m", "mpi4py", SUPPORT / "bare_ranks.py"], tmp_path
+    )
+    assert done.code == 0 and done.out.count("all agree") == ranks, done.err

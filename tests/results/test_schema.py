@@ -207,7 +207,9 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
     simulated |= {f"summary/{name}" for name in FIGURES if name.startswith(of_ledger)}
     # tests/results/test_headline.py has these.
     simulated |= {f"summary/{name}" for name in HEADLINE_FIGURES}
-    simulated |= {"ranks/model_bytes", "ranks/allreduce_s", "ranks/core_wait_share"}
+    simulated |= {"ranks/model_bytes", "ranks/allreduce_s", "ranks/core_wait_share", "ranks/bare_s"}
+    # Only real runs have these: tests/engine/test_scoring.py, runs/test_memory_need.py, api/test_notes.py.
+    simulated |= {"ranks/models_scored", "ranks/expected_memory_bytes", "summary/majority_accuracy"}
     assert set(seen) == set(declared) - {"ranks/damage", "ranks/incident"} - simulated, (
         "a complete run has every declared dataset"
     )

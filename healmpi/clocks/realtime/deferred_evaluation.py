@@ -7,15 +7,26 @@ model is replaced, never changed in place, so keeping it costs only memory.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
 
 from healmpi.clocks.realtime.journal import Code, Journal
 from healmpi.engine.driver import Context
 from healmpi.engine.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Models, Progress, Watch
-from healmpi.engine.recorder import Evaluations, Sink
+from healmpi.engine.recorder import EVALUATION, Evaluations, Sink
 
 MOST_KEPT_BYTES = 2**30
 """If the models that a rank keeps for evaluation exceed this size, the run pauses to evaluate."""
+
+
+class _Kept(NamedTuple):
+    """The models of a cycle, and the arrays of its rows that their evaluation completes."""
+
+    models: Models
+    evaluations: Evaluations
+    seconds: np.ndarray
 
 
 class DeferredEvaluation(EndOfCycle):
@@ -39,9 +50,9 @@ class DeferredEvaluation(EndOfCycle):
     ):
         super().__init__(context, sink, watch)
         self._journal, self._lost_nodes, self._leads = journal, lost_nodes, leads
-        self._kept: list[tuple[Models, Evaluations]] = []
+        self._kept: list[_Kept] = []
         self._bytes, self._count = 0, 0  # size and number of the kept models
-        self._evaluation_s = self._seconds_per_model()
+        self._model_s = self._seconds_per_model()
 
     def _seconds_per_model(self) -> float:
         """Seconds to evaluate one model, measured before the run's time begins."""
@@ -54,7 +65,7 @@ class DeferredEvaluation(EndOfCycle):
     @property
     def owed_s(self) -> float:
         """Estimated seconds to evaluate all kept models."""
-        return 2 * self._count * self._evaluation_s
+        return 2 * self._count * self._model_s
 
     @property
     def is_full(self) -> bool:
@@ -66,9 +77,11 @@ class DeferredEvaluation(EndOfCycle):
             self._guard(lambda: self._keep(self._models(cycle)))
 
     def _keep(self, models: Models) -> None:
-        self._kept.append((models, self._recorder.evaluations))
-        self._count += sum(1 if held is average else 2 for held, average in models.values())
+        before = self._kept[-1].models.values() if self._kept else ()
+        counted = {id(model) for both in before for model in both}
+        self._kept.append(_Kept(models, self._recorder.evaluations, self._recorder.seconds))
         sizes = {id(model): model.nbytes for both in models.values() for model in both}
+        self._count += len(sizes.keys() - counted)
         self._bytes += sum(sizes.values())
         if self._journal is not None:
             for node in models:
@@ -82,16 +95,36 @@ class DeferredEvaluation(EndOfCycle):
             standing = self._population.standing()
             hubs = len(standing[0].overlay.hubs()) if standing else 0
             live = len(self._transport.live - self._lost_nodes())
-            self._watch(Progress(cycle, live, hubs, float("nan")))
+            rule = self._config.chosen.rule
+            sharers = self._transport.size if rule.common_model or rule.all_reduces else 1
+            due_s = self._count * self._model_s / sharers
+            times = {"evaluation_s": self._evaluation_s + due_s, "wall_s": self._wall_s + due_s}
+            self._watch(Progress(cycle, live, hubs, float("nan"), **times))
 
     def end_run(self) -> None:
         """Give every rank all differences of the audit, since any may be the one that survives."""
         found = self._transport.allgather(self.complaints)
         self.complaints = [text for part in found for text in part][:LARGEST_COMPLAINT_COUNT]
 
+    def share_kept(self) -> None:
+        """Score the kept models that other ranks hold too. Called on all live ranks together."""
+        started = time.perf_counter()
+        self._share([kept.models for kept in self._kept])
+        self._add_time(self._kept, time.perf_counter() - started)
+
     def evaluate_kept(self) -> bool:
         """Evaluate the kept models, on this rank alone. Returns whether there were any."""
-        kept, self._kept, self._bytes, self._count = self._kept, [], 0, 0
-        for models, evaluations in kept:
-            self._evaluate_models(models, evaluations)
-        return bool(kept)
+        started = time.perf_counter()
+        of_cycles, self._kept, self._bytes, self._count = self._kept, [], 0, 0
+        for kept in of_cycles:
+            self._evaluate_models(kept.models, kept.evaluations)
+        self._finish_evaluation()
+        self._add_time(of_cycles, time.perf_counter() - started)
+        return bool(of_cycles)
+
+    def _add_time(self, of_cycles: Sequence[_Kept], seconds: float) -> None:
+        """Divide the time of an evaluation among its cycles and the nodes of this rank."""
+        self._evaluation_s += seconds
+        self._wall_s += seconds
+        for kept in of_cycles:
+            kept.seconds[:, EVALUATION] += seconds / max(1, len(of_cycles) * len(kept.seconds))

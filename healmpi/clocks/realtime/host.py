@@ -80,6 +80,8 @@ class RealTimeHost(Host):
         self._inner.begin(self._tick)
         super().run()
         self.end_of_cycle.end_run()
+        self.end_of_cycle.share_kept()
+        self._guard.fail_together()
 
     def _prepare_cycle(self) -> Driver:
         # All nodes stay eligible for rounds, so that no choice depends on the timing of crashes.
@@ -156,6 +158,7 @@ class RealTimeHost(Host):
             # Another rank has failed in the meantime.
             self._guard.fail_together()
         self._guard(self._driver.finish_trainings)
+        self.end_of_cycle.share_kept()
         self._guard(lambda: self._settle(self.end_of_cycle))
         decision, self._decision = self._decision, GO_ON
         found = self._inner.allgather((decision, self._cannot_save, bool(self._inner.ranks.dead)))

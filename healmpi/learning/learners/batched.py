@@ -28,6 +28,7 @@ from healmpi.learning.learners import device, optimizers
 from healmpi.learning.learners.learner import (
     Assignment,
     Learner,
+    Sums,
     TrainingSteps,
     TrainJob,
     TrainResult,
@@ -44,6 +45,7 @@ from healmpi.learning.learners.perceptrons import (
 from healmpi.learning.learners.serial import SerialLearner
 from healmpi.learning.model import widths_of
 from healmpi.learning.poisoning import poisoned
+from healmpi.learning.task import Task
 
 CACHE_BYTES, GPU_BYTES = 2**23, 2**30
 """Memory limit for the models that are trained together, including one batch for each.
@@ -252,26 +254,24 @@ class BatchedLearner(Learner):
 
     # Evaluation.
 
-    def _scores(
-        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
-    ) -> tuple[np.ndarray, np.ndarray]:
-        classes, most = len(self.tested), self._net.most
-        hits, loss = np.zeros((len(models), classes), np.int64), np.zeros(len(models))
-        with torch.inference_mode():
-            size = read_at_a_time(self.dataset)
-            for first in range(0, len(y), size):
-                part = slice(first, first + size)
-                batch = _Table(self.dataset, self._test_rows(x, part), y[part], self._device)
-                there = batch.count
-                for begin in range(0, len(models), most):
-                    some = slice(begin, begin + most)
-                    self._net.put(models[some])
-                    samples, labels = batch.x.expand(len(models[some]), -1, -1), batch.y[:there]
-                    out = self._net.outputs(samples)[0][:, :, :there]
-                    found, total = cross_entropy.batched_scores(out, labels, classes)
-                    hits[some] += found
-                    loss[some] += total
-        return hits, loss
+    @torch.inference_mode()
+    def _sums(
+        self,
+        models: Sequence[np.ndarray],
+        x: lazy_rows.Samples,
+        y: np.ndarray,
+        batch: slice,
+        task: Task,
+    ) -> list[Sums]:
+        table = _Table(self.dataset, self._test_rows(x, batch), y[batch], self._device)
+        labels, found = table.y[: table.count], []
+        for begin in range(0, len(models), self._net.most):
+            some = models[begin : begin + self._net.most]
+            self._net.put(some)
+            out = self._net.outputs(table.x.expand(len(some), -1, -1))[0][:, :, : table.count]
+            hits, losses = cross_entropy.batched_scores(out, labels, len(self.tested))
+            found += [{"hits": one, "loss": loss} for one, loss in zip(hits, losses, strict=True)]
+        return found
 
 
 class _Table:

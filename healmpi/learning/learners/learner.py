@@ -8,7 +8,6 @@ from __future__ import annotations
 import copy
 import functools
 import math
-import zlib
 from collections.abc import Generator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
@@ -125,6 +124,12 @@ class Evaluation(NamedTuple):
     hits: np.ndarray
     scores: tuple[float, ...] = ()
 
+
+Sums = dict[str, Any]
+"""Sums over test samples, by name, in float64 or int64.
+
+Classification has `loss`, and `hits` by class. Other tasks have `loss` and what they measure.
+"""
 
 TrainingSteps = Generator[None, None, list[TrainResult]]
 """Training that pauses after each step. At the end it returns the results."""
@@ -382,14 +387,30 @@ class Learner:
     ) -> list[Evaluation]:
         """Evaluate models on the test set.
 
-        - models: float32 [size] each; identical models are evaluated only once
+        - models: float32 [size] each
         - with_trigger: use test samples with the backdoor's trigger
         """
+        return self._evaluations(models, *self._test_set(with_trigger), self.task)
+
+    def test_pieces(self) -> list[slice]:
+        """The smallest parts of the test set that ranks can evaluate apart, with the same bits."""
+        return self._test_batches(len(self.dataset.test_y))
+
+    def evaluate_pieces(
+        self, model: np.ndarray, pieces: Sequence[slice], with_trigger: bool
+    ) -> list[Any]:
+        """What `joined` needs to know of a model on each of these `test_pieces`, as plain data."""
+        x, y = self._test_set(with_trigger)
+        return [self._sums([model], x, y, piece, self.task)[0] for piece in pieces]
+
+    def joined(self, parts: Sequence[Any], with_trigger: bool) -> Evaluation:
+        """The result that `evaluate` gives, from the parts of all `test_pieces` in their order."""
+        _, y = self._test_set(with_trigger)
+        return self._results([functools.reduce(_added, parts, Sums())], y, self.task)[0]
+
+    def _test_set(self, with_trigger: bool) -> tuple[lazy_rows.Samples, np.ndarray]:
         data = self.dataset
-        x, y = backdoor_test_set(data) if with_trigger else (data.test_x, data.test_y)
-        unique, places = distinct(models)
-        found = self._evaluations(unique, x, y, self.task)
-        return [found[row] for row in places]
+        return backdoor_test_set(data) if with_trigger else (data.test_x, data.test_y)
 
     def evaluate_own(self, node: int, model: np.ndarray) -> float | None:
         """The main score of a model on the test samples of the node's owners.
@@ -434,19 +455,43 @@ class Learner:
         self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray, task: Task
     ) -> list[Evaluation]:
         """The results of these models on samples in their stored form. task: what scores them."""
-        hits, losses = self._scores(models, x, y)
-        accuracies, means = (hits.sum(axis=1) / len(y)).tolist(), (losses / len(y)).tolist()
-        return [Evaluation(*one) for one in zip(accuracies, means, hits, strict=True)]
+        totals = [Sums() for _ in models]
+        # Batches are the outer loop, so each is scaled only once, and only one batch at a time
+        # exists as floats.
+        for batch in self._test_batches(len(y)):
+            totals = [*map(_added, totals, self._sums(models, x, y, batch, task))]
+        return self._results(totals, y, task)
 
-    def _scores(
-        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
-    ) -> tuple[np.ndarray, np.ndarray]:
-        """Scores of these models on samples in their stored form.
+    def _test_batches(self, count: int) -> list[slice]:
+        """The batches in which so many test samples are evaluated."""
+        size = self._test_batch_size()
+        return [slice(first, min(first + size, count)) for first in range(0, count, size)]
 
-        Returns the number of correct samples by class, int64 [models, classes], and the sum of the
-        losses, float64 [models].
-        """
+    def _test_batch_size(self) -> int:
+        return read_at_a_time(self.dataset)
+
+    def _sums(
+        self,
+        models: Sequence[np.ndarray],
+        x: lazy_rows.Samples,
+        y: np.ndarray,
+        batch: slice,
+        task: Task,
+    ) -> list[Sums]:
+        """What each model scores on one batch of these samples."""
         raise NotImplementedError
+
+    def _results(self, totals: Sequence[Sums], y: np.ndarray, task: Task) -> list[Evaluation]:
+        """The results of models with these sums over all samples."""
+        count = len(y)
+        return [
+            Evaluation(int(one["hits"].sum()) / count, float(one["loss"]) / count, one["hits"])
+            for one in totals
+        ]
+
+
+def _added(total: Sums, more: Sums) -> Sums:
+    return total | {name: total.get(name, 0) + value for name, value in more.items()}
 
 
 def _reads_batches(data: Dataset, count: int) -> bool:
@@ -467,23 +512,3 @@ def read_at_a_time(data: Dataset) -> int:
     if not lazy_rows.may_vary(data.test_x):
         return EVALUATION_BATCH
     return max(1, min(EVALUATION_BATCH, MOST_LAZY_INPUTS // math.prod(data.input_shape)))
-
-
-def distinct(vectors: Sequence[np.ndarray]) -> tuple[list[np.ndarray], list[int]]:
-    """The distinct vectors, and for each input vector its index among them."""
-    found: list[np.ndarray] = []
-    by_checksum: dict[int, list[int]] = {}
-    places: dict[int, int] = {}
-    vectors = [*vectors]  # the rows of an array are new objects each time
-    # Many nodes hold the same array, which is then compared only once.
-    arrays = {id(vector): vector for vector in vectors}
-    if len(arrays) == 1:
-        return [vectors[0]], [0] * len(vectors)
-    for key, vector in arrays.items():
-        bits, like = vector.view(np.uint32), by_checksum.setdefault(zlib.crc32(vector.data), [])
-        same = (place for place in like if np.array_equal(found[place].view(np.uint32), bits))
-        places[key] = next(same, len(found))
-        if places[key] == len(found):
-            like.append(len(found))
-            found.append(vector)
-    return found, [places[id(vector)] for vector in vectors]

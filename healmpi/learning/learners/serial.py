@@ -41,6 +41,7 @@ from healmpi.learning.learners.learner import (
     Assignment,
     Evaluation,
     Learner,
+    Sums,
     TrainingSteps,
     TrainJob,
     TrainResult,
@@ -63,6 +64,9 @@ FORWARD_BATCH = 100
 
 With 100, the values between its layers fit into the processor's cache.
 """
+
+MOST_EXCHANGED_OUTPUTS = 2**18
+"""Ranks that divide an evaluation exchange at most so many outputs of a model, 1 MB."""
 
 GATHERED_BATCHES = 8
 """Number of training batches whose samples are copied in one call."""
@@ -469,60 +473,100 @@ class SerialLearner(Learner):
 
     # Evaluation.
 
-    def _evaluations(
-        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray, task: Task
-    ) -> list[Evaluation]:
-        if self.task.is_classification:
-            return super()._evaluations(models, x, y, task)
-        sums: list[dict[str, Any]] = [{} for _ in models]
-        for row, outputs, batch in self._outputs_of(models, x, y):
-            self._add_means(sums[row], task, outputs, batch.y)
-            del outputs  # they can be large, and the next ones are computed now
-        count = len(y)
-        if self._has_ignored:
-            count = sum(lazy_rows.by_blocks(lambda some: int((some != IGNORED).sum()), y))
-        return [
-            _evaluation(task, {name: np.asarray(total / count) for name, total in one.items()})
-            for one in sums
-        ]
+    def _test_batch_size(self) -> int:
+        return evaluation_batch(self.task, self.dataset)
 
-    def _add_means(self, sums: dict[str, Any], task: Task, outputs: Any, y: torch.Tensor) -> None:
-        whole = self.task.predictions(outputs), y
+    def _sums(
+        self,
+        models: Sequence[np.ndarray],
+        x: lazy_rows.Samples,
+        y: np.ndarray,
+        batch: slice,
+        task: Task,
+    ) -> list[Sums]:
+        with torch.no_grad(), global_generators.isolated():
+            samples = self._test_batch(x, y, batch)
+            return [
+                self._sums_of(self._outputs_of(model, samples.x, batch), samples.y, task)
+                for model in models
+            ]
+
+    def _sums_of(self, outputs: Any, y: torch.Tensor, task: Task) -> Sums:
+        if self.task.is_classification:
+            hits, loss = cross_entropy.scores(outputs, y, len(self.tested))
+            return {"hits": hits, "loss": loss}
+        whole, sums = (self.task.predictions(outputs), y), Sums()
         for piece in ignored_targets.pieces(task, *whole) if self._has_ignored else [whole]:
             weight = piece[1].numel() if self._has_ignored else len(y)
             for name, mean in means_of(task, *piece).items():
                 # Sums are in float64, so that they do not depend on the size of the test set.
                 sums[name] = sums.get(name, 0.0) + mean * weight
+        return sums
 
-    def _scores(
-        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
-    ) -> tuple[np.ndarray, np.ndarray]:
-        classes = len(self.tested)
-        hits, loss = np.zeros((len(models), classes), np.int64), np.zeros(len(models))
-        for row, outputs, batch in self._outputs_of(models, x, y):
-            found, total = cross_entropy.scores(outputs, batch.y, classes)
-            hits[row] += found
-            loss[row] += total
-        return hits, loss
+    def _results(self, totals: Sequence[Sums], y: np.ndarray, task: Task) -> list[Evaluation]:
+        if self.task.is_classification:
+            return super()._results(totals, y, task)
+        count = len(y)
+        if self._has_ignored:
+            count = sum(lazy_rows.by_blocks(lambda some: int((some != IGNORED).sum()), y))
+        return [
+            _evaluation(task, {name: np.asarray(total / count) for name, total in one.items()})
+            for one in totals
+        ]
 
-    def _outputs_of(
-        self, models: Sequence[np.ndarray], x: lazy_rows.Samples, y: np.ndarray
-    ) -> Iterator[tuple[int, torch.Tensor, Samples]]:
-        """For each batch and each model: index of the model, its outputs, and the batch."""
+    def _outputs_of(self, model: np.ndarray, x: torch.Tensor, batch: slice) -> torch.Tensor:
+        """The outputs of a model for samples of this test batch."""
         self.flat.module.eval()
+        self.staging.put(model)
+        self.flat.reset_others()
+        # All models get the same random numbers, whatever else is evaluated on this rank.
+        seed = streams.whole(self._seed, "evaluation", batch.start)
+        global_generators.seed_all(seed, self._device.type == "cuda", self._custom)
+        return self._outputs(x)
+
+    # A test set with few outputs is divided more finely than by batches. Ranks then exchange the
+    # outputs of each forward pass, since the loss of a batch depends on the order of its sum.
+
+    @property
+    def _divides_batches(self) -> bool:
+        is_small = len(self.dataset.test_y) * len(self.tested) <= MOST_EXCHANGED_OUTPUTS
+        fits = self._test_batch_size() % FORWARD_BATCH == 0
+        return self.task.is_classification and not self._custom and is_small and fits
+
+    def test_pieces(self) -> list[slice]:
+        if not self._divides_batches:
+            return super().test_pieces()
+        firsts = range(0, len(self.dataset.test_y), FORWARD_BATCH)
+        return [slice(first, first + FORWARD_BATCH) for first in firsts]
+
+    def evaluate_pieces(
+        self, model: np.ndarray, pieces: Sequence[slice], with_trigger: bool
+    ) -> list[Any]:
+        if not self._divides_batches:
+            return super().evaluate_pieces(model, pieces, with_trigger)
+        x, y = self._test_set(with_trigger)
+        found: list[np.ndarray] = []
         with torch.no_grad(), global_generators.isolated():
-            # Batches are the outer loop, so each is scaled only once, and only one batch at a time
-            # exists as floats.
-            size = evaluation_batch(self.task, self.dataset)
-            for first in range(0, len(y), size):
-                batch = self._test_batch(x, y, slice(first, first + size))
-                # All models get the same random numbers, whatever else is evaluated on this rank.
-                seed = streams.whole(self._seed, "evaluation", first)
-                for row, model in enumerate(models):
-                    self.staging.put(model)
-                    self.flat.reset_others()
-                    global_generators.seed_all(seed, self._device.type == "cuda", self._custom)
-                    yield row, self._outputs(batch.x), batch
+            for batch in self._test_batches(len(y)):
+                if inside := [one for one in pieces if batch.start <= one.start < batch.stop]:
+                    rows = slice(inside[0].start - batch.start, inside[-1].stop - batch.start)
+                    outputs = self._outputs_of(model, self._test_batch(x, y, batch).x[rows], batch)
+                    found += [
+                        one.cpu().contiguous().numpy() for one in outputs.split(FORWARD_BATCH)
+                    ]
+        return found
+
+    def joined(self, parts: Sequence[Any], with_trigger: bool) -> Evaluation:
+        if self._divides_batches:
+            _, y = self._test_set(with_trigger)
+            outputs = torch.from_numpy(np.concatenate(parts)).to(self._device)
+            parts = [
+                self._sums_of(
+                    outputs[batch], torch.tensor(y[batch], device=self._device), self.task
+                )
+                for batch in self._test_batches(len(y))
+            ]
+        return super().joined(parts, with_trigger)
 
     def _test_batch(self, x: lazy_rows.Samples, y: np.ndarray, part: slice) -> Samples:
         """A part of stored test samples, on the device."""

@@ -62,6 +62,7 @@ class Taps(contextlib.ExitStack):
             self._during(transport.idle_ranks, "result", does.HELPED)
         if is_real:
             self._during(host, "_pause", does.PAUSE)
+            self._during(host.end_of_cycle, "share_kept", does.DEFERRED)
             self._during(host.end_of_cycle, "evaluate_kept", does.DEFERRED)
             self._during(writer, "append", does.WRITE)
             self._during(writer, "sync", does.WRITE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from torch import nn
 from healmpi import streams
 from healmpi.datasets.formats.mnist import Mnist10k
 from healmpi.datasets.formats.spambase import Spambase
+from healmpi.engine.scoring import Scorer
 from healmpi.learning.learners import device
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob
@@ -223,14 +225,15 @@ def test_equal_models_are_evaluated_once():
     calls = []
     learner.flat.module.register_forward_hook(lambda *_: calls.append(1))
     one, other = learner.newcomer(0, 1), learner.newcomer(0, 2)
-    results = scores(learner, [one, other, one.copy(), one, other.copy()])
+    scorer = SimpleNamespace(evaluate=Scorer(learner).score)
+    results = scores(scorer, [one, other, one.copy(), one, other.copy()])
     assert len(calls) == 2
     assert (
         results[0] == results[2] == results[3]
         and results[1] == results[4]
         and results[0] != results[1]
     )
-    assert scores(learner, np.stack([one, other, one, other, one])) == [
+    assert scores(scorer, np.stack([one, other, one, other, one])) == [
         results[i] for i in (0, 1, 0, 1, 0)
     ]
     assert learner.evaluate([]) == []
