@@ -33,6 +33,7 @@ ARGUMENTS = {
     "--only": "only=",
     "--node": "node=",
     "--world": "world=",
+    "--spread": "spread=",
 }
 """The flags that messages mention, and what they are called in Python."""
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from healmpi.config.configuration import Config
@@ -17,7 +18,7 @@ from healmpi.engine.stop_conditions import Limits
 from healmpi.runs import process, unused_options
 from healmpi.runs.options import Options
 from healmpi.runs.ranks import Ranks
-from healmpi.runs.suite_file import Suite
+from healmpi.runs.suite_file import Suite, with_local_files
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -75,6 +76,14 @@ def loaded_suite(load: Callable[[], Suite], ranks: Ranks) -> Suite:
     """Load a suite, and compare it between the ranks."""
     with ranks.refuse_together():
         suite = load()
+    local = [one for one in suite.experiments if one.config.data.local and ranks.size > 1]
+    ranks.check_same({"experiments with data.local": [one.name for one in local]})
+    resolved_together = {}
+    for one in local:
+        with ranks.refuse_together():
+            resolved_together[one.name] = with_local_files(one, ranks.rank, ranks.of_all)
+    experiments = tuple(resolved_together.get(one.name, one) for one in suite.experiments)
+    suite = replace(suite, experiments=experiments)
     hashes = {
         f"experiment {experiment.name}": experiment.config.hash()
         for experiment in suite.experiments

@@ -14,7 +14,7 @@ from healmpi.api.call import File
 from healmpi.api.inputs import Offering, Table
 from healmpi.api.result import Result, require
 from healmpi.engine.stop_conditions import Limits
-from healmpi.results import ResultsError
+from healmpi.results import ResultsError, baselines
 from healmpi.runs import run_suite, suite_axes, suite_file
 from healmpi.runs.process import note
 from healmpi.runs.progress import Show
@@ -86,6 +86,7 @@ class Suite:
         checkpoint_every: int = 0,
         time_limit: float | str | None = None,
         world: Literal["auto", "local", "mpi"] = "auto",
+        spread: Literal["auto", "always", "never"] | None = None,
     ) -> pandas.DataFrame:
         """Run the experiments that are not done yet. If one fails, the others still run.
 
@@ -95,6 +96,8 @@ class Suite:
             only: Names of the experiments to run; `*` and `?` are wildcards.
             seeds: Run each combination with these seeds, instead of those of the suite.
             force: Replace files that are damaged or belong to another configuration.
+            spread: Under `mpirun`, when an experiment is spread over all ranks instead of running
+                on one that is free, like `--spread`. None: as the suite says, or else "auto".
 
         The other arguments are those of `Experiment.run`.
 
@@ -111,14 +114,15 @@ class Suite:
         path = call.path_or_none("out", out)
         names = [only] if isinstance(only, str) else [*only]
         saving = {"checkpoint_every": checkpoint_every, "time_limit": time_limit}
-        arguments = {"the call": "Suite.run", "out": path, "force": force, **saving}
+        arguments = {"the call": "Suite.run", "out": path, "force": force, "spread": spread}
         with (
-            call.together(world, arguments) as ranks,
+            call.together(world, arguments | saving) as ranks,
             self._objects.offering() as offering,
             contextlib.ExitStack() as stack,
         ):
             suite = running.loaded_suite(
-                lambda: self._load(offering, ranks.size, names, path, seeds), ranks
+                lambda: self._load(offering, ranks.size, names, path, seeds).spreading(spread),
+                ranks,
             )
             with ranks.refuse_together():
                 if path is None:
@@ -140,7 +144,10 @@ class Suite:
         if failed := [outcome for outcome in outcomes if outcome.failure]:
             first = f"{failed[0].experiment.name}: {failed[0].failure}"
             note(f"{len(failed)} of {len(outcomes)} experiments have failed, first {first}")
-        return _frame(rows, [experiment.name for experiment in suite.experiments])
+        names = [experiment.name for experiment in suite.experiments]
+        for text in baselines.notes_on_runs(dict(zip(names, rows, strict=True))):
+            note(text)
+        return _frame(rows, names)
 
     def _load(
         self,

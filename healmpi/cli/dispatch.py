@@ -14,7 +14,7 @@ import gc
 import os
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from importlib import import_module
 from types import ModuleType
 from typing import Any
@@ -24,7 +24,7 @@ from healmpi.engine.stop_conditions import Rejoining
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
 from healmpi.runs import process
-from healmpi.runs.process import STOPPED, USAGE, complain
+from healmpi.runs.process import STOPPED, USAGE, VALID, complain
 from healmpi.runs.ranks import Refused
 from healmpi.runs.standard_streams import guard_output
 from healmpi.settings import UsageError
@@ -63,22 +63,39 @@ def main(given: Sequence[str] | None = None) -> int:
     - given: the arguments; None: those of sys.argv
     """
     if given is None:
-        guard_output()
-        # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
-        atexit.register(gc.freeze)
-    exit_file = None
+        _own_process()
+    return _in_turn([given])
+
+
+def main_of_several(commands: Iterable[Sequence[str]]) -> int:
+    """Like `main` for a whole program: run commands on the same ranks, until one of them fails."""
+    _own_process()
+    return _in_turn(commands)
+
+
+def _own_process() -> None:
+    guard_output()
+    # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
+    atexit.register(gc.freeze)
+
+
+def _in_turn(commands: Iterable[Sequence[str] | None]) -> int:
+    code, exit_file = VALID, None
     environment = dict(os.environ)  # without healmpi's own settings, for a user's script
     try:
-        with borrowed_process():
-            options = _parsed(given)
-            options.is_called = given is not None
-            if options.command == "launch":  # ranks compare and show the options of others
-                options.environment = environment
-            exit_file = getattr(options, "exit_file", None)
-            with contextlib.suppress(OSError):
-                if exit_file is not None:
-                    os.truncate(exit_file, 0)  # an earlier code must not remain if this job dies
-            code = _execute(options)
+        for given in commands:
+            with borrowed_process():
+                options = _parsed(given)
+                options.is_called = given is not None
+                if options.command == "launch":  # ranks compare and show the options of others
+                    options.environment = environment
+                exit_file = getattr(options, "exit_file", None)
+                if exit_file is not None:  # an earlier code must not remain if this job dies
+                    with contextlib.suppress(OSError):
+                        os.truncate(exit_file, 0)
+                code = _execute(options)
+            if code != VALID:
+                break
         return process.leave(code, exit_file)
     except Refused as error:  # raised on all ranks
         return process.leave(complain(error), exit_file)
@@ -132,7 +149,15 @@ class BadArguments(Exception):
     """The command line is wrong. The text says why."""
 
 
-LATER_OPTIONS = {"--trace", "--trace-cycles", "--training", "--ranks", "--tune", "--seeds"}
+LATER_OPTIONS = {
+    "--trace",
+    "--trace-cycles",
+    "--training",
+    "--ranks",
+    "--tune",
+    "--seeds",
+    "--spread",
+}
 """Options that begin like an earlier one of their command."""
 
 

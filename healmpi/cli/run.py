@@ -23,9 +23,10 @@ from healmpi.plugins.finding import path_of
 from healmpi.runs import job_scripts, process, unused_options
 from healmpi.runs.options import Options
 from healmpi.runs.process import FAULT, STOPPED, VALID
-from healmpi.runs.ranks import Refused
+from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.trace.request import request_of
 from healmpi.settings import UsageError
+from healmpi.transport.placement import placed
 
 EXAMPLES = """examples:
   healmpi run -o out.h5                8 nodes in one process, no MPI needed
@@ -88,7 +89,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     run.add_argument("--trace", metavar="FILE", help=text)
     text = "trace only these cycles, such as 10, 10-12 or 10-; default: all"
     run.add_argument("--trace-cycles", metavar="FIRST-LAST", help=text)
-    text = "print the complete configuration and its hash without running it"
+    text = "print the complete configuration, its memory and its hash without running it"
     run.add_argument("--dry-run", action="store_true", help=text)
     add_world(run)
     add_exit_file(run)
@@ -109,18 +110,16 @@ def _preset(name: str) -> str:
 def execute(options: argparse.Namespace) -> int:
     options.file = options.preset or options.file
     if options.dry_run and options.world == "auto" and not process.launched():
-        from healmpi.runs.preparation import data_summary
-
         request_of(options.trace, options.trace_cycles)
         given = Config.load(options.file, options.overrides).with_local_files(is_preview=True)
         config = given.resolve().with_owners()
         unused_options.check_all(config)
         for text in notes_on([config]):
             process.note(text)
-        return _show(config, data_summary(config))
+        return _dry_run(config, Ranks())
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
-    from healmpi.runs import local_data, preparation, run_one
+    from healmpi.runs import run_one
     from healmpi.runs.final_lines import conclude
     from healmpi.runs.output_path.owner import OutputPath
     from healmpi.runs.progress import RunBar
@@ -138,13 +137,7 @@ def execute(options: argparse.Namespace) -> int:
         given = Config.load(options.file, options.overrides)
     config = running.resolved(given, ranks, out, how)
     if options.dry_run:
-        if config.data.local:
-            local_data.sources(config, ranks, local_data.placement(config, ranks))
-            with ranks.refuse_together():
-                data = preparation.data_summary(config, ranks)
-        else:
-            data = ranks.of_first(lambda: preparation.data_summary(config))
-        return _show(config, data) if ranks.rank == 0 else VALID
+        return _dry_run(config, ranks)
     if out is None:
         raise Refused(str(UsageError("-o", "", "name a results file, for example -o out.h5")))
     try:
@@ -168,9 +161,26 @@ def _left(out: Path | None) -> str:
     return "nothing was written" if out is None else PartsFolder(out).left_behind()
 
 
-def _show(config: Config, data: str) -> int:
-    """Print the resolved configuration, the data summary `data` and the configuration's hash."""
-    print(config.to_toml())
-    print(f"# data: {data}")
-    print(f"# configuration hash: {config.hash()}")
+def _dry_run(config: Config, ranks: Ranks) -> int:
+    """Check the data and the memory, and print them with the resolved configuration and its hash."""
+    from healmpi.runs import local_data, memory_need, preparation
+
+    where = placed(config.run.nodes, ranks.size)
+    if config.data.local and ranks.job is not None:
+        where = local_data.placement(config, ranks)
+        local_data.sources(config, ranks, where)
+        with ranks.refuse_together():
+            data, sizes = preparation.preview(config, ranks)
+    else:
+        data, sizes = ranks.of_first(lambda: preparation.preview(config))
+    memory = "unknown until the run has loaded its data and model"
+    if not ranks.anywhere(sizes is None):
+        assert sizes is not None
+        need = memory_need.check(config, sizes, len(where.hosted[ranks.rank]), ranks)
+        memory = memory_need.described(need, ranks.size)
+    if ranks.rank == 0:
+        print(config.to_toml())
+        print(f"# memory: {memory}")
+        print(f"# data: {data}")
+        print(f"# configuration hash: {config.hash()}")
     return VALID

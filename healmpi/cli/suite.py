@@ -28,6 +28,11 @@ are done are skipped, so the same command continues a suite that was stopped. If
 it is started several times, the processes share the work. If an experiment
 fails, the others still run.
 
+Under mpirun or srun, each rank that is free takes the next whole experiment. An
+experiment is spread over all ranks instead if it measures MPI or real time, has
+data.local, or needs more than a rank's share of the memory. So are those of the
+classes, and all if the square of their number is less than the ranks.
+
   healmpi suite S -o out/S
   mpirun -n 2 python -m mpi4py -m healmpi suite W -o out/W
   healmpi suite A --list
@@ -55,6 +60,11 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     suite.add_argument("--seeds", nargs="+", type=int, default=[], metavar="SEED", help=text)
     text = "run the trials of the suite's table `tuning`, and keep the best values in FOLDER"
     suite.add_argument("--tune", action="store_true", help=text)
+    text = (
+        "when an experiment is spread over all ranks, instead of running on one; the results have "
+        "the same bits. Default: as the suite's file says, or else auto"
+    )
+    suite.add_argument("--spread", choices=suites.SPREADS, help=text)
     add_overrides(suite, "set an option in all experiments (repeatable)")
     text = "replace files and parts that are damaged or belong to another configuration"
     suite.add_argument("--force", action="store_true", help=text)
@@ -66,7 +76,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 def execute(options: argparse.Namespace) -> int:
     if options.list and not process.launched():
-        return _list(options)
+        return _list(_load(options, 1), options)
     ranks = process.join(
         options,
         lambda: "the same command continues with the remaining experiments",
@@ -96,21 +106,24 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
     ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
     from healmpi.runs.run_tuning import tune
 
-    return process.exit_code_of(
-        ranks, tune(trials, ranks, options.out, options.force, limits, options.verify)
-    )
+    spread = options.spread or suites.AUTO
+    code = tune(trials, ranks, options.out, options.force, limits, options.verify, spread)
+    return process.exit_code_of(ranks, code)
 
 
 def _load(options: argparse.Namespace, ranks: int) -> suites.Suite:
-    return suites.load(
+    if options.tune:
+        raise UsageError("--tune", True, "it cannot be combined with --list")
+    suite = suites.load(
         options.file, options.overrides, ranks, options.only, options.out, options.seeds
     )
+    return suite.spreading(options.spread)
 
 
 def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
     suite = running.loaded_suite(lambda: _load(options, ranks.size), ranks)
     if options.list:
-        return _list(options, ranks.size) if ranks.rank == 0 else VALID
+        return _list(suite, options) if ranks.rank == 0 else VALID
     from healmpi.runs import run_suite
     from healmpi.runs.final_lines import conclude_suite
 
@@ -119,12 +132,9 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
     return process.exit_code_of(ranks, code)
 
 
-def _list(options: argparse.Namespace, ranks: int = 1) -> int:
+def _list(suite: suites.Suite, options: argparse.Namespace) -> int:
     from healmpi.runs.final_lines import listing
 
-    if options.tune:
-        raise UsageError("--tune", True, "it cannot be combined with --list")
-    suite = _load(options, ranks)
     for text in suite.notes():
         process.note(text)
     print(listing(suite, options.out, options.verify))

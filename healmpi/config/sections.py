@@ -422,13 +422,19 @@ class ResultsSection(Section):
 
 @dataclass(frozen=True, slots=True)
 class LimitsSection(Section):
-    """Wall-clock deadlines. They end a run that would hang, and never change results."""
+    """Limits that end a run that would hang, or refuse one that cannot fit. They change no result."""
 
     title: ClassVar[str] = "limits"
     step_timeout_s: float = option(
         600.0,
         "Longest time that a rank waits for the others to finish a step, training included.",
         above=0.0,
+        decides=NOTHING,
+    )
+    check_memory: bool = option(
+        True,
+        "Whether to refuse a run that needs more memory than the machine, its cgroup, the Slurm "
+        "job or `ulimit` allows.",
         decides=NOTHING,
     )
 

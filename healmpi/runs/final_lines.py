@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import settings
-from healmpi.results import info, printable
+from healmpi.results import baselines, info, printable
 from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
 from healmpi.runs.process import FAULT, INVALID, USAGE, VALID, say
@@ -50,6 +50,8 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
         return USAGE
     rows = summarise(outcomes, folder, verify)
     print(table(rows))
+    for text in baselines.notes_on_runs(dict(run for row in rows for run in row.of_runs)):
+        print(settings.wrapped(f"note: {text}"))
     first: dict[str, str] = {}
     for one in outcomes:
         if one.failure is not None:
@@ -102,6 +104,7 @@ class Row(NamedTuple):
     - score: name of the main score
     - goals: target values of the main score; the files record when each was reached
     - timed: the runs end after a time, so that seconds are compared instead of cycles
+    - of_runs: the name of each run that has results, with its figures
     """
 
     name: str
@@ -113,6 +116,7 @@ class Row(NamedTuple):
     score: str = ACCURACY.name
     goals: tuple[str, ...] = ACCURACY_TARGETS
     timed: bool = False
+    of_runs: Sequence[tuple[str, dict[str, float]]] = ()
 
 
 def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) -> list[Row]:
@@ -128,18 +132,20 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
     rows = []
     for name, members in groups.items():
         figures: dict[str, list[float]] = {}
-        invalid = 0
+        invalid, of_runs = 0, []
         for one in members:
             # The other process may have completed it in the meantime.
             one.elsewhere = one.elsewhere and not result_path(one.experiment, folder).exists()
             if one.failure is not None or one.elsewhere:
                 continue
+            path = result_path(one.experiment, folder)
             try:
-                reasons, found = info.conclusion(result_path(one.experiment, folder), verify=verify)
+                reasons, found = info.conclusion(path, verify=verify, new=one.is_checked)
             except ResultsError as error:
                 one.failure = str(error)
                 continue
             invalid += bool(reasons)
+            of_runs.append((one.experiment.name, {figure.name: figure.value for figure in found}))
             for figure in found:
                 figures.setdefault(figure.name, []).append(figure.value)
         failed, elsewhere = (
@@ -150,7 +156,8 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
         main = config.chosen.task.scores[0]
         goals = all_goals(main, config.task.goals)
         counts = len(members), invalid, failed, elsewhere
-        rows.append(Row(name, *counts, figures, main.name, goals, bool(config.run.seconds)))
+        is_timed = bool(config.run.seconds)
+        rows.append(Row(name, *counts, figures, main.name, goals, is_timed, of_runs))
     return rows
 
 

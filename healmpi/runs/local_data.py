@@ -34,9 +34,7 @@ def placement(config: Config, ranks: Ranks) -> Placement:
     local = config.chosen.local
     assert local is not None
     if len(local.hosted) != ranks.size:
-        raise config.data.refusal(
-            "local", "on several ranks, only `healmpi run` and Experiment can"
-        )
+        raise config.data.refusal("local", "this command cannot use it on several ranks")
     return Placement(local.hosted)
 
 

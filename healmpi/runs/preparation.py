@@ -11,7 +11,7 @@ import time
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -38,19 +38,20 @@ from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import audits_in_place, wants_audit
 from healmpi.faults import plan
-from healmpi.learning import lack_of_memory, share
+from healmpi.learning import footprint, lack_of_memory, share
 from healmpi.learning.augmentation import augmented
+from healmpi.learning.footprint import Footprint
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.learners.local_layers import LocalLayers
 from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.privacy.options import NONE
-from healmpi.machine import allocator
+from healmpi.machine import allocator, memory
 from healmpi.messages import Kind, put_in_force
 from healmpi.node import SLICES, Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.results import hosting
-from healmpi.runs import dry_run, local_data, trackers
+from healmpi.runs import dry_run, local_data, memory_need, trackers
 from healmpi.runs.process import note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
@@ -62,9 +63,6 @@ _started: float | None = time.perf_counter()
 
 LONGEST_ATTRIBUTE = 50_000
 """Longest text of an attribute in characters. HDF5 allows 64 kB."""
-
-_printed = ""
-"""The last description of the data that was printed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +78,7 @@ class Prepared:
     - code: digest of healmpi's source code as the first rank read it, see provenance.code
     - data: properties of the data for the results file
     - corrected: the faults that this rank's data had, see uncorrected_data.py
+    - expected_bytes: the peak of resident memory that is expected of this rank
     """
 
     begun: float
@@ -94,6 +93,7 @@ class Prepared:
     code: str = ""
     data: Mapping[str, Any] = field(default_factory=dict)
     corrected: frozenset[str] = frozenset()
+    expected_bytes: float = 0.0
 
     @property
     def nodes(self) -> Sequence[int]:
@@ -132,10 +132,10 @@ class Prepared:
         return self.config.chosen.vector_size(self.model_size)
 
 
-def prepare(config: Config, ranks: Ranks) -> Prepared:
+def prepare(config: Config, ranks: Ranks, sharers: int = 0) -> Prepared:
     """Load and check everything that the run needs.
 
-    Called on all ranks together. Raises Refused.
+    Called on all ranks together. Raises Refused. For `sharers`, see memory_need.check.
     """
     global _started
     begun, _started = _started or time.perf_counter(), None
@@ -164,19 +164,43 @@ def prepare(config: Config, ranks: Ranks) -> Prepared:
         if _is_cyclic(config, ranks.size):
             place = cyclic(config.run.nodes, ranks.size), ranks.rank
             sources = {**sources, **hosting.record(place[0].rank_of)}
+    nodes = len(place[0].hosted[ranks.rank])
+
+    def expected_bytes(sizes: Footprint) -> float:
+        need = memory_need.check(config, sizes, nodes, ranks, sharers)
+        return need.expected + memory_need.FILE_BYTES
+
     if not config.learns:
         prepared = Prepared(begun, config, *place, None, (), None, Lockstep(), sources, code)
-        return _in_time(prepared, ranks)
+        return _in_time(replace(prepared, expected_bytes=expected_bytes(Footprint())), ranks)
     if notice := config.chosen.model.notice():
         note(notice)
     gpu = ranks.local_rank() if config.learner.device == "cuda" else None
+    peak_before = memory.peak_bytes()
     with ranks.refuse_together():
-        prepared, data_mark = _load_all(begun, config, place[0], ranks, gpu)
-    prepared = replace(prepared, sources={**sources, **prepared.sources}, code=code)
-    allocator.return_once()
-    allocator.keep_large_blocks(4 * max(prepared.model_size, prepared.vector_size))
+        loaded = _loaded(config, ranks)
+        sizes = _footprint(config, loaded.data, loaded.parts)
+    expected_bytes(sizes._replace(is_preliminary=True))  # building a large model could kill a rank
+    with ranks.refuse_together():
+        prepared, data_mark = _with_learner(begun, config, loaded, *place, gpu)
+    del loaded  # the learner keeps only the samples of this rank
     learner = prepared.learner
     assert learner is not None
+    peak = memory.peak_bytes()
+    sizes = sizes._replace(
+        floats=learner.size,
+        trained_floats=learner.size - learner.buffers,
+        is_exact=True,
+        is_built=True,
+        peak_so_far=peak if peak > peak_before else 0,
+    )
+    prepared = replace(
+        prepared,
+        sources={**sources, **prepared.sources},
+        code=code,
+        expected_bytes=expected_bytes(sizes),
+    )
+    allocator.keep_large_blocks(4 * max(prepared.model_size, prepared.vector_size))
     _check_same_start(config, ranks, learner, data_mark, prepared.parts)
     start = config.chosen.model.start
     for remark in (
@@ -227,19 +251,14 @@ def _high_rate(config: Config, learner: Learner) -> str:
 
 
 def say_data(prepared: Prepared) -> None:
-    """Print which data were read, unless the previous run of the suite used the same data."""
-    global _printed
-    data = prepared.data.get("data_read", _printed)
-    if data != _printed:
-        say(f"data: {data}")
-        if prepared.learner is not None:
-            _note_data(prepared.config, prepared.learner.dataset)
-    _printed = data
+    """Print which data were read, with their notes."""
+    if prepared.learner is not None:
+        notes = _data_notes(prepared.config, prepared.learner.dataset)
+        say(f"data: {prepared.data['data_read']}", *(f"note: {text}" for text in notes))
 
 
-def _note_data(config: Config, data: Dataset) -> None:
-    for text in (*data.notes, *local_data.notes(config, data)):
-        note(text)
+def _data_notes(config: Config, data: Dataset) -> list[str]:
+    return [*data.notes, *local_data.notes(config, data)]
 
 
 SURVIVES = (5, 0, 11)
@@ -266,7 +285,7 @@ def without_clock(config: Config) -> Prepared:
     begun, config = time.perf_counter(), config.with_owners()
     place = placed(config.run.nodes, 1), 0
     if config.learns:
-        return _load_all(begun, config, place[0], Ranks())[0]
+        return _with_learner(begun, config, _loaded(config, Ranks()), *place)[0]
     return Prepared(begun, config, *place, None, (), None, Lockstep())
 
 
@@ -294,18 +313,49 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
     return replace(prepared, config=config, clock=clock)
 
 
-def _load_all(
-    begun: float, config: Config, placement: Placement, ranks: Ranks, gpu: int | None = None
-) -> tuple[Prepared, int]:
-    """Load data and model. Returns the run and a checksum of the data.
+class _Loaded(NamedTuple):
+    """The data of a run.
 
-    - gpu: which GPU of the machine to use; None: do not select one
+    - parts, corrected: as in Prepared
+    - remarks: sentences on what the data mean for privacy
     """
-    chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[ranks.rank]
+
+    data: Dataset
+    parts: tuple[np.ndarray, ...]
+    remarks: Sequence[str]
+    corrected: frozenset[str]
+
+
+def _loaded(config: Config, ranks: Ranks) -> _Loaded:
+    """Load the data, and divide them among the nodes. Raises UsageError."""
+    chosen = config.chosen
     with lack_of_memory.of_samples(chosen.data), uncorrected_data.corrections() as corrected:
         data, parts = _distributed(config, load(chosen, split_seed_of(config.sections), ranks))
     _check_vocabulary(config, data, parts)
     remarks = privacy.check_data(config.sections, chosen, data, parts)
+    return _Loaded(data, parts, remarks, frozenset(corrected))
+
+
+def _footprint(config: Config, data: Dataset, parts: Sequence[np.ndarray]) -> Footprint:
+    chosen, sizes = config.chosen, [len(part) for part in parts]
+    found = footprint.of_data(chosen.model, chosen.task, chosen.learner.settings, data, sizes)
+    return found._replace(is_exact=False) if config.model.local else found
+
+
+def _with_learner(
+    begun: float,
+    config: Config,
+    loaded: _Loaded,
+    placement: Placement,
+    rank: int,
+    gpu: int | None = None,
+) -> tuple[Prepared, int]:
+    """Build the model. Returns the run and a checksum of the data.
+
+    - gpu: which GPU of the machine to use; None: do not select one
+    """
+    chosen, seed, nodes = config.chosen, config.run.seed, placement.hosted[rank]
+    data, parts, remarks, corrected = loaded
     census, counts = data.census, np.zeros((len(parts), 0), np.int64)
     if data.has_classes and chosen.task.is_classification:
         counts = census.train_classes if census else label_counts(data.train_y, parts, data.classes)
@@ -347,9 +397,9 @@ def _load_all(
         learner = cast(Learner, LocalLayers(learner, config.model.local))
     sources = {f"samples{DIGEST}": data.digest} if data.digest else {}
     prepared = Prepared(
-        begun, config, placement, ranks.rank, learner, parts, counts, Lockstep(), sources, "", read
+        begun, config, placement, rank, learner, parts, counts, Lockstep(), sources, "", read
     )
-    return replace(prepared, corrected=frozenset(corrected)), zlib.crc32(data.digest.encode(), mark)
+    return replace(prepared, corrected=corrected), zlib.crc32(data.digest.encode(), mark)
 
 
 def _check_vocabulary(config: Config, data: Dataset, parts: Sequence[np.ndarray]) -> None:
@@ -578,10 +628,15 @@ def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.nda
 
 
 def data_summary(config: Config, ranks: Ranks | None = None) -> str:
-    """Describe the data set in one line, for `--dry-run`, and print its notes.
+    """The first part of `preview`."""
+    return preview(config, ranks)[0]
 
-    If its files are missing, or a custom data set fails to load, the line reports that instead.
-    Raises UsageError if the run cannot use the data, or another of its files.
+
+def preview(config: Config, ranks: Ranks | None = None) -> tuple[str, Footprint | None]:
+    """For `--dry-run`: describe the data set in one line, print its notes, and find the sizes.
+
+    If its files are missing, or a custom data set fails to load, the line reports that instead, and
+    there are no sizes. Raises UsageError if the run cannot use the data, or another of its files.
 
     - ranks: as for `load`; some errors are then Refused
     """
@@ -589,27 +644,32 @@ def data_summary(config: Config, ranks: Ranks | None = None) -> str:
         dry_run.check_files(config)
         privacy.check_run(config.sections)
     if not config.learns:
-        return "none: this run trains no models"
+        return "none: this run trains no models", Footprint()
     chosen = config.chosen
     needs_samples = chosen.partition.needs_owners or dry_run.has_weights(config)
     if not needs_samples and config.privacy.unit == NONE and (known := chosen.data.summary()):
-        return known
+        return known, dry_run.footprint_of_synthetic(config)
     own, missing = chosen.choices["data"].own, chosen.data_files() is None
     try:
         with lack_of_memory.of_samples(chosen.data):
             data = load(chosen, split_seed_of(config.sections), ranks)
     except (UsageError, OSError) as error:
         if (own or missing) and chosen.local is None:
-            return f"not read: {error}"
+            return f"not read: {error}", None
         raise
     with lack_of_memory.of_samples(chosen.data):
         data, parts = _distributed(config, data)
     _check_vocabulary(config, data, parts)
-    dry_run.check_weights(config, data)
+    parameters = dry_run.check_weights(config, data)
     remarks = privacy.check_data(config.sections, chosen, data, parts)
     if ranks is None or ranks.rank == 0:
-        _note_data(config, data.noting(*remarks))
-    return data.summary()
+        for text in _data_notes(config, data.noting(*remarks)):
+            note(text)
+    sizes = _footprint(config, data, parts)
+    if not sizes.floats:
+        parameters = parameters or dry_run.count_parameters(config, data)
+        sizes = sizes._replace(floats=parameters, trained_floats=parameters, is_exact=False)
+    return data.summary(), sizes if sizes.floats else None
 
 
 def class_names(data: Dataset) -> str:

@@ -18,7 +18,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -65,16 +65,39 @@ def leads() -> bool:
     return launched_rank() == (0 if _job is None else _job.first())
 
 
-def say(text: str) -> None:
+_listener: Callable[[tuple[str, ...]], None] | None = None
+"""Gets the messages in place of stderr, see `said_to`."""
+
+
+def say(*lines: str) -> None:
     """Print a message on stderr. Control characters, as from names or files, become '?'."""
-    shown = "".join(one if one.isprintable() or one in "\n\t" else "?" for one in text)
-    print(f"healmpi: {shown}", file=sys.stderr, flush=True)
+    if _listener is not None:
+        _listener(lines)
+    else:
+        print(shown(lines), file=sys.stderr, flush=True)
+
+
+def shown(lines: Sequence[str]) -> str:
+    """The text that `say` prints."""
+    text = "\n".join(f"healmpi: {line}" for line in lines)
+    return "".join(one if one.isprintable() or one in "\n\t" else "?" for one in text)
 
 
 def note(text: str) -> None:
-    """Print a note on stderr, on the first live rank only."""
-    if leads():
+    """Print a note on stderr, on the first live rank only. A listener gets those of any rank."""
+    if leads() or _listener is not None:
         say(f"note: {text}")
+
+
+@contextlib.contextmanager
+def said_to(listener: Callable[[tuple[str, ...]], None]) -> Iterator[None]:
+    """Context manager: pass the lines of each message and note to a function, and print nothing."""
+    global _listener
+    before, _listener = _listener, listener
+    try:
+        yield
+    finally:
+        _listener = before
 
 
 def complain(error: Exception) -> int:

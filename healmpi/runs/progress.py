@@ -21,6 +21,7 @@ from healmpi.machine import cores
 from healmpi.machine.launchers import in_notebook
 from healmpi.results.folder import PartsFolder
 from healmpi.results.headline import NOT_MEANINGFUL
+from healmpi.runs import process
 from healmpi.runs.preparation import Prepared
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.suite_file import Experiment, Suite
@@ -159,87 +160,97 @@ def _sizes(config: Config) -> str:
     return views + (f", {topology.hubs_wanted} hubs" if topology.hubs_wanted else "")
 
 
+BEGUN, CYCLES, SAID, ENDED = "begun", "cycles", "said", "ended"
+"""The kinds of reports on an experiment. A report has its kind, the experiment's name, and then:
+
+- BEGUN: nothing
+- CYCLES: the number of completed cycles, warm-up included, and the main score or NaN
+- SAID: the lines of a message
+- ENDED: why it has failed, or None
+"""
+
+
 class SuiteBar:
-    """A progress bar for the whole suite, on the rank that prints."""
+    """One progress bar for a whole suite, whose experiments may run at the same time.
+
+    The first live rank shows it. That rank also prints the messages of the runs, each only once.
+    """
 
     def __init__(
-        self, suite: Suite, todo: Sequence[Experiment], prints: bool, show: Show = Show.ALL
+        self, suite: Suite, todo: Sequence[Experiment], ranks: Ranks, show: Show = Show.ALL
     ):
-        self._suite, self._todo, self._show = suite, todo, show if prints else Show.NOTHING
-        self._is_heir = not prints and show is not Show.NOTHING
-        self._experiment: Experiment | None = None
+        self._suite, self._ranks, self._show = suite, ranks, show
+        self._configs = {one.name: one.config for one in todo}
+        self._costs = {name: cost(config) for name, config in self._configs.items()}
+        self._done = dict.fromkeys(self._costs, 0.0)  # the part of each cost that the bar shows
+        self._begun: set[str] = set()
+        self._printed: set[object] = set()
         self._bar: Any = None
-        self._cost = self._step = self._shown = 0.0
-        self._number = 0
-        self._score = ""
-        self._reasons: set[str] = set()
 
     def __enter__(self) -> SuiteBar:
-        if self._show is Show.ALL:
-            skipped = len(self._suite.experiments) - len(self._todo)
+        if self._show is Show.ALL and self._ranks.leads:
+            count = len(self._suite.experiments)
+            skipped = count - len(self._costs)
             done = f", {skipped} of them done already" if skipped else ""
-            print(
-                f"{self._suite.title}\n{len(self._suite.experiments)} experiments{done}", flush=True
-            )
-        if self._show is not Show.NOTHING:
-            total = sum(cost(one.config) for one in self._todo)
-            self._bar = _bar(total=total, bar_format=LAYOUT)
+            print(f"{self._suite.title}\n{count} experiments{done}", flush=True)
+        self._open()
         return self
 
     def __exit__(self, *error: object) -> None:
         if self._bar is not None:
             self._bar.close()
 
-    def begin(self, experiment: Experiment) -> None:
-        self._number, self._experiment = self._number + 1, experiment
+    def _open(self) -> None:
+        """Create the bar on the first rank, or on the next one once that has died."""
+        if self._bar is None and self._show is not Show.NOTHING and self._ranks.leads:
+            total, done = sum(self._costs.values()), sum(self._done.values())
+            self._bar = _bar(total=total, initial=done, bar_format=LAYOUT)
+
+    def show(self, report: Sequence[Any]) -> None:
+        """Show a report on an experiment."""
+        kind, name, *details = report
+        self._open()
+        if kind == BEGUN:
+            self._begun.add(name)
+        elif kind == CYCLES:
+            self._show_cycles(name, *details)
+        elif kind == SAID:
+            self._print_once(tuple(details[0]), details[0])
+        else:
+            self._begun.add(name)
+            self._advance(name, 1.0)
+            # Many experiments can fail for the same reason, such as a data file that cannot be used.
+            if (failure := details[0]) is not None and self._show is Show.ALL:
+                self._print_once(failure, [f"{name} has failed: {failure}"])
+
+    def _show_cycles(self, name: str, done: int, score: float) -> None:
+        config = self._configs[name]
+        warmup = config.run.warmup_cycles
         if self._bar is not None:
-            config = experiment.config
-            self._score = config.chosen.task.scores[0].name
-            self._cost = cost(config)
-            self._step = self._cost / (config.run.cycles + config.run.warmup_cycles)
-            self._shown = 0.0
-            text = f"{self._number}/{len(self._todo)} {experiment.name}"
-            self._bar.set_description_str(text, refresh=False)
+            title = f"{len(self._begun)}/{len(self._costs)} {name}"
+            scored = (
+                "" if math.isnan(score) else f", {config.chosen.task.scores[0].name} {score:.3f}"
+            )
+            self._bar.set_description_str(title, refresh=False)
+            self._bar.set_postfix_str(f"cycle {done - warmup}{scored}", refresh=False)
+        # If seconds or bytes end a run, it can have more cycles than were estimated.
+        self._advance(name, min(1.0, done / (config.run.cycles + warmup)))
 
-    def skip(self, cycles: int) -> None:
-        """Skip cycles that are already completed."""
+    def _advance(self, name: str, share: float) -> None:
+        gain = max(0.0, share * self._costs[name] - self._done[name])
+        self._done[name] += gain
         if self._bar is not None:
-            # If seconds or bytes end a run, it can have more cycles than were estimated.
-            self._advance(min(cycles * self._step, self._cost - self._shown))
+            # The sum of floats can be slightly larger than the total.
+            self._bar.update(min(gain, self._bar.total - self._bar.n))
 
-    def watch(self, state: Progress) -> None:
-        """Update the bar after a cycle."""
-        if self._bar is None and self._is_heir and self._experiment is not None:
-            self._take_over(self._experiment, state.cycle)
-        if self._bar is None:
+    def _print_once(self, key: object, lines: Sequence[str]) -> None:
+        if key in self._printed or not self._ranks.leads:
             return
-        score = "" if math.isnan(state.score) else f", {self._score} {state.score:.3f}"
-        self._bar.set_postfix_str(f"cycle {state.cycle}{score}", refresh=False)
-        self.skip(1)
-
-    def _take_over(self, experiment: Experiment, cycle: int) -> None:
-        """Show the rest of this experiment, since the ranks before this one have died."""
-        self._bar, self._number = (
-            _bar(total=cost(experiment.config), bar_format=LAYOUT),
-            self._number - 1,
-        )
-        self.begin(experiment)
-        self.skip(cycle + experiment.config.run.warmup_cycles - 1)
-
-    def _advance(self, amount: float) -> None:
-        # The sum of floats can be slightly larger than the total.
-        self._bar.update(min(amount, self._bar.total - self._bar.n))
-        self._shown += amount
-
-    def end(self, experiment: Experiment, failure: str | None) -> None:
+        self._printed.add(key)
         if self._bar is None:
-            return
-        self._advance(cost(experiment.config) - self._shown)
-        self._shown = 0.0
-        # Many experiments can fail for the same reason, such as a data file that cannot be used.
-        if self._show is Show.ALL and failure is not None and failure not in self._reasons:
-            self._reasons.add(failure)
-            self._bar.write(f"healmpi: {experiment.name} has failed: {failure}", file=sys.stderr)
+            print(process.shown(lines), file=sys.stderr, flush=True)
+        else:
+            self._bar.write(process.shown(lines), file=sys.stderr)
 
 
 def cost(config: Config) -> float:

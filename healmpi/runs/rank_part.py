@@ -82,6 +82,7 @@ def finish(
 ) -> None:
     """Write what is known after the last cycle, and close the part. Raises OSError."""
     own = provenance.of_rank(prepared.config.chosen.learner.threads())
+    own["expected_memory_bytes"] = round(prepared.expected_bytes)
     writer.finish(
         model_digests=ending.digests,
         models=ending.models,

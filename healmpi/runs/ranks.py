@@ -48,12 +48,14 @@ class Ranks:
 
     - job: None for a single process
     - absent: ranks that have stayed dead when others returned to the run
+    - place_on_machine: `local_rank` of a single process that is a rank of another job
     """
 
     rank: int = 0
     size: int = 1
     job: Job | None = None
     absent: frozenset[int] = frozenset()
+    place_on_machine: int = 0
 
     @property
     def first(self) -> int:
@@ -75,7 +77,7 @@ class Ranks:
 
         Called on all ranks together.
         """
-        return 0 if self.job is None else self.job.local_rank()
+        return self.place_on_machine if self.job is None else self.job.local_rank()
 
     def allgather(self, value: Value) -> list[Value]:
         """Return the values of all live ranks, in rank order."""

@@ -1,35 +1,41 @@
-"""Runs a suite: the experiments that are not done yet, one after another."""
+"""Runs a suite: the experiments that are not done yet.
+
+Several ranks first take whole runs, each as soon as it is free (free_ranks.py). That needs no
+messages, and keeps the fast paths of a single process. Then they spread each remaining run over
+all ranks. `_is_spread` decides which way a run goes; its results have the same bits in both.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import gc
-import time
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+import secrets
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
+from typing import Any
 
 from healmpi.config.sections import REALTIME
-from healmpi.engine.end_of_cycle import Progress, Watch
+from healmpi.engine.end_of_cycle import Progress
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, why_stop
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
 from healmpi.results.schema import ResultsError
-from healmpi.runs import computation, run_one
+from healmpi.runs import computation, process, run_one
+from healmpi.runs.free_ranks import Claims, Report, Reports, remove_claims
+from healmpi.runs.memory_need import NeedsMoreRanks
 from healmpi.runs.options import Options
 from healmpi.runs.output_path import contents, disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
 from healmpi.runs.process import note
-from healmpi.runs.progress import Show, SuiteBar
-from healmpi.runs.ranks import Ranks, Refused
-from healmpi.runs.suite_file import Experiment, Suite
+from healmpi.runs.progress import BEGUN, CYCLES, ENDED, SAID, Show, SuiteBar
+from healmpi.runs.ranks import Ranks, Refused, refresh
+from healmpi.runs.suite_file import ALWAYS, AUTO, NEVER, Experiment, Suite
 from healmpi.settings import UsageError, plural
-
-SIGN_OF_LIFE_S = 10.0
-"""Interval between heartbeats from the first rank to waiting ranks, far below their timeout."""
+from healmpi.transport.interface import LONGEST_WAIT_S
 
 OPEN, DONE, OTHER, RUNNING = "open", "done", "other", "running"
 
@@ -67,12 +73,20 @@ class Outcome:
     - failure: why there is no results file
     - elsewhere: another process is running the experiment
     - refused: it was not started, because its configuration or data cannot be used
+    - is_checked: this job has written its file, or has checked it
+    - is_too_large: it was not started, because it does not fit into one rank's share of the memory
     """
 
     experiment: Experiment
     failure: str | None = None
     elsewhere: bool = False
     refused: bool = False
+    is_checked: bool = False
+    is_too_large: bool = False
+
+    def facts(self) -> dict[str, Any]:
+        """All but the experiment, as plain data for other ranks."""
+        return {one.name: getattr(self, one.name) for one in fields(self)[1:]}
 
 
 def run(
@@ -96,6 +110,8 @@ def run(
     Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
     Stopped and StepTimeout.
     """
+    with ranks.refuse_together():
+        _check_nodes(suite, ranks.size)
     for text in suite.notes():
         note(text)
     paths = {one.name: OutputPath(result_path(one, folder)) for one in suite.experiments}
@@ -106,19 +122,18 @@ def run(
     suite = replace(suite, experiments=tuple(experiments))
     states = ranks.of_first(lambda: _states(suite, folder, paths, force, verify))
     disks.found_at(folder, ranks)
-    outcomes = [Outcome(one) for one in suite.experiments]
-    todo = [one for one, state in zip(outcomes, states, strict=True) if state != DONE]
-    with (
-        _unfrozen_afterwards(),
-        SuiteBar(suite, [one.experiment for one in todo], ranks.rank == 0, show) as bar,
-    ):
-        runner = _Runner(ranks, folder, paths, force, limits, bar)
-        for outcome in todo:
-            runner.take(outcome)
+    todo = [one for one, state in zip(suite.experiments, states, strict=True) if state != DONE]
+    outcomes = {one.name: Outcome(one, is_checked=True) for one in suite.experiments}
+    with _unfrozen_afterwards(), SuiteBar(suite, todo, ranks, show) as bar:
+        runner = _Runner(ranks, folder, paths, force, limits, lambda report, _: bar.show(report))
+        outcomes |= _take_all(runner, todo, suite.spread)
         # Retry experiments that were running elsewhere: those processes may have ended early.
-        for outcome in [one for one in todo if one.elsewhere]:
-            runner.take(outcome)
-    return outcomes
+        elsewhere = [one for one in todo if outcomes[one.name].elsewhere]
+        outcomes |= _take_all(runner, elsewhere, suite.spread)
+    refresh(folder)
+    if ranks.leads:
+        remove_claims(folder, [name for name, one in outcomes.items() if one.is_checked])
+    return [*outcomes.values()]
 
 
 @contextlib.contextmanager
@@ -171,59 +186,161 @@ def _note_earlier(done: list[Path]) -> None:
         )
 
 
-def _fits(experiment: Experiment, ranks: Ranks) -> bool:
+# Which ranks run an experiment.
+
+
+def _take_all(runner: _Runner, todo: Sequence[Experiment], spread: str) -> dict[str, Outcome]:
+    """Run experiments, each on one rank or on all. Returns their outcomes by name."""
+    ranks = runner.ranks
+    whole = [one for one in todo if not _is_spread(one, ranks, spread, len(todo))]
+    outcomes = _on_free_ranks(runner, whole, ranks.size)
+    too_large = [one for one in whole if outcomes[one.name].is_too_large]
+    alone = [one for one in too_large if spread == NEVER or not _can_spread(one, ranks)]
+    outcomes |= _on_free_ranks(runner, alone, 1)
+    for one in todo:
+        if one.name not in outcomes or outcomes[one.name].is_too_large:
+            outcomes[one.name] = runner.take(one)
+    return outcomes
+
+
+def _is_spread(experiment: Experiment, ranks: Ranks, spread: str, count: int) -> bool:
+    """Whether all ranks run an experiment together. count: the number of experiments to run."""
+    if ranks.size == 1 or experiment.config.data.local:
+        return True
+    if spread == NEVER or not _can_spread(experiment, ranks):
+        return False
+    # Ranks that share a run may gain as little as the square root of their number.
+    return _measures_ranks(experiment, spread) or count**2 < ranks.size
+
+
+def _measures_ranks(experiment: Experiment, spread: str) -> bool:
+    """Whether the experiment would measure something else on one rank, or the user says so."""
+    results, clock = experiment.config.results, experiment.config.clock
+    measures = results.headline or results.wire_checks or clock.kind == REALTIME
+    return spread == ALWAYS or (spread == AUTO and measures)
+
+
+def _check_nodes(suite: Suite, ranks: int) -> None:
+    """Raise UsageError if an experiment that must be spread has too few nodes, and could have more."""
+    for one in suite.experiments:
+        config = one.config
+        is_exempt = config.fixed_nodes or config.data.local
+        if config.run.nodes < ranks and _measures_ranks(one, suite.spread) and not is_exempt:
+            allowed = f"at least one node per rank is needed, and this job has {ranks} ranks"
+            allowed += "; with --spread never, each rank takes whole experiments"
+            raise UsageError(f"{one.name}: run.nodes", config.run.nodes, allowed)
+
+
+def _can_spread(experiment: Experiment, ranks: Ranks) -> bool:
     """Whether the experiment can run on all ranks. Over TCP only real time can."""
     has_clock = ranks.job is None or ranks.job.WORLD == "mpi"
     config = experiment.config
     return config.run.nodes >= ranks.size and (has_clock or config.clock.kind == REALTIME)
 
 
-Failure = tuple[str, bool]
-"""Why an experiment has no results, and whether it was refused, see Outcome."""
+def _on_free_ranks(runner: _Runner, todo: Sequence[Experiment], takers: int) -> dict[str, Outcome]:
+    """Let each of the first `takers` ranks run whole experiments, until none is left.
+
+    Returns their outcomes by name, on all ranks. Raises Refused and Stopped on all ranks.
+    """
+    ranks = runner.ranks
+    if not todo:
+        return {}
+    if reason := _why_incomplete(ranks):
+        raise Stopped(f"before {todo[0].name}: {reason}")
+    assert ranks.job is not None
+    claims = Claims(runner.folder, ranks.broadcast(secrets.token_hex(8)))
+    # In a step of a whole run, one rank does the work of all.
+    step_s = ranks.size * max(one.config.limits.step_timeout_s for one in todo)
+    reports = Reports(
+        ranks.job.channel(),
+        lambda report: runner.report(report, False),
+        max(LONGEST_WAIT_S, step_s),
+    )
+    on_machine, _ = ranks.job.ranks_and_cores()
+    alone = replace(
+        runner,
+        ranks=Ranks(place_on_machine=ranks.local_rank()),
+        limits=runner.limits.with_files(claims.stop_file),
+        report=reports.send,
+        sharers=min(on_machine, len(todo)) if takers > 1 else 0,
+    )
+    ended, stopped, refused = {}, None, None
+    try:
+        for index in claims.take([one.name for one in todo], ranks.rank, takers):
+            ended[index] = alone.take(todo[index]).facts()
+    except Stopped as error:
+        stopped = str(error) if claims.stop() else None
+    except Refused as error:
+        refused = str(error)
+        claims.stop()
+    reports.wait_for_all()
+    of_ranks = ranks.allgather((ended, stopped))
+    if ranks.leads:
+        claims.remove()
+    if refusal := ranks.lowest(refused):
+        raise Refused(refusal)
+    if reason := _why_incomplete(ranks):
+        raise Stopped(f"early: {reason}")
+    if reasons := [text for _, text in of_ranks if text]:
+        raise Stopped(reasons[0])
+    return {
+        todo[index].name: Outcome(todo[index], **facts)
+        for of_rank, _ in of_ranks
+        for index, facts in of_rank.items()
+    }
+
+
+# One experiment.
 
 
 @dataclass(frozen=True, slots=True)
 class _Runner:
-    """Runs experiments of a suite. See `run`."""
+    """Runs experiments. For the first arguments see `run`.
+
+    - report: gets the reports for progress.SuiteBar, and whether the next one replaces each
+    - sharers: how many such runners share the memory of this machine; 0: no other could help
+    """
 
     ranks: Ranks
     folder: Path
     paths: Mapping[str, OutputPath]
     force: bool
     limits: Limits
-    bar: SuiteBar
+    report: Callable[[Report, bool], None]
+    sharers: int = 0
 
-    def take(self, outcome: Outcome) -> None:
+    def take(self, experiment: Experiment) -> Outcome:
         """Run an experiment, unless another process is running it or has completed it.
 
         Raises Refused, Stopped, StepTimeout.
         """
-        experiment, ranks = outcome.experiment, self.ranks
-        limits = self.limits.with_files(
-            self.folder / STOP_FILE, self.paths[experiment.name].stop_file
-        )
+        name, ranks = experiment.name, self.ranks
+        limits = self.limits.with_files(self.folder / STOP_FILE, self.paths[name].stop_file)
         reasons = ranks.allgather(why_stop(limits))
-        reason = reasons[0]
-        if len(reasons) < ranks.size:
-            reason = f"it needs all ranks, but these have died: {', '.join(map(str, ranks.dead))}"
-        if reason:
-            raise Stopped(f"before {experiment.name}: {reason}")
-        taken, failure = self._taken(experiment), None
+        if reason := _why_incomplete(ranks) or reasons[0]:
+            raise Stopped(f"before {name}: {reason}")
+        outcome, taken = Outcome(experiment), self._taken(experiment)
         if not taken:
-            self.bar.begin(experiment)
-            if _fits(experiment, ranks):
-                failure = self._run(experiment, limits, ranks, self.bar.watch)
-            else:
-                failure = self._run_on_first(experiment, limits)
+            self.report((BEGUN, name), False)
+            with self._reporting_messages(name):
+                outcome = self._run(experiment, limits)
             # Free the data and models of this experiment before the next one, or hundreds of runs
             # would fill the memory. The remaining objects are excluded from later collections.
             gc.collect()
             gc.freeze()
-            taken = self._taken(experiment) if failure and not ranks.dead else ""
-        outcome.elsewhere = taken == RUNNING
-        if failure and not taken:
-            outcome.failure, outcome.refused = failure
-        self.bar.end(experiment, outcome.failure)
+            taken = self._taken(experiment) if outcome.failure and not ranks.dead else ""
+        if taken:
+            outcome = Outcome(experiment, elsewhere=taken == RUNNING, is_checked=taken == DONE)
+        if not outcome.is_too_large:
+            self.report((ENDED, name, outcome.failure), False)
+        return outcome
+
+    def _reporting_messages(self, name: str) -> contextlib.AbstractContextManager[None]:
+        """Context manager: what the first rank of a run says becomes a report."""
+        if not self.ranks.leads:
+            return contextlib.nullcontext()
+        return process.said_to(lambda lines: self.report((SAID, name, lines), False))
 
     def _taken(self, experiment: Experiment) -> str:
         """Return RUNNING or DONE if another process has taken the experiment, else ''."""
@@ -236,48 +353,32 @@ class _Runner:
 
         return self.ranks.of_first(look)
 
-    def _run(
-        self, experiment: Experiment, limits: Limits, ranks: Ranks, watch: Watch
-    ) -> Failure | None:
-        """Run an experiment on these ranks. Returns why it failed, or None. Raises Stopped."""
-        prepared, out = None, self.paths[experiment.name]
+    def _run(self, experiment: Experiment, limits: Limits) -> Outcome:
+        """Raises Stopped."""
+        name, warmup = experiment.name, experiment.config.run.warmup_cycles
         # Continue from the checkpoint that a stopped suite has left, or start again.
         options = Options(self.force, resume=True, renew=True, limits=limits)
+
+        def started(done: int) -> None:
+            self.report((CYCLES, name, done, float("nan")), False)
+
+        def watch(state: Progress) -> None:
+            self.report((CYCLES, name, warmup + state.cycle, state.score), True)
+
+        prepared = None
         try:
-            prepared = prepare(experiment.config, ranks)
-            run_one.execute(prepared, ranks, out, watch, options, self.bar.skip)
+            prepared = prepare(experiment.config, self.ranks, self.sharers)
+            run_one.execute(prepared, self.ranks, self.paths[name], watch, options, started)
+        except NeedsMoreRanks:
+            return Outcome(experiment, is_too_large=True)
         except (Refused, RunFailed) as error:
             # Damaged or foreign files of an earlier run are a failure, not wrong usage.
-            return str(error), isinstance(error, Refused) and prepared is None
-        return None
+            is_refused = isinstance(error, Refused) and prepared is None
+            return Outcome(experiment, str(error), refused=is_refused)
+        return Outcome(experiment, is_checked=True)
 
-    def _run_on_first(self, experiment: Experiment, limits: Limits) -> Failure | None:
-        """Run an experiment that does not fit all ranks on the first rank alone.
 
-        The first rank sends the others a message every SIGN_OF_LIFE_S, so that they do not time
-        out. Raises Stopped on all ranks.
-        """
-        ranks = self.ranks
-        ended: tuple[Failure | None, str | None] | None = None  # failure, why it was stopped
-        if ranks.rank != 0:
-            while (ended := ranks.of_all(None)[0]) is None:
-                pass
-        else:
-            sent = time.monotonic()
-
-            def watch(state: Progress) -> None:
-                nonlocal sent
-                if time.monotonic() - sent > SIGN_OF_LIFE_S:
-                    ranks.allgather(None)
-                    sent = time.monotonic()
-                self.bar.watch(state)
-
-            try:
-                ended = self._run(experiment, limits, Ranks(), watch), None
-            except Stopped as error:
-                ended = None, str(error)
-            ranks.allgather(ended)
-        failure, stopped = ended
-        if stopped is not None:
-            raise Stopped(stopped)
-        return failure
+def _why_incomplete(ranks: Ranks) -> str:
+    """Why a suite cannot go on with these ranks; '' if it can."""
+    dead = ", ".join(map(str, ranks.dead))
+    return dead and f"it needs all ranks, but these have died: {dead}"

@@ -23,7 +23,7 @@ from healmpi.runs import run_suite, tuning_file
 from healmpi.runs.process import FAULT, VALID, note, say
 from healmpi.runs.ranks import Ranks
 from healmpi.runs.run_suite import Outcome, result_path
-from healmpi.runs.suite_file import Experiment, Suite, Trials
+from healmpi.runs.suite_file import AUTO, Experiment, Suite, Trials
 from healmpi.runs.tuning_file import Choice
 from healmpi.settings import UsageError, toml_value, wrapped
 
@@ -82,7 +82,13 @@ class _Search:
 
 
 def tune(
-    trials: Trials, ranks: Ranks, out: Path, force: bool, limits: Limits, verify: bool
+    trials: Trials,
+    ranks: Ranks,
+    out: Path,
+    force: bool,
+    limits: Limits,
+    verify: bool,
+    spread: str = AUTO,
 ) -> int | None:
     """Run all steps, and write the choices to `tuning.FILE`. The arguments are those of a suite.
 
@@ -97,7 +103,7 @@ def tune(
         while due := [(key, choice) for key in searches for choice in searches[key].advance(step)]:
             with ranks.refuse_together():
                 experiments = tuple(searches[key].trial(choice) for key, choice in due)
-            suite = Suite(f"Tuning, step {step + 1} of {count}", experiments)
+            suite = Suite(f"Tuning, step {step + 1} of {count}", experiments, spread=spread)
             outcomes = run_suite.run(suite, ranks, folder, force, limits, verify)
             standings = ranks.of_first(
                 partial(_standings, outcomes, folder, verify, trials.rank_by)
@@ -130,10 +136,9 @@ def _standing(outcome: Outcome, folder: Path, verify: bool, rank_by: str) -> Sta
     """Raises UsageError if the results cannot be read, since the trial might have been the best."""
     if outcome.failure is not None:
         return FAILED
-    # The suite has verified or written all other files.
-    path, verify = result_path(outcome.experiment, folder), verify and outcome.elsewhere
+    path = result_path(outcome.experiment, folder)
     try:
-        reasons, found = info.conclusion(path, verify=verify)
+        reasons, found = info.conclusion(path, verify=verify, new=outcome.is_checked)
     except ResultsError as error:
         raise UsageError("-o", str(folder), f"{error}; --force replaces it") from None
     config, figures = outcome.experiment.config, {one.name: one.value for one in found}

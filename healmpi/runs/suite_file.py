@@ -30,11 +30,15 @@ each * ranks + plus, rounded down, or else `least` if that is more:
     "run.nodes" = { each = 1, least = 4 }
     "topology.view_size" = { each = 1, plus = -1, least = 3 }
 
+With `spread = "always"` beside the title, each run is spread over all ranks unless `--spread` says
+otherwise. The other values are "auto" and "never".
+
 The tables `tuning` and `tuned` are described in tuning_file.py.
 """
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import fnmatch
 import hashlib
@@ -42,7 +46,7 @@ import itertools
 import math
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -50,6 +54,7 @@ from typing import Any, NamedTuple
 from healmpi.config import earlier_names
 from healmpi.config.configuration import Config, overridden
 from healmpi.config.effects.notes import notes_on
+from healmpi.config.resolution.local import Allgather
 from healmpi.plugins.finding import path_of
 from healmpi.runs import tuning_file, unused_options
 from healmpi.runs.suite_axes import Axis, Value, axes_of, labels_under, options_in, replaced_in
@@ -57,7 +62,10 @@ from healmpi.settings import UsageError, read_toml, toml_value
 
 SHIPPED = resources.files("healmpi") / "suites"
 
-KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned", "per_rank")
+KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned", "per_rank", "spread")
+
+AUTO, ALWAYS, NEVER = SPREADS = ("auto", "always", "never")
+"""When a run is spread over all ranks, instead of going to one that is free."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +73,7 @@ class Experiment:
     """One combination of axis values.
 
     - labels: axis -> name of its value
-    - config: the resolved configuration
+    - config: the resolved configuration; see also `with_local_files`
     """
 
     name: str
@@ -75,11 +83,16 @@ class Experiment:
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """All experiments, in the order in which they run."""
+    """All experiments, in the order in which they run. spread: one of SPREADS."""
 
     title: str
     experiments: tuple[Experiment, ...]
     on_overrides: tuple[str, ...] = ()
+    spread: str = AUTO
+
+    def spreading(self, spread: str | None) -> Suite:
+        """The suite with the user's `--spread`, if there is one. Raises UsageError."""
+        return self if spread is None else replace(self, spread=_checked_spread("--spread", spread))
 
     def notes(self) -> list[str]:
         """What a user must know before the experiments run."""
@@ -151,7 +164,17 @@ def from_table(
         place = place._replace(labels=labels)
         experiments.append(_experiment(called, *place, overrides, ranks, folder, last))
     notes = _on_overrides(axes, forced, runs)
-    return Suite(str(table.get("title", name)), tuple(experiments), tuple(notes))
+    return Suite(str(table.get("title", name)), tuple(experiments), tuple(notes), _spread(table))
+
+
+def _spread(table: Mapping[str, Any]) -> str:
+    return _checked_spread("spread", table.get("spread", AUTO))
+
+
+def _checked_spread(name: str, value: Any) -> str:
+    if value not in SPREADS:
+        raise UsageError(name, value, f"expected one of {', '.join(map(repr, SPREADS))}")
+    return str(value)
 
 
 class _Run(NamedTuple):
@@ -288,6 +311,8 @@ class Trials:
         for sections in (*self._tuning.changes_for(place.labels), tuning_file.sections_of(choice)):
             place = place.changed(sections)
         found = _experiment(name, place.base, place.labels, place.values, *self._context)
+        if found.config.data.local and self._context[1] > 1:
+            raise found.config.data.refusal("local", "expected false with --tune on several ranks")
         if not found.config.data.validation_fraction:
             allowed = "expected more than 0, since trials must not be scored on the test samples"
             raise UsageError("tuning.base.data.validation_fraction", 0, allowed)
@@ -466,23 +491,37 @@ def _experiment(
                 raise UsageError(f"base.{section}", inner, "expected a table")
             inner.update(fields)
     table = overridden(table, overrides)
-    try:
+    with _naming(name):
         config = Config.from_table(last(table), folder)
         if fixed := config.fixed_nodes:
-            # The number of nodes in `base` does not apply here. With fewer nodes than ranks, the
-            # first rank runs the experiment alone.
-            config, ranks = config.fitted(fixed), min(ranks, fixed)
+            config = config.fitted(fixed)  # the number of nodes in `base` does not apply here
         if not config.run.nodes:
             allowed = "a suite must set the number of nodes, so that it does not depend on the number of ranks"
             raise UsageError("run.nodes", 0, allowed)
         if config.data.local and ranks > 1:
-            allowed = (
-                "expected false in a suite on several ranks; use `healmpi run` for each experiment"
-            )
-            raise config.data.refusal("local", allowed)
-        config = config.resolve(ranks)
+            return Experiment(name, labels, config)  # see `with_local_files`
+        # With fewer nodes than ranks, one rank runs the experiment alone.
+        config = config.resolve(min(ranks, config.run.nodes))
         unused_options.check_general(config)
         return Experiment(name, labels, config)
+
+
+def with_local_files(experiment: Experiment, rank: int, allgather: Allgather) -> Experiment:
+    """Resolve an experiment with `data.local`, which several ranks can only do together.
+
+    All of them raise UsageError, or none.
+    """
+    with _naming(experiment.name):
+        config = experiment.config.with_local_files(rank, allgather).resolve()
+        unused_options.check_general(config)
+    return replace(experiment, config=config)
+
+
+@contextlib.contextmanager
+def _naming(name: str) -> Iterator[None]:
+    """Context manager: add the name of an experiment to a UsageError."""
+    try:
+        yield
     except UsageError as error:
         field, value, allowed = error.args
         raise UsageError(f"{name}: {field}", value, allowed) from None

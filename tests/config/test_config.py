@@ -249,7 +249,7 @@ def test_options_declare_whether_a_resumed_run_may_change_them():
         "run.cycles", "learner.threads", "limits.step_timeout_s", "evaluation.every", "evaluation.every_s", "evaluation.nodes",
         "results.views_every", "results.flush_every", "results.save_models", "results.audit", "results.journal_mb", "results.wire_checks",
         "results.trackers", "learner.resident_mb", "run.placement", "results.headline",
-        "task.goals",
+        "task.goals", "limits.check_memory",
     }  # fmt: skip
 
 

@@ -629,6 +629,24 @@ def test_a_job_stays_stopped_after_a_stop_file_or_too_many_restarts(slurm, tmp_p
 
 
 @on_slurm
+@pytest.mark.parametrize("site", ["openmpi", "pmix"])
+def test_in_a_suite_job_each_rank_takes_whole_runs(slurm, tmp_path, site):
+    folder = checkout(tmp_path, site)
+    (folder / "two.toml").write_text(SUITE.format(model='name = "logistic"'))
+    options = ("--nodes=2", "--ntasks=2")
+    number = slurm.submit(folder, "suite.sh", "--seeds", *"1234", options=options, SUITE="two.toml")
+    (job,) = slurm.ended(number)
+    assert (job.state, job.code) == ("COMPLETED", 0), log(folder)
+    assert "4 experiments: 4 valid" in log(folder)
+    processes = set()
+    for path in (folder / "out/suite-two").iterdir():
+        with h5py.File(path) as file:
+            (process,) = file["ranks/pid"]
+            processes.add(process)
+    assert len(processes) == 2
+
+
+@on_slurm
 def test_an_array_task_beyond_the_suite_ends_with_a_message(slurm, tmp_path):
     folder = checkout(tmp_path, "openmpi")
     number = slurm.submit(folder, "array.sh", options=("--array=500", "--ntasks=1"), SUITE="S")

@@ -75,7 +75,8 @@ def test_files_are_opened_once_as_far_as_the_hard_limit_allows(opens, tmp_path, 
     assert (of_cycle[1], of_cycle[2], of_cycle[3], files) == (260, 0, 0, 260)
     with limited(256), monkeypatch.context() as patch:
         # A hard limit that is really lowered cannot be raised again for the other tests.
-        patch.setattr(resource, "getrlimit", lambda _: (256, 256))
+        real, lowered = resource.getrlimit, {resource.RLIMIT_NOFILE: (256, 256)}
+        patch.setattr(resource, "getrlimit", lambda kind: lowered.get(kind, real(kind)))
         patch.setattr(resource, "setrlimit", lambda *_: None)
         of_cycle, files = counted(130, tmp_path / "low.h5", opens)
     # Each of the three hubs writes twice to both of its files.

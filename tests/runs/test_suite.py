@@ -553,7 +553,7 @@ def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path, uninterrup
     """The ranks are killed in the second of four experiments. The files equal those of an
     uninterrupted suite, and finished experiments are not repeated.
     """
-    command = ["suite", fatal_suite(tmp_path), "-o", "killed"]
+    command = ["suite", fatal_suite(tmp_path), "-o", "killed", "--spread", "always"]
     first = tmp_path / "killed" / "heal-none-s1.h5"
     (tmp_path / "armed").write_text(str(first))
     killed = healmpi_mpi(flavour, 2, *command, cwd=tmp_path)
@@ -569,6 +569,23 @@ def test_a_killed_suite_continues_where_it_stopped(flavour, tmp_path, uninterrup
     assert "1 of them done already" in resumed.out and "4 valid" in resumed.out
     assert first.stat().st_mtime_ns == written_at
     assert not list((tmp_path / "killed").glob("*.parts"))
+    for name in ("heal-half-s1", "ring-half-s1"):
+        assert digests(tmp_path / f"killed/{name}.h5") == digests(uninterrupted / f"{name}.h5")
+
+
+@pytest.mark.mpi
+def test_a_killed_suite_of_whole_runs_continues_and_leaves_only_results(tmp_path, uninterrupted):
+    command = ["suite", fatal_suite(tmp_path), "-o", "killed", "--seeds", "1", "2"]
+    (tmp_path / "armed").write_text(str(tmp_path / "killed" / "ring-none-s1.h5"))
+    killed = healmpi_mpi("openmpi", 2, *command, cwd=tmp_path)
+    assert killed.code not in (None, 0) and list((tmp_path / "killed").glob(".taken-*")), killed
+    begun = [PartsFolder(PartsFolder.owner(path)) for path in (tmp_path / "killed").glob("*.parts")]
+    wait_until(lambda: not any(parts.is_running() for parts in begun), 280, "all ranks have ended")
+
+    (tmp_path / "armed").unlink()
+    resumed = healmpi_mpi("openmpi", 2, *command, cwd=tmp_path)
+    assert resumed.code == 0 and "8 valid" in resumed.out, resumed
+    assert [path.suffix for path in (tmp_path / "killed").iterdir()] == 8 * [".h5"]
     for name in ("heal-half-s1", "ring-half-s1"):
         assert digests(tmp_path / f"killed/{name}.h5") == digests(uninterrupted / f"{name}.h5")
 
@@ -625,7 +642,7 @@ def test_an_experiment_that_fails_on_one_rank_does_not_stop_the_rest(flavour, tm
     text = TINY.replace("seed = [1, 2]", "seed = [1]") + custom
     text += "[axes.net.broken.learner]\nbatch_size = 1\n"
     arguments = ["suite", written(tmp_path, text), "-o", tmp_path / "out", "--only", "*-none-*"]
-    done = healmpi_mpi(flavour, 3, *arguments, cwd=tmp_path)
+    done = healmpi_mpi(flavour, 3, *arguments, "--spread", "always", cwd=tmp_path)
     assert done.code == 1, (done.code, done.out, done.err)
     assert "heal-none-broken" in done.out and "rank 2: RuntimeError: bad batch" in done.out
     assert done.out.splitlines()[-1] == "4 experiments: 2 valid, 0 invalid, 2 failed"

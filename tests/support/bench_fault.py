@@ -37,6 +37,8 @@ def is_hit() -> bool:
 
 def instead(buffer):
     """Return the buffer to send instead of this one, or None to send nothing."""
+    if buffer is MPI.IN_PLACE:
+        return buffer
     values = np.asarray(buffer[0])
     if values.nbytes < LARGE:
         return buffer

@@ -261,6 +261,7 @@ def _of_the_run() -> dict[str, Needs]:
         **each("results", "audit headline", LEARNS),
         "results.journal_mb": (OneOf("clock.kind", (REALTIME,)),),
         "limits.step_timeout_s": ALWAYS,
+        "limits.check_memory": ALWAYS,
     }
 
 

@@ -203,11 +203,3 @@ def test_creating_a_model_does_not_affect_torchs_generator_or_training():
     before = torch.random.get_rng_state()
     learner.newcomer(3, 1)
     assert torch.equal(before, torch.random.get_rng_state())
-
-
-def test_a_network_that_does_not_fit_into_memory_is_rejected_before_it_is_built():
-    with pytest.raises(
-        UsageError,
-        match=r"model\.hidden = .*does not fit into memory: training it takes 1\.2e\+04 GB",
-    ):
-        Mlp(Mlp.Settings(hidden=(1_000_000, 1_000_000))).build((20,), 2)
