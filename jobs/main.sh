@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The main job: HEAL learns handwritten digits on 8 MPI ranks, and both hubs crash in between.
 # It runs HEAL as published (heal), then healmpi's variant (heal+), and tells how both have healed.
-# In a checkout the first call installs healmpi. Both runs take about a minute on 2 cores.
+# In a checkout the first call installs healmpi. Both runs take less than a minute on 2 cores.
 # Results: out/main-<time>.h5 and out/main-<time>-plus.h5. The logs of the same names (.txt) have
 # all figures of merit, and out/main-<time>.png shows the healing.
 #   bash jobs/main.sh [--set section.field=value ...]
@@ -16,24 +16,17 @@ if [ -e jobs/setup.sh ]; then bash jobs/setup.sh; else . jobs/site.sh; fi
 mkdir -p out
 results="out/main-$(date +%Y%m%d-%H%M%S)"
 
+code=0
+bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py jobs/main.py -o "$results.h5" "$@" || code=$?
+
 files=() logs=()
-
-# job NAME ARGUMENT...: one run. Its log is shown only if the run has no valid result.
-job() {
-    local name=$1 code=0
-    shift
-    bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py -m healmpi run jobs/main.toml \
-        -o "$name.h5" "$@" > "$name.txt" || code=$?
-    if [ "$code" != 0 ] || [ ! -e "$name.h5" ]; then cat "$name.txt"; exit "$code"; fi
-    files+=("$name.h5") logs+=("$name.txt")
-}
-
-job "$results" "$@"
-case "$*" in
-    *run.algorithm*) ;;
-    *) printf "\nThe same with heal+, healmpi's variant of HEAL:\n" >&2
-       job "$results-plus" --set run.algorithm=heal+ "$@" ;;
-esac
+for name in "$results" "$results-plus"; do
+    if [ -e "$name.txt" ]; then files+=("$name.h5") logs+=("$name.txt"); fi
+done
+# A log is shown only if its run has no valid result.
+if [ "${#logs[@]}" = 0 ]; then exit "$code"; fi
+if [ "$code" != 0 ]; then cat "${logs[-1]}"; exit "$code"; fi
+if [ ! -e "${files[0]}" ]; then cat "${logs[0]}"; exit 0; fi
 
 echo
 if "$python" -c 'import matplotlib, pandas' 2> /dev/null; then

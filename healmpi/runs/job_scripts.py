@@ -15,7 +15,8 @@ from healmpi.results.commit import PACKAGE
 from healmpi.settings import UsageError
 
 SHIPPED = (
-    *("launch.sh", "main.sh", "main.toml", "mpi-env.sh", "pitch.sh", "pitch.toml", "site.sh"),
+    *("main.sh", "main.py", "main.toml", "pitch.sh", "pitch.toml"),
+    *("launch.sh", "mpi-env.sh", "site.sh"),
     *("slurm/*.sh", "reframe/*.py"),
 )
 """The files of jobs/ that work without a checkout."""

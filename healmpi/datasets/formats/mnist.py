@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.resources
 from dataclasses import dataclass
 from functools import partial
@@ -36,15 +37,22 @@ class Mnist10k(Data):
 
     def load(self, seed: int) -> Dataset:
         """Load the first images of the training set (data/README.md) as uint8."""
-        stored = importlib.resources.files("healmpi").joinpath("data", "mnist10k.npz")
-        with stored.open("rb") as packed, np.load(packed) as arrays:
-            images = arrays["images"]
-            labels = arrays["labels"].astype(np.int64)
+        images, labels = _embedded_digits()
         return split(self.name, images, labels, _DIGITS, self.settings.test_fraction, seed)
 
     def samples(self) -> int:
         """The number of training samples with the default test set."""
         return 9_000
+
+
+@functools.cache
+def _embedded_digits() -> tuple[np.ndarray, np.ndarray]:
+    """Images and labels, 8 MB. They are kept, since unpacking them is much of a short run."""
+    stored = importlib.resources.files("healmpi").joinpath("data", "mnist10k.npz")
+    with stored.open("rb") as packed, np.load(packed) as arrays:
+        images, labels = arrays["images"], arrays["labels"].astype(np.int64)
+    images.flags.writeable = labels.flags.writeable = False
+    return images, labels
 
 
 class _IdxFolder(Data):
