@@ -18,6 +18,7 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - codecs: packing and unpacking a model, compared with a copy.
 - ledger: CIDs and proofs, compared with SHA-256.
 - memory: time and memory of runs on files of 100 MB and 1 GB.
+- estimates: the memory that is expected of unlike runs, compared with their peaks.
 - scoring: time and memory of scoring a large model, compared with a cycle without.
 - tables: reading a csv file of 200 MB, compared with pandas.
 - merging: time and memory of merging and verifying a thousand parts.
@@ -36,6 +37,7 @@ from costs.common import machine
 GROUPS = (
     *("floor", "device", "scaling", "algorithms", "clock", "scoring"),
     *("messaging", "crowds", "codecs", "ledger", "memory", "tables", "merging", "trace"),
+    "estimates",
 )
 
 KEYS = {name: name for name in GROUPS} | {"algorithms": "presets"}

@@ -12,6 +12,7 @@ from racing.team import CYCLE_S, RacingTeam
 from healmpi import streams
 from healmpi.config.configuration import Config
 from healmpi.engine.goal import hardest_goal
+from healmpi.engine.scoring import Scorer
 from healmpi.results.scores import StoredScore
 from healmpi.runs.preparation import Prepared, without_clock
 
@@ -50,5 +51,5 @@ def _score(race: Prepared, team: RacingTeam, cycle: int) -> float:
     assert race.learner is not None
     count = min(race.config.evaluation.nodes, len(team.live))
     nodes = streams.picker(race.config.run.seed, "evaluation", cycle).sample(team.live, count)
-    results = race.learner.evaluate([*map(team.averaged_model, nodes)])
+    results = Scorer(race.learner).score([*map(team.averaged_model, nodes)])
     return statistics.fmean(one.scores[0] if one.scores else one.accuracy for one in results)
