@@ -34,6 +34,13 @@ def _signal_handlers():
 
 
 @pytest.fixture(autouse=True)
+def _data_not_yet_named():
+    """A process names the same data only once. Let each test see that line, as a new one would."""
+    if preparation := sys.modules.get("healmpi.runs.preparation"):
+        preparation._printed = ""
+
+
+@pytest.fixture(autouse=True)
 def _gpu(request):
     """Without a GPU, give a test that needs one a stand-in, also in the ranks that it starts."""
     with contextlib.ExitStack() as undo:

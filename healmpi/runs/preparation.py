@@ -64,6 +64,9 @@ _started: float | None = time.perf_counter()
 LONGEST_ATTRIBUTE = 50_000
 """Longest text of an attribute in characters. HDF5 allows 64 kB."""
 
+_printed = ""
+"""The last description of the data that was printed."""
+
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
@@ -251,10 +254,15 @@ def _high_rate(config: Config, learner: Learner) -> str:
 
 
 def say_data(prepared: Prepared) -> None:
-    """Print which data were read, with their notes."""
-    if prepared.learner is not None:
-        notes = _data_notes(prepared.config, prepared.learner.dataset)
-        say(f"data: {prepared.data['data_read']}", *(f"note: {text}" for text in notes))
+    """Print which data were read, with their notes. Only a line without notes is not repeated."""
+    global _printed
+    if prepared.learner is None:
+        return
+    read = prepared.data["data_read"]
+    notes = _data_notes(prepared.config, prepared.learner.dataset)
+    if notes or read != _printed:
+        say(f"data: {read}", *(f"note: {text}" for text in notes))
+    _printed = read
 
 
 def _data_notes(config: Config, data: Dataset) -> list[str]:

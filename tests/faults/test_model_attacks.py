@@ -417,7 +417,8 @@ def test_a_run_destroyed_by_an_attack_is_valid_with_a_note(algorithm, tmp_path):
             and not np.isfinite(file["cycles/loss"][-1]).any()
         )
         assert file["summary"].attrs["verdict"] == "VALID"
-        (note,) = file["summary"].attrs["notes"]
+        note, on_result = file["summary"].attrs["notes"]
+        assert on_result.startswith("the run ends no better than")
         assert (
             "loss values of live nodes are not finite" in note
             and "after a Byzantine attack had begun" in note
