@@ -635,11 +635,6 @@ def _parts(chosen: Chosen, data: Dataset, nodes: int, seed: int) -> tuple[np.nda
         raise choice.refusal(f"its assign(data, nodes, rng) must {error}") from error
 
 
-def data_summary(config: Config, ranks: Ranks | None = None) -> str:
-    """The first part of `preview`."""
-    return preview(config, ranks)[0]
-
-
 def preview(config: Config, ranks: Ranks | None = None) -> tuple[str, Footprint | None]:
     """For `--dry-run`: describe the data set in one line, print its notes, and find the sizes.
 

@@ -10,7 +10,7 @@ from simulate import execute
 from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config
 from healmpi.config.identity import MAY_CHANGE
-from healmpi.runs.preparation import data_summary, without_clock
+from healmpi.runs.preparation import preview, without_clock
 from healmpi.settings import UsageError
 
 pytest.importorskip("opacus")
@@ -27,7 +27,7 @@ def resolved(*overrides: str) -> Config:
 
 def remarks(capsys, *overrides: str) -> str:
     """What a dry run says on privacy."""
-    data_summary(resolved(*overrides))
+    preview(resolved(*overrides))
     return "\n".join(one for one in capsys.readouterr().err.splitlines() if "privacy: " in one)
 
 
@@ -75,7 +75,7 @@ def test_without_opacus_a_run_is_refused_but_its_configuration_opens(capsys, mon
     assert "Opacus" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("start", [data_summary, without_clock])
+@pytest.mark.parametrize("start", [preview, without_clock])
 @pytest.mark.parametrize(
     ("overrides", "option"),
     [
@@ -141,7 +141,7 @@ def test_custom_classes_are_named_and_copies_of_samples_are_refused(capsys, tmp_
     said = remarks(capsys, *SMALL, *NODE, *own)
     assert "MyRule sends neither" in said and "MyTask takes nothing" in said
     with pytest.raises(UsageError, match="no sample twice"):
-        data_summary(resolved(*SMALL, *NODE, f"partition.factory={path}:Copies"))
+        preview(resolved(*SMALL, *NODE, f"partition.factory={path}:Copies"))
 
 
 def test_the_length_of_a_run_may_change_unless_the_noise_was_planned_from_it():

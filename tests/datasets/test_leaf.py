@@ -9,7 +9,7 @@ import pytest
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset
-from healmpi.runs.preparation import data_summary, load
+from healmpi.runs.preparation import load, preview
 from healmpi.settings import UsageError
 
 LINE = " " * 5 + "to be or not to be\n"
@@ -84,4 +84,4 @@ def test_other_json_files_are_rejected_with_the_reason(tmp_path, content, reason
     (tmp_path / "a.json").write_text(content)
     config = Config.load(None, [f"data.file={tmp_path / 'a.json'}"]).resolve()
     with pytest.raises(UsageError, match=rf"data\.file = .*{reason}"):
-        data_summary(config)
+        preview(config)

@@ -20,7 +20,7 @@ import torch
 from image_files import cifar, configured, loaded, plain_images, stripes
 
 from healmpi.datasets.other_formats.advice import what_is
-from healmpi.runs.preparation import data_summary
+from healmpi.runs.preparation import preview
 from healmpi.settings import UsageError
 
 Y = np.arange(40) % 2
@@ -34,7 +34,7 @@ ODD = """-it's "$(touch x)" ä"""
 
 def refusal(option: str) -> str:
     with pytest.raises(UsageError) as caught:
-        data_summary(configured(option))
+        preview(configured(option))
     return str(caught.value)
 
 

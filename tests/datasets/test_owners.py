@@ -11,7 +11,7 @@ from launch import healmpi, healmpi_mpi, sets
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset
-from healmpi.runs.preparation import data_summary, load, without_clock
+from healmpi.runs.preparation import load, preview, without_clock
 from healmpi.settings import UsageError
 
 SIZES = {"Bonn": 12, "Köln 9": 20, "Köln 10": 30}
@@ -131,7 +131,7 @@ def test_a_dry_run_rejects_data_that_the_partition_cannot_use(tmp_path, options,
         options = [*options, f"data.file={tmp_path / 'a.csv'}"]
     config = Config.load(None, ["data.partition=natural", *options]).resolve()
     with pytest.raises(UsageError, match=reason):
-        data_summary(config)
+        preview(config)
 
 
 @pytest.mark.parametrize("own_test", [False, True])

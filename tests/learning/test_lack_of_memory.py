@@ -11,7 +11,7 @@ from simulate import simulate
 
 from healmpi.config.configuration import Config
 from healmpi.machine import allocator
-from healmpi.runs.preparation import data_summary, without_clock
+from healmpi.runs.preparation import preview, without_clock
 from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError
 
@@ -60,7 +60,7 @@ def test_a_huge_table_is_refused_before_it_is_read():
         file.truncate(10**9)
     config = Config.load(None, ["data.file=huge.csv"]).resolve()
     with only_free(100), pytest.raises(UsageError, match=r"'huge.csv' .* 400 MB.* x\.npy"):
-        data_summary(config)
+        preview(config)
 
 
 def test_a_failed_allocation_names_the_data_set():
@@ -79,7 +79,7 @@ def test_a_vocabulary_that_cannot_fit_is_refused_and_trains_when_renumbered():
     np.savez("ids.npz", tokens=tokens)
     config = Config.load(None, [*SHORT, *GPT, "data.file=ids.npz"]).resolve()
     with only_free(500):
-        for attempt in (data_summary, without_clock):
+        for attempt in (preview, without_clock):
             with pytest.raises(UsageError, match=r"ids.npz.* vocabulary is too large.* 2147483648"):
                 attempt(config)
     np.savez("ids.npz", tokens=np.unique(tokens, return_inverse=True)[1].reshape(tokens.shape))

@@ -44,18 +44,18 @@ def test_a_dry_run_refuses_a_file_as_the_run_does(options):
     with pytest.raises(Refused) as run:
         preparation.prepare(resolved(*options), Ranks())
     with pytest.raises(UsageError, match=options[-1].partition("=")[0]) as dry:
-        preparation.data_summary(resolved(*options))
+        preparation.preview(resolved(*options))
     assert str(dry.value) == str(run.value)
 
 
 def test_a_dry_run_refuses_a_folder_without_the_keys_of_the_ledger():
     with pytest.raises(UsageError, match=r"ledger\.keys.*node-0\.pem cannot be read"):
-        preparation.data_summary(resolved("ledger.kind=log", "ledger.keys=."))
+        preparation.preview(resolved("ledger.kind=log", "ledger.keys=."))
 
 
 def test_a_dry_run_accepts_usable_files():
     config = resolved(TIMED, "compute.availability=good.csv", "model.start=good.pt")
-    assert "4597 samples" in preparation.data_summary(config)
+    assert "4597 samples" in preparation.preview(config)[0]
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_dry_run_refuses_a_task_or_model_that_does_not_fit_the_data(tmp_path, 
     with pytest.raises(Refused) as run:
         preparation.prepare(Config.load(None, options).resolve(), Ranks())
     with pytest.raises(UsageError, match=reason) as dry:
-        preparation.data_summary(Config.load(None, options).resolve())
+        preparation.preview(Config.load(None, options).resolve())
     assert str(dry.value) == str(run.value)
 
 

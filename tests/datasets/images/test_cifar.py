@@ -7,7 +7,7 @@ import pytest
 from image_files import cifar, configured, loaded, stripes
 
 from healmpi.datasets import lazy_rows
-from healmpi.runs.preparation import data_summary
+from healmpi.runs.preparation import preview
 from healmpi.settings import UsageError
 
 X, Y = stripes(12)
@@ -65,7 +65,7 @@ def test_damaged_files_are_refused(tmp_path, name, content, reason):
     ten(tmp_path)
     (tmp_path / name).write_bytes(content) if content else (tmp_path / name).unlink()
     with pytest.raises(UsageError, match=reason):
-        data_summary(configured(f"data.folder={tmp_path}"))
+        preview(configured(f"data.folder={tmp_path}"))
 
 
 def test_cifar_10_has_no_coarse_classes(tmp_path):
@@ -79,7 +79,7 @@ def test_pickles_are_not_loaded_and_the_binary_version_beside_them_is(tmp_path, 
     for name in names.split():
         (tmp_path / name).write_text(f"cos\nmkdir\n(V{tmp_path / 'loaded'}\ntR.")
     with pytest.raises(UsageError, match=rf"Python version.*/cifar-{size}-binary\.tar\.gz and unp"):
-        data_summary(configured(f"data.folder={tmp_path}"))
+        preview(configured(f"data.folder={tmp_path}"))
     ten(tmp_path / "cifar-10-batches-bin")
     assert len(loaded(f"data.folder={tmp_path}").train_y) == 8
     assert not (tmp_path / "loaded").exists()

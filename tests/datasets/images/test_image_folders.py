@@ -13,7 +13,7 @@ from simulate import bits
 
 from healmpi.datasets import lazy_rows, uncorrected_data
 from healmpi.datasets.images.decoding import pixels
-from healmpi.runs.preparation import data_summary
+from healmpi.runs.preparation import preview
 from healmpi.settings import UsageError
 
 Image = pytest.importorskip("PIL.Image")
@@ -109,7 +109,7 @@ def test_owners_need_the_option_and_become_the_nodes(tmp_path):
     plain_images(tmp_path, "Bonn/cat", "Bonn/dog", "Ulm/cat")
     folder = f"data.folder={tmp_path}"
     with pytest.raises(UsageError, match=r"Bonn/cat and Bonn/dog .* data\.layout = 'owner/class'"):
-        data_summary(configured(folder))
+        preview(configured(folder))
     owned = {(0, "cat", "Bonn"), (1, "dog", "Bonn"), (2, "cat", "Ulm")}
     assert seen(loaded(folder, "data.layout=owner/class"), "train") == owned
     turned = seen(loaded(folder, "data.layout=class/owner"), "train")
@@ -173,7 +173,7 @@ def test_one_folder_of_figures_is_not_a_data_set(tmp_path, file):
 def test_a_dry_run_refuses_an_unusable_folder(tmp_path, places, more, reason):
     plain_images(tmp_path, *places.split())
     with pytest.raises(UsageError, match=rf"data\.folder = .*{reason}"):
-        data_summary(configured(f"data.folder={tmp_path}", *more))
+        preview(configured(f"data.folder={tmp_path}", *more))
 
 
 # Pixels.

@@ -18,7 +18,7 @@ from simulate import simulate
 from healmpi import streams
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset, split
-from healmpi.runs.preparation import data_summary, load
+from healmpi.runs.preparation import load, preview
 from healmpi.settings import UsageError
 
 WIDTH = 24
@@ -264,7 +264,7 @@ def test_training_windows_that_reach_into_the_users_test_part_are_left_out(tmp_p
     found = read(*options)
     assert_apart(text, found.train_x, found.test_x)
     assert len(found.test_x) == 100 and len(found.train_x) == 877 - 22
-    data_summary(Config.load(None, options).resolve())
+    preview(Config.load(None, options).resolve())
     assert "note: 22 of the 100 test samples overlap" in capsys.readouterr().err
 
 

@@ -14,7 +14,7 @@ import simulate
 from healmpi.config.configuration import Config
 from healmpi.config.effects.notes import notes_on
 from healmpi.datasets.data import Dataset
-from healmpi.runs.preparation import data_summary, load
+from healmpi.runs.preparation import load, preview
 from healmpi.settings import UsageError
 
 MOODS = (["dull", "flat", "slow", "weak"], ["fine", "warm", "fresh", "great"])
@@ -182,7 +182,7 @@ def test_a_pretrained_model_is_chosen_only_for_texts_and_a_note_says_if_it_is_no
     assert resolved("data.text=text").model.name == "huggingface"
     assert resolved('data.drop=["length"]').model.name == "huggingface"
     numbers = resolved('data.drop=["text"]')
-    assert "60 samples of 1 feature" in data_summary(numbers)
+    assert "60 samples of 1 feature" in preview(numbers)[0]
     assert numbers.model.name == "mlp" and notes_on([numbers]) == [
         "model.pretrained has no effect: it applies only to runs with model.name = 'huggingface'"
     ]

@@ -95,7 +95,7 @@ def test_documents_have_the_loss_that_transformers_computes(capfd):
 
 def test_a_dry_run_refuses_a_missing_tokenizer_too_many_tokens_and_damaged_weights():
     def summary(*options: str) -> str:
-        return preparation.data_summary(Config.load(None, [*RUN, *options]).resolve())
+        return preparation.preview(Config.load(None, [*RUN, *options]).resolve())[0]
 
     tiny_models.make("bert", CLASSIFIER, Path("model"))
     with pytest.raises(UsageError, match=r"model\.pretrained.*has none.*set data\.tokenizer"):
