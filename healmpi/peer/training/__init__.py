@@ -1,6 +1,7 @@
 """The part of a peer that runs in the thread of the user's training loop.
 
 loop.py            submits the model's changes to the background thread, and loads averages
+loop_fragment.py   its record of one fragment, with the states of that
 watching_loop.py   the same for a peer that may only download
 team_step.py       fits the steps of the loop's optimizers to the team
 last_steps.py      submits and saves the last steps after an exception or a signal

@@ -3,8 +3,8 @@
 The model is one vector, cut into fragments as in Streaming DiLoCo. When the background thread
 requests a fragment, the loop submits its values and trains on. When that thread offers the team's
 values, the loop continues from them, plus the steps that it has not submitted yet. The loop waits
-only to join, to end, and after a request that says so. peer/shared_state.py has what the two threads
-exchange.
+only to join, to end, and after a request that says so. loop_fragment.py has the states of a fragment,
+and peer/shared_state.py what the two threads exchange.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from healmpi.algorithms.codecs.changes import HALVES, norm_of_halves, widened
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, Rate, SharedState, SyncRequest, Update
+from healmpi.peer.training.loop_fragment import Event, LoopFragment
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.peer.training.team_step import TeamStep
@@ -90,14 +91,7 @@ class Loop:
         self._has_taken_training = False  # in place of the weights that the user has given
         self._has_told_of_load = False
         self._position = shared.position  # after the last step
-        self._awaited: set[int] = set()  # the fragments whose average the last step still lacks
-        # By fragment:
-        self._bases: dict[int, np.ndarray] = {}  # without the steps that are not submitted
-        self._starts: dict[int, np.ndarray] = {}  # with momentum, the bases of unanswered updates
-        self._narrow: set[int] = set()  # their bases are halves, or count as rounded to those
-        self._seen: list[Offer | None] = []  # the last offers that it has taken since its updates
-        self._serials: list[int] = []  # of the last updates
-        self._submitted_steps: list[int] = []
+        self._fragments: list[LoopFragment] = []  # empty until it is in a team
 
     @property
     def is_in_team(self) -> bool:
@@ -111,7 +105,7 @@ class Loop:
     @property
     def is_waiting(self) -> bool:
         """Whether averages must be loaded before the next step."""
-        return bool(self._awaited)
+        return any(fragment.is_awaited for fragment in self._fragments)
 
     @property
     def progress(self) -> int:
@@ -127,7 +121,7 @@ class Loop:
     @property
     def unsent_steps(self) -> int:
         """The number of steps that have not been submitted in all fragments."""
-        return self._shared.steps - min(self._submitted_steps)
+        return self._shared.steps - min(fragment.submitted_step for fragment in self._fragments)
 
     def join(self, timeout_s: float) -> bool:
         """Wait for a team's model, as long as pieces of it arrive. Returns whether it has come."""
@@ -156,7 +150,7 @@ class Loop:
             self._refuse_loaded()
         self._statistics.after_step()
         if self._guard:
-            self._guard.step(self._bases[0])
+            self._guard.step(self._fragments[0].float_base)
         else:
             self._team_step.after_step()
         # A later request could be for the step after this one, or newer than the offers.
@@ -192,7 +186,8 @@ class Loop:
             if len(self._layout.fragments) - 1 in due:
                 self._model.captured.renew_if_due(self._model)
         if waits:
-            self._awaited = set(due)
+            for index in due:
+                self._fragments[index].advance(Event.WAIT_BEGAN)
 
     def _refuse_loaded(self) -> None:
         """Drop weights that the loop has loaded, if they would undo the steps of others."""
@@ -231,8 +226,8 @@ class Loop:
         with self._syncing():
             for index, offer in self._offers().items():
                 if self._model.needs_pause():  # the next step loads it
-                    self._awaited.discard(index)
-                elif index in self._awaited:
+                    self._fragments[index].advance(Event.WAIT_ENDED)
+                elif self._fragments[index].is_awaited:
                     self._follow_reset()
                     self._take(index, offer)
 
@@ -242,17 +237,21 @@ class Loop:
             while self.is_waiting and self._await_fragment(is_cancelled):
                 pass
         finally:
-            self._awaited.clear()
+            for fragment in self._fragments:
+                fragment.advance(Event.WAIT_ENDED)
+
+    def _count_awaited(self) -> int:
+        return sum(fragment.is_awaited for fragment in self._fragments)
 
     def _await_fragment(self, is_cancelled: Callable[[], bool]) -> bool:
         """Block until at least one awaited fragment is loaded. Returns False if it gives up."""
         has_offered = self._shared.has_offered
-        missing = len(self._awaited)
+        missing = self._count_awaited()
         deadline = time.monotonic() + OFFER_TIMEOUT_S
         while True:
             has_offered.clear()  # before the offers are read, so that none is missed
             self.load_awaited()
-            if len(self._awaited) < missing:
+            if self._count_awaited() < missing:
                 return True
             if is_cancelled():
                 return False
@@ -297,7 +296,8 @@ class Loop:
         Returns False, and submits nothing, if they are not finite.
         """
         if self._guard:
-            vector = self._guard.release_copy(self._bases[0], vector, self.unsent_steps)
+            base = self._fragments[0].float_base
+            vector = self._guard.release_copy(base, vector, self.unsent_steps)
         with np.errstate(over="ignore", invalid="ignore"):
             if not is_finite(vector):
                 return False
@@ -316,9 +316,9 @@ class Loop:
         self._raise_failure()
         self._is_ending = True
         last = len(self._layout.fragments) - 1
-        for index in range(last + 1):
+        for index, fragment in enumerate(self._fragments):
             linger = round(linger_s * TICKS_IN_S) if index == last else None
-            self._put_unloaded(index, self._base_of(index), self._submitted_steps[index], linger)
+            self._put_unloaded(index, fragment.float_base, fragment.submitted_step, linger)
 
     def submit_last(self, linger_s: float, patience_s: float = 0) -> None:
         """Submit all fragments for the last time.
@@ -338,7 +338,7 @@ class Loop:
             offers = self._new_offers() if index else self._offers()
             self._submit(index, offers.get(index), linger=linger)
             if not self._guard:
-                del self._bases[index]  # or the last round would need a further model
+                self._fragments[index].base = None  # or the last round would need a further model
 
     def _is_current(self, sync_request: SyncRequest | None) -> bool:
         """Whether the background thread had seen the last update when it made this request."""
@@ -367,8 +367,8 @@ class Loop:
         """Wait for the team's last model, and load it. Returns what it lacks, or ''."""
         missing = self.await_end()
         for index, offer in self._offers().items():
-            self._seen[index] = offer
-            self._bases[index] = offer.model
+            self._fragments[index].advance(Event.TAKEN, offer)
+            self._fragments[index].base = offer.model
             self._load(index, offer.model, exactly=True)
         if self._shared.settled:
             with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
@@ -378,9 +378,7 @@ class Loop:
     def release(self) -> np.ndarray:
         """The model's values as other peers may see them: with noise, if the peer is private."""
         if self._guard:
-            return self._guard.release(
-                self._bases[0], self._shared.steps - self._submitted_steps[0]
-            )
+            return self._guard.release(self._fragments[0].float_base, self.unsent_steps)
         return self._model.read()
 
     def _raise_failure(self) -> None:
@@ -390,18 +388,13 @@ class Loop:
     def _changing(self) -> contextlib.AbstractContextManager[None]:
         return self._guard.changing() if self._guard else contextlib.nullcontext()
 
-    def _base_of(self, index: int) -> np.ndarray:
-        """As float32."""
-        base = self._bases[index]
-        return widened(base) if index in self._narrow else base
-
     def _follow_precision(self, index: int) -> None:
         """The loop may have converted its model."""
-        if not self._guard and self._model.is_narrow(self._layout.fragments[index]):
-            self._narrow.add(index)
-        else:
-            self._bases[index] = self._base_of(index)
-            self._narrow.discard(index)
+        fragment = self._fragments[index]
+        is_narrow = not self._guard and self._model.is_narrow(self._layout.fragments[index])
+        if not is_narrow:
+            fragment.base = fragment.float_base
+        fragment.is_narrow = is_narrow
 
     def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
         start, _ = self._layout.fragments[index]
@@ -425,36 +418,30 @@ class Loop:
             return {}
         first = self._last_taken + 1
         order = [*range(first, len(offers)), *range(min(first, len(offers)))]
-        return {index: offers[index] for index in order if self._is_new(index, offers[index])}
-
-    def _is_new(self, index: int, offer: Offer) -> bool:
-        """An offer that has crossed an update is not; another one follows."""
-        return offer is not self._seen[index] and offer.serial == self._serials[index]
+        wanted = [index for index in order if self._fragments[index].wants(offers[index])]
+        return {index: offers[index] for index in wanted}
 
     def _has_trained_unseen(self) -> bool:
         """Whether the loop has changed the model in its team, and has submitted nothing there."""
         if not self._team or self._serial or not self.unsent_steps:
             return False
-        return not np.array_equal(self._model.read(self._layout.fragments[0]), self._base_of(0))
+        own = self._model.read(self._layout.fragments[0])
+        return not np.array_equal(own, self._fragments[0].float_base)
 
     def _enter(self, offers: list[Offer]) -> None:
         if self._has_trained_unseen():
             lost = "step is" if self.unsent_steps == 1 else f"{self.unsent_steps} steps are"
             LOG.warning("the last %s lost: another team has won before the hand-over", lost)
-        self._seen = [*offers]
+        self._fragments = [LoopFragment(offer.model, offer, self._shared.steps) for offer in offers]
         self._team = offers[0].epoch
         self.global_step = self._shared.progress.global_step
         self._serial = 0
-        self._serials = [0] * len(offers)
         self._statistics = TeamStatistics(self._model, self._shared)
-        self._awaited.clear()
-        self._starts.clear()
-        self._submitted_steps = [self._shared.steps] * len(offers)
         if not self._shared.steps and self.progress:
             given = self._model.read(self._layout.fragments[0])
             self._has_taken_training |= not np.array_equal(given, offers[0].model)
         for index, offer in enumerate(offers):
-            self._bases[index] = self._load(index, offer.model, exactly=True)
+            self._fragments[index].base = self._load(index, offer.model, exactly=True)
         with self._changing(), contextlib.suppress(ValueError):  # the sender is faulty
             self._model.load_carried(self._shared.carried)
         self._model.captured.renew(self._model)
@@ -470,46 +457,47 @@ class Loop:
         self._shared.reset = None
         if reset.epoch == self._team:
             self._statistics = TeamStatistics(self._model, self._shared)
-            self._starts.clear()
-            for index, values in enumerate(reset.fragments):
-                self._bases[index] = self._load(index, values, exactly=True)
-                self._seen[index] = None  # its last offer may be newer
+            for index, fragment in enumerate(self._fragments):
+                fragment.base = self._load(index, reset.fragments[index], exactly=True)
+                fragment.start = None
+                fragment.advance(Event.RESET)
 
     def _take(self, index: int, offer: Offer) -> np.ndarray | None:
         """Load an offer plus the unsent steps.
 
         Returns the fragment's new parameters with its former buffers; None if `read` gives those.
         """
-        self._seen[index] = offer
+        fragment = self._fragments[index]
+        fragment.advance(Event.TAKEN, offer)
         self._shared.taken[index] = offer
-        self._awaited.discard(index)
         start, stop = self._layout.fragments[index]
         self._follow_precision(index)
-        if index in self._starts:
-            self._look_ahead(index, offer.model)
-        if not self._guard and self._model.rebase(self._bases[index], offer.model, start):
+        self._look_ahead(index, offer.model)
+        if not self._guard and self._model.rebase(fragment.stored_base, offer.model, start):
             self.loads += 1
-            self._bases[index] = offer.model
+            fragment.base = offer.model
             return None
         trained = self._layout.trained_in(index)
         own = self._model.read((start, stop))
-        wanted = own - self._bases[index]
+        wanted = own - fragment.stored_base
         wanted[:trained] += offer.model[:trained]
         wanted[trained:] = offer.model[trained:]
         stored = self._load(index, wanted)
         self._statistics.note_average(start, own, stored)
-        self._bases[index] = offer.model
+        fragment.base = offer.model
         if stored is not wanted and not self._guard:  # rounding is no progress
-            self._bases[index] = offer.model + (stored - wanted)
+            fragment.base = offer.model + (stored - wanted)
         return stored if trained == len(own) else np.concatenate((stored[:trained], own[trained:]))
 
     def _look_ahead(self, index: int, head: np.ndarray) -> None:
         """Nesterov's momentum: the load shall add a part of the team's move, as a step of the loop."""
-        start = self._starts.pop(index)
-        move = head - (widened(start) if start.dtype == HALVES else start)
-        move[self._layout.trained_in(index) :] = 0
-        if not self._is_ending:
-            self._bases[index] = self._base_of(index) - self._team_step.momentum * move
+        fragment = self._fragments[index]
+        start = fragment.start
+        fragment.start = None
+        if start is not None and not self._is_ending:
+            move = head - (widened(start) if start.dtype == HALVES else start)
+            move[self._layout.trained_in(index) :] = 0
+            fragment.base = fragment.float_base - self._team_step.momentum * move
 
     # To the team.
 
@@ -519,13 +507,14 @@ class Loop:
         """Submit a fragment, after loading `offer`."""
         values = None if offer is None else self._take(index, offer)
         self._follow_precision(index)
-        if index in self._narrow and self._submit_halves(index, linger, is_awaited):
+        fragment = self._fragments[index]
+        if fragment.is_narrow and self._submit_halves(index, linger, is_awaited):
             return
         if self._guard:
             values = self.release()
         elif values is None:
             values = self._model.read(self._layout.fragments[index])
-        base = self._base_of(index)
+        base = fragment.float_base
         norm = math.sqrt(np.vdot(values, values))
         if self._diverges(values, base, norm):
             values = self._reset(index)
@@ -533,7 +522,7 @@ class Loop:
         start, _ = self._layout.fragments[index]
         self._statistics.note_submission(start, values)
         self._put(index, values, base, self._shared.steps, linger, is_awaited, norm)
-        self._bases[index] = values
+        fragment.base = values
 
     def _submit_halves(self, index: int, linger: int | None, is_awaited: bool) -> bool:
         """Submit a plain copy in bfloat16. Returns False if they are not finite."""
@@ -542,13 +531,14 @@ class Loop:
         if not math.isfinite(norm):
             return False
         self._has_diverged = False
-        self._put(index, halves, self._bases[index], self._shared.steps, linger, is_awaited, norm)
-        self._bases[index] = halves
+        fragment = self._fragments[index]
+        self._put(index, halves, fragment.stored_base, self._shared.steps, linger, is_awaited, norm)
+        fragment.base = halves
         return True
 
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:
         """Submit these values as if the model had loaded the last offer."""
-        base = self._base_of(index)
+        base = self._fragments[index].float_base
         values = own
         offer = self._new_offers().get(index)
         if offer is not None:
@@ -559,7 +549,7 @@ class Loop:
             values.flags.writeable = False
             base = offer.model
         self._put(index, values, base, step, linger)
-        self._bases[index] = own
+        self._fragments[index].base = own
 
     def _put(
         self,
@@ -574,6 +564,7 @@ class Loop:
         """Make an Update for the background thread."""
         if linger is not None:
             self._model.captured.renew_last(self._model)
+        fragment = self._fragments[index]
         self._serial += 1
         update = Update(
             epoch=self._team,
@@ -581,7 +572,7 @@ class Loop:
             values=values,
             base=base,
             step=step,
-            steps=step - self._submitted_steps[index],
+            steps=step - fragment.submitted_step,
             cost=self._cost_ns // 1000,
             linger=linger,
             fragment=index,
@@ -591,12 +582,11 @@ class Loop:
             position=self._position,
             global_step=self.global_step - (self._shared.steps - step),
         )
-        self._serials[index] = self._serial
-        if self._team_step.momentum:
-            self._starts.setdefault(index, base)
-        self._seen[index] = None
-        self._submitted_steps[index] = step
-        self._awaited.discard(index)  # a signal's handler may close the peer during a wait
+        fragment.serial = self._serial
+        fragment.submitted_step = step
+        if self._team_step.momentum and fragment.start is None:
+            fragment.start = base
+        fragment.advance(Event.SUBMITTED)
         if index == 0:
             self._cost_ns = 0
         self._batch.append(update)
@@ -626,7 +616,7 @@ class Loop:
 
         Returns the values of fragment `index`.
         """
-        for other in self._bases:
-            if other != index:
-                self._load(other, self._base_of(other), exactly=True)
-        return self._load(index, self._base_of(index), exactly=True)
+        for other, fragment in enumerate(self._fragments):
+            if other != index and fragment.base is not None:
+                self._load(other, fragment.float_base, exactly=True)
+        return self._load(index, self._fragments[index].float_base, exactly=True)

@@ -51,7 +51,7 @@ class WatchingLoop(Loop):
         super()._enter(offers)
 
     def _warn_if_trained(self) -> None:
-        if self.is_in_team and not self._has_warned and any(map(self._has_changed, self._bases)):
+        if not self._has_warned and any(map(self._has_changed, range(len(self._fragments)))):
             self._has_warned = True
             LOG.warning(
                 "this peer's key has the role watch, so what its loop has learnt is dropped with "
@@ -61,4 +61,4 @@ class WatchingLoop(Loop):
     def _has_changed(self, index: int) -> bool:
         trained = self._layout.trained_in(index)
         values = self._model.read(self._layout.fragments[index])
-        return not np.array_equal(values[:trained], self._base_of(index)[:trained])
+        return not np.array_equal(values[:trained], self._fragments[index].float_base[:trained])
