@@ -31,11 +31,11 @@ by_file=(--dist loadfile --no-loadscope-reorder --timeout 900)
 case "${1:-}" in
     soak)
         shift
-        if [ "${1:-}" = damage ]; then shift; exec "$python" tests/support/damage.py "$@"; fi
-        if [ "${1:-}" = peers ]; then shift; exec "$python" tests/support/peer_soak.py "$@"; fi
-        if [ "${1:-}" = rounds ]; then shift; exec "$python" tests/support/round_soak.py "$@"; fi
-        exec "$python" tests/support/soak.py "$@" ;;
-    documents) shift; exec "$python" tests/support/documents.py "$@" ;;
+        if [ "${1:-}" = damage ]; then shift; exec "$python" tests/support/results/damage.py "$@"; fi
+        if [ "${1:-}" = peers ]; then shift; exec "$python" tests/support/peer/peer_soak.py "$@"; fi
+        if [ "${1:-}" = rounds ]; then shift; exec "$python" tests/support/peer/round/round_soak.py "$@"; fi
+        exec "$python" tests/support/runs/soak.py "$@" ;;
+    documents) shift; exec "$python" tests/support/docs/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.
     lowest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" -W ignore::DeprecationWarning "$@" ;;
     rest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" --tier=rest "$@" ;;

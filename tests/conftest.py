@@ -12,7 +12,7 @@ from testbed import launching
 
 from healmpi.plugins.finding import PREFIX
 
-pytest_plugins = ["choosing.plugin", "choosing.both_ends"]
+pytest_plugins = ["support.choosing.plugin", "support.choosing.both_ends"]
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit
@@ -45,8 +45,8 @@ def _gpu(request):
     """Without a GPU, give a test that needs one a stand-in, also in the ranks that it starts."""
     with contextlib.ExitStack() as undo:
         if request.node.get_closest_marker("gpu"):
-            import gpu_stand_in
             import torch
+            from support.learning import gpu_stand_in
 
             if not torch.cuda.is_available():
                 patch = undo.enter_context(pytest.MonkeyPatch.context())

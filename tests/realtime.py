@@ -1,1 +1,1 @@
-support/realtime_runs.py
+support/clocks/realtime_runs.py

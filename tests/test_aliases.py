@@ -5,7 +5,7 @@ from pkgutil import resolve_name
 
 import pytest
 from healmpi.pace import Pace
-from launch import finish, python, start
+from support.launch import finish, python, start
 
 from healmpi import Peer, aliases
 from healmpi.peer.round.views import TeamPace

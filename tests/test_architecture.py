@@ -257,9 +257,14 @@ def test_modules_that_the_analysis_uses_import_only_each_other():
 def test_benchmarks_need_nothing_of_the_tests():
     benchmarks = TOP / "jobs" / "benchmarks"
     own = {path.stem for path in benchmarks.iterdir()}
-    banned = {"pytest", *(path.stem for path in (TESTS / "support").glob("*.py"))} - own
+    banned = {"pytest", "support", *(path.stem for path in (TESTS / "support").glob("*.py"))} - own
     paths = [path.relative_to(TOP) for path in benchmarks.rglob("*.py")]
-    assert_none(f"{path} imports {name}" for path in paths for name in imports_of(path) & banned)
+    assert_none(
+        f"{path} imports {name}"
+        for path in paths
+        for name in imports_of(path)
+        if name.split(".")[0] in banned
+    )
     assert_none(f"{path} names tests/" for path in paths if "tests" in map(text, nodes(path)))
 
 

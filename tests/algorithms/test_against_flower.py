@@ -14,7 +14,7 @@ from types import ModuleType, SimpleNamespace
 
 import numpy as np
 import pytest
-from simulate import simulate
+from support.runs.simulate import simulate
 
 NODES, ROUNDS = 6, 8
 RUN = (

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from simulate import simulate
+from support.runs.simulate import simulate
 
 from healmpi import streams
 from healmpi.algorithms.gossip import GossipSettings

@@ -4,7 +4,8 @@ from collections import Counter
 
 import numpy as np
 import pytest
-from allreduce_runs import (
+from scipy.optimize import linprog
+from support.algorithms.allreduce_runs import (
     CLOCKS,
     HARD_RUNS,
     MB,
@@ -18,9 +19,8 @@ from allreduce_runs import (
     plan,
     simulated,
 )
-from compare import assert_same, bits_on_ranks
-from scipy.optimize import linprog
-from simulate import bits, reference_bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs.simulate import bits, reference_bits, simulate
 
 from healmpi.algorithms.records import GroupRecord
 from healmpi.config.configuration import Config

@@ -2,10 +2,9 @@
 
 import itertools
 
-import drawn
 import numpy as np
 import pytest
-from allreduce_runs import (
+from support.algorithms.allreduce_runs import (
     CLOCKS,
     HARD_RUNS,
     NESTEROV,
@@ -18,8 +17,9 @@ from allreduce_runs import (
     plan,
     simulated,
 )
-from compare import assert_same, bits_on_ranks
-from simulate import bits, reference_bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs import drawn
+from support.runs.simulate import bits, reference_bits, simulate
 
 from healmpi.algorithms.allreduce.quorum import CURRENT, JOIN, UNPACKED
 from healmpi.algorithms.allreduce.rounding import RoundedRecord, Rounding

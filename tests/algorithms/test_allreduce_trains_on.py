@@ -1,10 +1,10 @@
 """With `rule.trains_on` the members of an all-reduce train while they average."""
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from simulate import Simulated, bits, reference_bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs import drawn
+from support.runs.simulate import Simulated, bits, reference_bits, simulate
 
 from healmpi.algorithms.eager import Eager
 from healmpi.learning.learners.learner import TrainJob

@@ -4,8 +4,8 @@ import random
 
 import numpy as np
 import pytest
-from actions import plain
-from heal_node import ME, FixedHubs, vector
+from support.algorithms.actions import plain
+from support.algorithms.heal_node import ME, FixedHubs, vector
 
 from healmpi.algorithms.ask_for_model import FETCH, HANDOVER, OFFER, RESTARTED, Asker, AskingNode
 from healmpi.algorithms.asynchronous_server import FedAsync, FedAsyncSettings

@@ -2,11 +2,11 @@
 
 import random
 
-import drawn
 import numpy as np
 import pytest
-from simulate import simulate
-from star_of_nodes import SPAMBASE, Star, message, vector
+from support.algorithms.star_of_nodes import SPAMBASE, Star, message, vector
+from support.runs import drawn
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.adpsgd import PAIR_ANSWER, PAIR_MODEL, AdPsgd
 from healmpi.algorithms.asynchronous_server import (

@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
-from actions import plain
-from heal_node import vector
+from support.algorithms.actions import plain
+from support.algorithms.heal_node import vector
 
 from healmpi.algorithms.allreduce.rounding import RoundedRecord
 from healmpi.algorithms.averages.mean import Mean

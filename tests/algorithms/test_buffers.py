@@ -5,13 +5,13 @@ import os
 import zlib
 from dataclasses import fields
 
-import drawn
 import h5py
 import numpy as np
 import pytest
 import torch
-from serial_training import sizes, trained
-from simulate import Interruption, execute, simulate, simulate_config
+from support.algorithms.serial_training import sizes, trained
+from support.runs import drawn
+from support.runs.simulate import Interruption, execute, simulate, simulate_config
 from torch import nn
 
 from healmpi.cli.dispatch import main

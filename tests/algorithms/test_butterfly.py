@@ -2,15 +2,15 @@
 
 import pickle
 
-import drawn
 import numpy as np
 import pytest
 import torch
-from compare import assert_same
-from launch import run_many
 from scipy.optimize import linprog
-from serial_training import SKEWED, SMALL, trained
-from simulate import bits, check_valid, reference_bits, simulate
+from support.algorithms.serial_training import SKEWED, SMALL, trained
+from support.launch import run_many
+from support.results.compare import assert_same
+from support.runs import drawn
+from support.runs.simulate import bits, check_valid, reference_bits, simulate
 
 from healmpi.algorithms.allreduce.quorum import folded, unfolded
 from healmpi.algorithms.bitmaps import bitmap_of

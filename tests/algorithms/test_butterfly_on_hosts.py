@@ -4,8 +4,8 @@ from pathlib import Path
 
 import h5py
 import pytest
-import realtime_runs
-from launch import finish, sets
+from support.clocks import realtime_runs
+from support.launch import finish, sets
 from testbed.hosts import Hosts
 
 pytestmark = pytest.mark.hosts

@@ -5,11 +5,11 @@ import json
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
 from healmpi_analysis.loading import open_source
-from launch import healmpi, healmpi_mpi
-from serial_training import SMALL, sizes, trained
-from simulate import execute, simulate
+from support.algorithms.serial_training import SMALL, sizes, trained
+from support.launch import healmpi, healmpi_mpi
+from support.results.compare import assert_same, tables
+from support.runs.simulate import execute, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped

@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
-from serial_training import SKEWED, sizes, trained
-from simulate import simulate
+from support.algorithms.serial_training import SKEWED, sizes, trained
+from support.runs.simulate import simulate
 
 from healmpi.config.configuration import Config
 from healmpi.messages import MODEL

@@ -3,7 +3,7 @@
 import random
 
 import numpy as np
-from simulate import simulate
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.epidemic import Epidemic, EpidemicSettings

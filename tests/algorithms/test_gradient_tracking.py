@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from simulate import bits, simulate
+from support.runs.simulate import bits, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Data, dataset

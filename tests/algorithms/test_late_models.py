@@ -2,8 +2,8 @@
 
 import random
 
-from simulate import simulate
-from star_of_nodes import SPAMBASE, Star, message, vector
+from support.algorithms.star_of_nodes import SPAMBASE, Star, message, vector
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE, HubExchange

@@ -7,8 +7,8 @@ import h5py
 import numpy as np
 import pytest
 from healmpi_analysis.report import make_report
-from launch import sets
-from simulate import simulate
+from support.launch import sets
+from support.runs.simulate import simulate
 
 from healmpi.cli.dispatch import main
 from healmpi.config.catalogue import ALGORITHMS, RULES

@@ -5,8 +5,8 @@ import copy
 import numpy as np
 import pytest
 import torch
-from compare import assert_same
-from simulate import bits, simulate
+from support.results.compare import assert_same
+from support.runs.simulate import bits, simulate
 
 from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.algorithms.outer_optimizers import (

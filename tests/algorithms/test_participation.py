@@ -5,10 +5,10 @@ from collections import Counter
 
 import numpy as np
 import pytest
-import realtime_runs
-from compare import assert_same, assert_same_on_ranks
-from drawn import covering
-from simulate import bits, execute, simulate, simulate_config
+from support.clocks import realtime_runs
+from support.results.compare import assert_same, assert_same_on_ranks
+from support.runs.drawn import covering
+from support.runs.simulate import bits, execute, simulate, simulate_config
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.epidemic import Epidemic, EpidemicSettings

@@ -3,10 +3,10 @@
 import random
 from dataclasses import replace
 
-import drawn
 import numpy as np
 import pytest
-from simulate import simulate
+from support.runs import drawn
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.gasloc import GASLoC, GASLoCSettings

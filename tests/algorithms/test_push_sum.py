@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from simulate import bits, simulate
+from support.runs.simulate import bits, simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.push_sum import INQUIRY, ONE, PushSum

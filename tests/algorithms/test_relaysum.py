@@ -2,11 +2,11 @@
 
 import random
 
-import drawn
 import networkx
 import numpy as np
 import pytest
-from simulate import simulate
+from support.runs import drawn
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.relaysum import RelaySum, RelaySumSettings

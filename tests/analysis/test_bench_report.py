@@ -10,9 +10,6 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_browser import browser, look
-from analysis_sample import write as write_results
-from bench_sample import case, groups, messages, write
 from healmpi_analysis.bench import case_table
 from healmpi_analysis.bench.figure import figures
 from healmpi_analysis.bench.reading import library, panels, read, read_all
@@ -20,6 +17,9 @@ from healmpi_analysis.bench.sentences import sentence
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.formatting import binary, short
+from support.analysis.analysis_browser import browser, look
+from support.analysis.analysis_sample import write as write_results
+from support.analysis.bench_sample import case, groups, messages, write
 
 MPICH = "MPICH Version:      5.0.2"
 

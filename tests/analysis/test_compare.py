@@ -12,10 +12,10 @@ import pytest
 
 pytest.importorskip("pandas", reason="the extra `analysis` is not installed")
 
-from analysis_sample import config, tables, write, write_parts
 from healmpi_analysis.cli import main
 from healmpi_analysis.compare import Rules, compare, describe
-from simulate import execute
+from support.analysis.analysis_sample import config, tables, write, write_parts
+from support.runs.simulate import execute
 
 from healmpi.results.integrity import seal
 

@@ -16,13 +16,13 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 import h5py
 import numpy as np
 import pandas as pd
-from analysis_sample import KINDS, config, write
 from healmpi_analysis import escaping, notebook
 from healmpi_analysis.cli import main
 from healmpi_analysis.figures.picture import numbers_of
 from healmpi_analysis.figures.style import new_figure
 from healmpi_analysis.formatting import Column, Table
 from healmpi_analysis.published.runs import Run, from_csv, to_csv
+from support.analysis.analysis_sample import KINDS, config, write
 
 FORMULAS = ["=1+1", "+A1", "-A1", "@SUM(A1)", "-1+2", " =1+1", "\t=1+1", '=T("a,b")']
 MARKUP = [

@@ -17,7 +17,7 @@ from healmpi_analysis.records import read_record
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.seeds import Curve, mean_curve
 from matplotlib.text import Text
-from simulate import execute
+from support.runs.simulate import execute
 
 JOB = [
     *("data.dataset=synthetic", "data.noise=3", "data.partition=shards", "model.name=logistic"),

@@ -7,7 +7,6 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import config, write
 from healmpi_analysis import statistics
 from healmpi_analysis.formatting import number, size
 from healmpi_analysis.groups import by_ranks, group_records
@@ -15,6 +14,7 @@ from healmpi_analysis.records import read_record, read_records
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.tables import all_tables
 from healmpi_analysis.timing import scaling
+from support.analysis.analysis_sample import config, write
 
 
 def records_of(*paths):

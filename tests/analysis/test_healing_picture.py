@@ -9,13 +9,13 @@ import healmpi_analysis as analysis
 import numpy as np
 import pandas as pd
 import pytest
-from analysis_sample import CYCLES, NODES, config, tables, write
 from healmpi_analysis import source
 from healmpi_analysis.cli import main
 from healmpi_analysis.hubs import figure
 from healmpi_analysis.hubs.story import story_of
 from healmpi_analysis.records import read_record
-from simulate import execute
+from support.analysis.analysis_sample import CYCLES, NODES, config, tables, write
+from support.runs.simulate import execute
 
 
 def run_of(tmp_path, *rows: str, hub_count: int = 1):

@@ -15,8 +15,6 @@ pytest.importorskip("pandas", reason="the extra `analysis` is not installed")
 
 import healmpi_analysis
 import healmpi_analysis as analysis
-from analysis_sample import CYCLES, NODES, config, write
-from digests import unseal
 from healmpi_analysis import cli, metrics, verdicts
 from healmpi_analysis.cli import main
 from healmpi_analysis.export import export, series
@@ -32,7 +30,9 @@ from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.source import find
 from healmpi_analysis.tables import score_table
 from healmpi_analysis.verdicts import FAILS, HAD_LITTLE, UNHARMED, matrix, sentences
-from simulate import execute
+from support.analysis.analysis_sample import CYCLES, NODES, config, write
+from support.results.digests import unseal
+from support.runs.simulate import execute
 
 from healmpi.results.schema import SINCE
 from healmpi.runs.final_lines import Row, table

@@ -11,7 +11,6 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import CYCLES, MEANS, NODES, config, set_faults, tables, write, write_parts
 from healmpi_analysis import metrics
 from healmpi_analysis.groups import baselines_of, group_records, is_central
 from healmpi_analysis.metrics import final_distance
@@ -26,6 +25,16 @@ from healmpi_analysis.recovery import (
 )
 from healmpi_analysis.source import BLOCK_BYTES, open_source
 from healmpi_analysis.tables import all_tables, recovery_table, target_table
+from support.analysis.analysis_sample import (
+    CYCLES,
+    MEANS,
+    NODES,
+    config,
+    set_faults,
+    tables,
+    write,
+    write_parts,
+)
 
 
 def records_of(*paths):

@@ -7,12 +7,12 @@ import numpy as np
 import pandas as pd
 import pytest
 import scipy.stats
-from analysis_sample import CYCLES, NODES, config, write
 from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.paired import differences, texts
 from healmpi_analysis.records import read_all
 from healmpi_analysis.report import make_report
 from healmpi_analysis.results.scores import StoredScore
+from support.analysis.analysis_sample import CYCLES, NODES, config, write
 
 FINALS = {
     "heal": (0.70, 0.80, 0.90),

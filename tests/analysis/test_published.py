@@ -11,7 +11,6 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import CRASH, CYCLES, NODES, config, set_faults, tables, write
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.published import make_pages
@@ -20,6 +19,7 @@ from healmpi_analysis.published.overlays import can_be_measured, overlay_numbers
 from healmpi_analysis.published.runs import merged, read_csv, to_csv
 from healmpi_analysis.records import read_record
 from healmpi_analysis.scenario import FAULT_FREE
+from support.analysis.analysis_sample import CRASH, CYCLES, NODES, config, set_faults, tables, write
 
 PUBLISHED_SETTING = {
     "run__nodes": 100,

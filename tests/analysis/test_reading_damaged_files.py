@@ -13,14 +13,11 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import SUPPORT
+from support.launch import SUPPORT
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-import analysis_damage as damage
 import healmpi_analysis as analysis
-from analysis_sample import CRASH, CYCLES, NODES, config, tables, write, write_parts
-from digests import unseal
 from healmpi_analysis import source as source_module
 from healmpi_analysis.cli import main
 from healmpi_analysis.compare import compare
@@ -30,7 +27,18 @@ from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import TABLES, read_all, read_record, without_damaged
 from healmpi_analysis.recovery import recoveries
 from healmpi_analysis.results import integrity, reader
-from launch import finish, start
+from support.analysis import analysis_damage as damage
+from support.analysis.analysis_sample import (
+    CRASH,
+    CYCLES,
+    NODES,
+    config,
+    tables,
+    write,
+    write_parts,
+)
+from support.launch import finish, start
+from support.results.digests import unseal
 
 from healmpi.results.integrity import seal
 
@@ -99,7 +107,7 @@ def test_random_damage_is_noticed_or_has_no_effect(tmp_path, kind, bits, blocks)
     """The seed is fixed. Files are read in a process with a deadline and little memory."""
     command = [
         sys.executable,
-        SUPPORT / "analysis_damage.py",
+        SUPPORT / "analysis/analysis_damage.py",
         tmp_path,
         kind,
         "1",

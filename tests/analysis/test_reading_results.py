@@ -13,7 +13,6 @@ import pytest
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 import healmpi_analysis as analysis
-from analysis_sample import CYCLES, KINDS, NODES, config, views, write, write_parts
 from healmpi_analysis import metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures.traffic import FAMILIES, OTHER, families
@@ -22,6 +21,7 @@ from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import episodes, recoveries
 from healmpi_analysis.scenario import FAULT_FREE, flatten
 from healmpi_analysis.source import find_sources, open_source
+from support.analysis.analysis_sample import CYCLES, KINDS, NODES, config, views, write, write_parts
 
 from healmpi.results.integrity import seal
 

@@ -10,14 +10,14 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from analysis_browser import browser, look
-from analysis_sample import config, tables, write
 from healmpi_analysis.cli import main
 from healmpi_analysis.hubs import animation
 from healmpi_analysis.hubs.story import story_of
 from healmpi_analysis.records import read_record
-from launch import wait_until
-from simulate import execute
+from support.analysis.analysis_browser import browser, look
+from support.analysis.analysis_sample import config, tables, write
+from support.launch import wait_until
+from support.runs.simulate import execute
 
 SMALL = ["run.nodes=12", "run.cycles=12", "data.dataset=synthetic", "data.samples=240", "model.name=logistic"]  # fmt: skip
 HEALS = [

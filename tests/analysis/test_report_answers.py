@@ -15,7 +15,6 @@ import pytest
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 import healmpi_analysis as analysis
-from analysis_sample import CYCLES, KINDS, NODES, config, write
 from healmpi_analysis import statistics
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
@@ -46,8 +45,9 @@ from healmpi_analysis.verdicts import (
 )
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import ROOT
 from matplotlib.figure import Figure
+from support.analysis.analysis_sample import CYCLES, KINDS, NODES, config, write
+from support.launch import ROOT
 
 QUIET = (0.5, 0.6, 0.7, 0.8, 0.9, 0.9)
 WORDS = "all hubs crash at 3"

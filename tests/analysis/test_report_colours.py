@@ -8,11 +8,11 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 
 import healmpi_analysis as analysis
 import numpy as np
-from analysis_sample import config, write
 from healmpi_analysis.figures.style import look_of, looks_of, palette_of
 from healmpi_analysis.groups import known_algorithms, split_tasks
 from healmpi_analysis.records import read_record
 from matplotlib.colors import to_hex, to_rgb
+from support.analysis.analysis_sample import config, write
 
 from healmpi.config.catalogue import ALGORITHMS
 

@@ -17,16 +17,16 @@ import pytest
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 import healmpi_analysis as analysis
-from analysis_sample import config, write, write_parts
-from drawn import TINY
 from healmpi_analysis import terminal
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import read_all
 from healmpi_analysis.report import MANIFEST, PAGE, make_report
 from healmpi_analysis.source import find
-from launch import ROOT, finish, start, wait_until
-from simulate import execute
+from support.analysis.analysis_sample import config, write, write_parts
+from support.launch import ROOT, finish, start, wait_until
+from support.runs.drawn import TINY
+from support.runs.simulate import execute
 
 COMMAND = Path(sys.prefix) / "bin" / "healmpi-report"
 

@@ -13,7 +13,6 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import CYCLES, config, write
 from healmpi_analysis import answers, report, verdicts
 from healmpi_analysis.cli import main
 from healmpi_analysis.contest import tables
@@ -25,7 +24,8 @@ from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.records import Reading, Record, read_record
 from healmpi_analysis.results.scores import StoredScore
 from healmpi_analysis.tables import score_table, target_table
-from simulate import execute
+from support.analysis.analysis_sample import CYCLES, config, write
+from support.runs.simulate import execute
 
 NEVER = CYCLES + 1
 LAN = {"clock.kind": "virtual", "network.profile": "lan", "network.model_mb": 1.0}

@@ -8,9 +8,9 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import CYCLES, write, write_parts
 from healmpi_analysis.cli import main
 from healmpi_analysis.export import export
+from support.analysis.analysis_sample import CYCLES, write, write_parts
 
 
 def test_a_run_is_exported_with_one_row_per_cycle(tmp_path, capsys):

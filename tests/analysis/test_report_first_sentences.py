@@ -9,13 +9,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from analysis_sample import CYCLES, NODES, config, write
 from healmpi_analysis import answers, verdicts
 from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.records import read_all
 from healmpi_analysis.report import make_report
 from healmpi_analysis.scenario import FAULT_FREE
-from simulate import execute
+from support.analysis.analysis_sample import CYCLES, NODES, config, write
+from support.runs.simulate import execute
 
 CRASH = "all hubs crash at 3"
 QUIET = (0.5, 0.6, 0.7, 0.8, 0.9, 0.9)

@@ -21,8 +21,6 @@ from packaging.version import Version
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_browser import browser, look
-from analysis_sample import CYCLES, NODES, config, tables, write
 from healmpi_analysis.cli import main
 from healmpi_analysis.figures import learning, time_until
 from healmpi_analysis.figures.catalogue import all_pictures, makers, styled
@@ -34,8 +32,10 @@ from healmpi_analysis.report import make_report
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.sections import HEADINGS, HUBS, QUESTIONS
 from healmpi_analysis.source import find_sources
-from launch import ROOT, finish, healmpi_mpi, python, sets, start_forked, wait_until
-from simulate import execute
+from support.analysis.analysis_browser import browser, look
+from support.analysis.analysis_sample import CYCLES, NODES, config, tables, write
+from support.launch import ROOT, finish, healmpi_mpi, python, sets, start_forked, wait_until
+from support.runs.simulate import execute
 
 from healmpi.results.folder import PartsFolder
 

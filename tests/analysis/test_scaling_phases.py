@@ -9,11 +9,11 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from analysis_sample import write
 from healmpi_analysis import timing
 from healmpi_analysis.figures.catalogue import makers, styled
 from healmpi_analysis.groups import by_ranks, group_records
 from healmpi_analysis.records import read_record
+from support.analysis.analysis_sample import write
 
 
 def pictures_of(*paths):

@@ -8,7 +8,7 @@ from healmpi_analysis import loading
 from healmpi_analysis.figures import catalogue
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.tables import score_table
-from simulate import execute
+from support.runs.simulate import execute
 
 pytest.importorskip("opacus")
 

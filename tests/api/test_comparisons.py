@@ -12,8 +12,8 @@ import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 import scipy.stats
-from documents import ROOT
 from healmpi_analysis.metrics import final_score
+from support.docs.documents import ROOT
 
 import healmpi
 from healmpi.algorithms.epidemic import Epidemic

@@ -10,7 +10,7 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from launch import sets
+from support.launch import sets
 from torch import nn
 
 import healmpi

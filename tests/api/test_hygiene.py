@@ -14,7 +14,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from launch import python, run_command
+from support.launch import python, run_command
 
 import healmpi
 from healmpi.algorithms.epidemic import Epidemic

@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from launch import healmpi as command
+from support.launch import healmpi as command
 from torch import nn
 
 import healmpi

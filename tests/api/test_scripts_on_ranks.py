@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import h5py
 import pytest
-from launch import mpirun, run_command
+from support.launch import mpirun, run_command
 
 pytestmark = pytest.mark.mpi
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import SUPPORT, healmpi, healmpi_mpi, mpirun, run_command, without
+from support.launch import SUPPORT, healmpi, healmpi_mpi, mpirun, run_command, without
 from testbed.hosts import Hosts
 
 from healmpi.bench import benchmarks, buffers, statistics, summary
@@ -79,7 +79,7 @@ IN_GPU_MEMORY = ["bench", "latency", "bandwidth", "bidirectional", "--memory", "
     [("1", "cuda", "Tensor"), ("0", "cuda, through the host", "ndarray")],
 )
 def test_mpi_gets_gpu_memory_only_if_it_reports_support(support, variant, buffer, tmp_path):
-    program = [*mpirun("openmpi", 2), "-m", "mpi4py", SUPPORT / "bench_without_gpu.py"]
+    program = [*mpirun("openmpi", 2), "-m", "mpi4py", SUPPORT / "bench/bench_without_gpu.py"]
     done = run_command([*program, support, *IN_GPU_MEMORY, "-o", "a.h5"], tmp_path)
     assert done.code == 0 and "\nVALID\n" in done.out, done.out + done.err
     assert set(read(tmp_path / "a.h5").cases["variant"].tolist()) == {variant}
@@ -100,7 +100,7 @@ def with_fault(fault, *arguments, cwd):
         *mpirun("openmpi", 2),
         "-m",
         "mpi4py",
-        SUPPORT / "bench_fault.py",
+        SUPPORT / "bench/bench_fault.py",
         fault,
         "bench",
         *arguments,

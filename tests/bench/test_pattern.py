@@ -10,7 +10,7 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import healmpi, healmpi_mpi, sets, without
+from support.launch import healmpi, healmpi_mpi, sets, without
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.bench import pattern

@@ -8,8 +8,8 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from launch import healmpi, shell
 from simgrid_cycles import built_cycle, settled_cycle
+from support.launch import healmpi, shell
 
 from healmpi.bench import pattern, pattern_export, simgrid
 from healmpi.messages import PACKET_IDS

@@ -10,7 +10,7 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from launch import ROOT, finish, healmpi, healmpi_mpi, sets, start
+from support.launch import ROOT, finish, healmpi, healmpi_mpi, sets, start
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

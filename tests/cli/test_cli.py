@@ -11,7 +11,7 @@ from pathlib import Path
 
 import h5py
 import pytest
-from launch import (
+from support.launch import (
     finish,
     healmpi,
     healmpi_mpi,

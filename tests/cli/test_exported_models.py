@@ -10,7 +10,7 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from launch import healmpi, healmpi_mpi, sets
+from support.launch import healmpi, healmpi_mpi, sets
 from torch import nn
 
 from healmpi.datasets.data import dataset

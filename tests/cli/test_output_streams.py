@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import h5py
 import pytest
-from launch import healmpi, mpirun, shell
+from support.launch import healmpi, mpirun, shell
 
 RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycles=2"
 """A run of the overlay alone, which does not load torch."""

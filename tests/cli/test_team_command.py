@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from peers import free_address
+from support.peer.peers import free_address
 
 from healmpi import UsageError
 from healmpi.cli import team as command

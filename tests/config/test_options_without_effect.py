@@ -9,11 +9,11 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterator
 
-import drawn
 import numpy as np
 import pytest
 from support.launch import healmpi, sets
-from support.simulate import bits
+from support.runs import drawn
+from support.runs.simulate import bits
 
 from healmpi import Experiment, Suite
 from healmpi.config.catalogue import ALGORITHMS, RULES

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import h5py
 import pytest
-from launch import healmpi, sets, shell
+from support.launch import healmpi, sets, shell
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

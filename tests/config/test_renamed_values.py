@@ -8,7 +8,7 @@ import healmpi_analysis
 import numpy as np
 import pytest
 from healmpi_analysis import cli, scenario
-from simulate import execute, until
+from support.runs.simulate import execute, until
 
 from healmpi.config.configuration import Config
 from healmpi.runs import suite_file

@@ -5,7 +5,7 @@ import sys
 import h5py
 import numpy as np
 import pytest
-from simulate import execute
+from support.runs.simulate import execute
 
 from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config

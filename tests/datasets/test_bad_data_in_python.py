@@ -5,8 +5,8 @@ import pandas as pd
 import PIL.Image
 import pytest
 import torch
-from python_data import Plain, given, table
-from simulate import simulate
+from support.datasets.python_data import Plain, given, table
+from support.runs.simulate import simulate
 from torch import nn
 from torch.utils.data import ChainDataset, DataLoader, Subset, TensorDataset
 

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 import torch
-from python_data import Plain, given
-from simulate import bits, simulate
+from support.datasets.python_data import Plain, given
+from support.runs.simulate import bits, simulate
 from torch.utils.data import ConcatDataset, Dataset, Subset
 
 from healmpi.datasets.formats.arrays import Npz

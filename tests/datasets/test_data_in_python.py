@@ -4,8 +4,8 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from python_data import Plain, given, overrides, table
-from simulate import bits, simulate
+from support.datasets.python_data import Plain, given, overrides, table
+from support.runs.simulate import bits, simulate
 from torch import nn
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 

@@ -9,9 +9,9 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from launch import healmpi_mpi, sets
-from python_data import Noisy, Plain, given, overrides, table
-from simulate import bits, execute, simulate, until
+from support.datasets.python_data import Noisy, Plain, given, overrides, table
+from support.launch import healmpi_mpi, sets
+from support.runs.simulate import bits, execute, simulate, until
 from torch import nn
 from torch.utils.data import ConcatDataset, Subset
 

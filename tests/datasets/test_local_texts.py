@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from fake_ranks import Folder
+from support.datasets.fake_ranks import Folder
 
 from healmpi.datasets.formats.tables import Csv
 from healmpi.datasets.formats.texts import Text

@@ -4,9 +4,9 @@ import tracemalloc
 
 import numpy as np
 import pytest
-import tiny_models
-from compare import assert_same
-from simulate import bits, simulate
+from support.learning import tiny_models
+from support.results.compare import assert_same
+from support.runs.simulate import bits, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.datasets import lazy_rows, scaling

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from data_files import LABELS, load, npz, ones
+from support.datasets.data_files import LABELS, load, npz, ones
 
 from healmpi.datasets.formats.arrays import Npz
 from healmpi.datasets.formats.mnist import Mnist10k

@@ -2,8 +2,8 @@
 
 import ast
 
-from launch import finish, python, start
 from packages import ROOT, module_graph, modules
+from support.launch import finish, python, start
 
 from healmpi.config.catalogue import DATASETS
 from healmpi.datasets.data import Data

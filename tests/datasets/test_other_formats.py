@@ -17,7 +17,7 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from image_files import cifar, configured, loaded, plain_images, stripes
+from support.datasets.image_files import cifar, configured, loaded, plain_images, stripes
 
 from healmpi.datasets.other_formats.advice import what_is
 from healmpi.runs.preparation import preview

@@ -7,7 +7,7 @@ import json
 import h5py
 import numpy as np
 import pytest
-from launch import healmpi, healmpi_mpi, sets
+from support.launch import healmpi, healmpi_mpi, sets
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset

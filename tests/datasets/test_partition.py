@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from launch import ROOT
+from support.launch import ROOT
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset, dataset

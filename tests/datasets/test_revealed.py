@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from fake_ranks import Folder, on_ranks
+from support.datasets.fake_ranks import Folder, on_ranks
 
 import healmpi
 from healmpi.datasets.data import Dataset

@@ -6,8 +6,8 @@ import tracemalloc
 import numpy as np
 import pytest
 import torch
-from compare import assert_same
-from simulate import bits
+from support.results.compare import assert_same
+from support.runs.simulate import bits
 
 from healmpi.config.configuration import Config
 from healmpi.datasets import lazy_rows

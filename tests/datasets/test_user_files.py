@@ -7,7 +7,7 @@ import tomllib
 
 import h5py
 import pytest
-from data_files import LABELS, csv, load, npz, ones
+from support.datasets.data_files import LABELS, csv, load, npz, ones
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

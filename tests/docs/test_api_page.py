@@ -4,7 +4,7 @@ import re
 from importlib import import_module
 
 import healmpi_analysis
-from documents import DOCUMENTS, ROOT
+from support.docs.documents import DOCUMENTS, ROOT
 
 import healmpi
 

@@ -1,10 +1,18 @@
-"""The documents show valid commands. tests/support/documents.py runs all of them."""
+"""The documents show valid commands. tests/support/docs/documents.py runs all of them."""
 
 import re
 import shlex
 
 import pytest
-from documents import DOCUMENTS, ROOT, blocks, commands, follow, reason_to_skip, shorter
+from support.docs.documents import (
+    DOCUMENTS,
+    ROOT,
+    blocks,
+    commands,
+    follow,
+    reason_to_skip,
+    shorter,
+)
 
 from healmpi.cli import dispatch
 

@@ -4,8 +4,8 @@ import runpy
 
 import h5py
 import pytest
-from analysis_sample import write
-from documents import ROOT
+from support.analysis.analysis_sample import write
+from support.docs.documents import ROOT
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from pathlib import Path
 import nbformat
 import pytest
 import scipy.stats
-from documents import ROOT, blocks
 from nbclient import NotebookClient
+from support.docs.documents import ROOT, blocks
 from traitlets.config import Config
 
 BLOCKS = list(blocks((ROOT / "docs/python.md").read_text(encoding="utf-8")))

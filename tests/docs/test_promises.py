@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from choosing import promises
-from launch import ROOT
+from support.choosing import promises
+from support.launch import ROOT
 
 NAMED = promises.promised_tests(ROOT)
 FILES = {path.name: path for path in (ROOT / "tests").rglob("test_*.py")}

@@ -7,9 +7,9 @@ import runpy
 import h5py
 import matplotlib.pyplot as plt
 import pytest
-from documents import ROOT, blocks
-from launch import healmpi_mpi
-from launched import neighbouring_ports, run_launcher
+from support.docs.documents import ROOT, blocks
+from support.launch import healmpi_mpi
+from support.peer.launch.launched import neighbouring_ports, run_launcher
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 READING, COMPARISON, TRAINING = (

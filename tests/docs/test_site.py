@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from analysis_browser import browser
-from documents import ROOT
 from selenium.webdriver.support.wait import WebDriverWait
+from support.analysis.analysis_browser import browser
+from support.docs.documents import ROOT
 
 MKDOCS_WITHOUT_NETWORK = """
 import os, sys

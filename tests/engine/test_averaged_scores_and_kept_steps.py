@@ -3,12 +3,12 @@
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from digests import unseal
 from healmpi_analysis import metrics
 from healmpi_analysis.records import read_record
-from launch import ROOT
-from simulate import bits, execute, simulate
+from support.launch import ROOT
+from support.results.compare import assert_same, bits_on_ranks
+from support.results.digests import unseal
+from support.runs.simulate import bits, execute, simulate
 
 from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.messages import MODEL

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from simulate import bits, execute, in_pieces, simulate, until
+from support.results.compare import assert_same, tables
+from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.config.configuration import Config
 from healmpi.results import info

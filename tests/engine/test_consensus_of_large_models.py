@@ -4,8 +4,8 @@ import tracemalloc
 
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from simulate import execute
+from support.results.compare import assert_same, tables
+from support.runs.simulate import execute
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.clocks.lockstep.transport import LocalTransport

@@ -1,11 +1,11 @@
 """The end of a cycle needs nothing from all nodes, and gives the same results as if it had it."""
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same
-from launch import SUPPORT, mpirun, run_command
-from simulate import bits, simulate
+from support.launch import SUPPORT, mpirun, run_command
+from support.results.compare import assert_same
+from support.runs import drawn
+from support.runs.simulate import bits, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine import end_of_cycle, overlay_only
@@ -17,7 +17,7 @@ HEAL = [*drawn.TINY, "run.nodes=8", "run.cycles=3", "topology.view_size=5", "ele
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
 def test_reductions_and_the_sparse_exchange_agree_with_a_direct_computation(flavour, tmp_path):
     done = run_command(
-        [*mpirun(flavour, 3), "-m", "mpi4py", SUPPORT / "cycle_end_ranks.py"], tmp_path
+        [*mpirun(flavour, 3), "-m", "mpi4py", SUPPORT / "engine/cycle_end_ranks.py"], tmp_path
     )
     assert done.code == 0 and done.out.count("all agree") == 3, done.err
 

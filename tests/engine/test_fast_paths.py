@@ -4,10 +4,10 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import fields
 
-import drawn
 import numpy as np
 import pytest
-from simulate import Simulated, simulate, simulate_config
+from support.runs import drawn
+from support.runs.simulate import Simulated, simulate, simulate_config
 
 from healmpi import state
 from healmpi.config.catalogue import RULES

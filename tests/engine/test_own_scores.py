@@ -6,7 +6,7 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from simulate import execute, simulate
+from support.runs.simulate import execute, simulate
 
 from healmpi.engine.end_of_cycle import own_accuracy
 from healmpi.runs import preparation

@@ -6,7 +6,7 @@ import re
 
 import h5py
 import pytest
-from launch import (
+from support.launch import (
     healmpi,
     sets,
 )

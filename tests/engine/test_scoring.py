@@ -3,14 +3,14 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import drawn
 import h5py
 import numpy as np
 import pytest
 import torch
-from compare import assert_same, tables
-from launch import run_many
-from simulate import execute, simulate
+from support.launch import run_many
+from support.results.compare import assert_same, tables
+from support.runs import drawn
+from support.runs.simulate import execute, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine import scoring

@@ -1,13 +1,13 @@
-"""Ten stored runs still give the same results, bit by bit (tests/support/digests.py)."""
+"""Ten stored runs still give the same results, bit by bit (tests/support/results/digests.py)."""
 
 import json
 from pathlib import Path
 
 import pytest
-import realtime_runs
-from digests import SERIAL, digests, probe, split
-from launch import SUPPORT
-from simulate import execute
+from support.clocks import realtime_runs
+from support.launch import SUPPORT
+from support.results.digests import SERIAL, digests, probe, split
+from support.runs.simulate import execute
 
 from healmpi.results.info import conclusion
 
@@ -34,7 +34,7 @@ def test_a_stored_run_gives_the_same_models_and_scores(repeated):
     learnt = STORED["learnt"].get(probe())
     if learnt is None:
         pytest.skip(
-            "models not compared: no hashes for this torch and processor (tests/support/digests.py)"
+            "models not compared: no hashes for this torch and processor (tests/support/results/digests.py)"
         )
     assert split(digests(path))[1] == learnt[number]
 

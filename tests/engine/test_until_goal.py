@@ -2,10 +2,10 @@
 
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks, tables
 from healmpi_analysis import metrics
 from healmpi_analysis.records import read_record
-from simulate import bits, execute, in_pieces, simulate, until
+from support.results.compare import assert_same, bits_on_ranks, tables
+from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import random
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks
-from simulate import bits, execute, simulate_config
+from support.results.compare import assert_same, assert_same_on_ranks
+from support.runs import drawn
+from support.runs.simulate import bits, execute, simulate_config
 
 from healmpi.algorithms.heal.agreement import (
     GROUP_COMMIT,

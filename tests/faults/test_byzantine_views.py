@@ -6,12 +6,12 @@ import functools
 import itertools
 from dataclasses import fields
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same_on_ranks
-from simulate import execute, reference_bits, simulate_config
+from support.results.compare import assert_same_on_ranks
+from support.runs import drawn
+from support.runs.simulate import execute, reference_bits, simulate_config
 
 from healmpi.config.configuration import Config
 from healmpi.faults.attackers import Attackers

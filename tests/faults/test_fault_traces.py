@@ -7,8 +7,8 @@ import math
 
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from simulate import bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs.simulate import bits, simulate
 
 from healmpi import streams
 from healmpi.algorithms.ask_for_model import HANDOVER

@@ -2,12 +2,12 @@
 
 from collections import Counter
 
-import drawn
 import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from simulate import check_valid, simulate
+from support.runs import drawn
+from support.runs.simulate import check_valid, simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.heal.agreement import GROUP_COMMIT

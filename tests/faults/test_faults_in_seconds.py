@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import episodes
-from simulate import bits, execute, simulate
+from support.runs.simulate import bits, execute, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings, wording

@@ -5,12 +5,12 @@ from __future__ import annotations
 import random
 from statistics import NormalDist
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks
-from simulate import bits, execute, simulate
+from support.results.compare import assert_same, assert_same_on_ranks
+from support.runs import drawn
+from support.runs.simulate import bits, execute, simulate
 
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config

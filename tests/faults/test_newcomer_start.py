@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks
 from healmpi_analysis.report import make_report
-from simulate import bits, check_valid, execute, reference_bits, simulate
+from support.results.compare import assert_same, assert_same_on_ranks
+from support.runs import drawn
+from support.runs.simulate import bits, check_valid, execute, reference_bits, simulate
 
 from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.cli.dispatch import main

@@ -1,10 +1,10 @@
 """Partitions of the network and absences of nodes take effect and end."""
 
-import drawn
 import numpy as np
 import pytest
-from launch import healmpi, sets
-from simulate import simulate
+from support.launch import healmpi, sets
+from support.runs import drawn
+from support.runs.simulate import simulate
 
 from healmpi.network.machines import Absences, drawn_absences
 

@@ -3,14 +3,14 @@
 import pickle
 import random
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-import realtime_runs
-from compare import assert_same, tables
-from launch import run_many
-from simulate import bits, check_valid, execute, simulate, simulate_config, until
+from support.clocks import realtime_runs
+from support.launch import run_many
+from support.results.compare import assert_same, tables
+from support.runs import drawn
+from support.runs.simulate import bits, check_valid, execute, simulate, simulate_config, until
 
 from healmpi.algorithms import ask_for_model
 from healmpi.algorithms.push_sum import ONE

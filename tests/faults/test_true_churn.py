@@ -1,13 +1,13 @@
 """With `faults.churn_ids = "new"` a node that leaves is gone, and its newcomer is a stranger."""
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks
-from launch import run_many
-from realtime_runs import complaints
-from simulate import bits, execute, reference_bits, simulate
+from support.clocks.realtime_runs import complaints
+from support.launch import run_many
+from support.results.compare import assert_same, assert_same_on_ranks
+from support.runs import drawn
+from support.runs.simulate import bits, execute, reference_bits, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.config.effects.notes import notes_on

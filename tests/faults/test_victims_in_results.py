@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from simulate import execute
+from support.runs import drawn
+from support.runs.simulate import execute
 
 from healmpi.faults.boundary import POINTS
 from healmpi.faults.kinds import FAULTS

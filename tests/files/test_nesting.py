@@ -6,8 +6,8 @@ import json
 import random
 from pathlib import Path
 
-import launch
 import pytest
+from support import launch
 
 from healmpi.clocks.realtime import journal
 from healmpi.datasets.pretrained_folders import Folder

@@ -3,9 +3,9 @@
 import json
 from pathlib import Path
 
-import launch
 import many_ranks
 import pytest
+from support import launch
 
 pytestmark = pytest.mark.mpi
 

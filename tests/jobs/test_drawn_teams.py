@@ -3,10 +3,10 @@
 import logging
 
 import pytest
-from benchmark_scripts import run_script, tables
 from drawing.report import outcome_of
 from drawing.settings import drawn
 from drawing.team import DrawnTeam
+from support.jobs.benchmark_scripts import run_script, tables
 
 from healmpi.peer.protocol.averaging import guidance
 

@@ -5,7 +5,7 @@ import runpy
 import sys
 
 import pytest
-from launch import ROOT, finish, start
+from support.launch import ROOT, finish, start
 
 SCRIPTS = {
     "jobs/benchmark.py": ("--help", 0, "--only"),
@@ -18,6 +18,7 @@ SCRIPTS = {
     "tests/realtime.py": ("--help", 0, "--first"),
     "tests/reference.py": ("show", 0, "[run]"),
     "tests/slurm_cluster.sh": ("", 2, "start DIR"),
+    "tests/support/realtime_runs.py": ("--help", 0, "--first"),
     "tests/transcript.py": ("show central", 0, "central: "),
 }
 """Link -> (arguments, exit code, a part of the output). Each script has loaded all its parts by then."""

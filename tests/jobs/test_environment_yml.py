@@ -4,7 +4,7 @@ import re
 import tomllib
 
 import healmpi_analysis
-from launch import ROOT
+from support.launch import ROOT
 
 import healmpi
 

@@ -4,10 +4,10 @@ import re
 import shlex
 
 import pytest
-from launch import HUGGING_FACE, ROOT, SUPPORT, finish, start
-from slurm_jobs import interpreter
+from support.jobs.slurm_jobs import interpreter
+from support.launch import HUGGING_FACE, ROOT, SUPPORT, finish, start
+from support.learning.tiny_models import CAUSAL, make, packages
 from testbed.hosts import Hosts
-from tiny_models import CAUSAL, make, packages
 
 SCRIPT = ROOT / "jobs/benchmarks/fine_tune.py"
 IMPORTS = f"{HUGGING_FACE} transformers.trainer transformers.models.gpt2.modeling_gpt2"
@@ -22,7 +22,7 @@ def test_a_team_follows_one_schedule_through_its_failures_and_beats_one_process(
     packages()[0].ByT5Tokenizer().save_pretrained(tmp_path / "tiny")
     python = str(interpreter(tmp_path))
     paced = tmp_path / "paced"
-    words = shlex.join([python, str(SUPPORT / "paced_example.py")])
+    words = shlex.join([python, str(SUPPORT / "peer/paced_example.py")])
     paced.write_text(f'#!/bin/sh\nexec {words} "$@"\n')
     paced.chmod(0o755)
     options = "--tokens", 16, "--letters", 100_000, "--rate", 0.03

@@ -9,12 +9,12 @@ import sys
 from dataclasses import replace
 
 import pytest
-from benchmark_scripts import FOLDER, OUTCOME, needs_slow_links, run_script, tables
 from gains import picture
 from gains.comparisons import Comparisons, Point
 from gains.settings import on_link, values_of, variants
 from learners.runs import Results, Run
 from learners.tables import Study
+from support.jobs.benchmark_scripts import FOLDER, OUTCOME, needs_slow_links, run_script, tables
 
 TEAM = Run("half-million", steps=300, step_s=0.1, processes=4)
 ROUND_TRIP = """

@@ -7,7 +7,7 @@ import tomllib
 from importlib import metadata
 
 import pytest
-from launch import ROOT
+from support.launch import ROOT
 
 from healmpi.settings import installing
 

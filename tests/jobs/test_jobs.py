@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pip
 import pytest
-from launch import ROOT, finish, mpirun, run_command, sets, start, start_forked, wait_until
+from support.launch import ROOT, finish, mpirun, run_command, sets, start, start_forked, wait_until
 from testbed.hosts import Hosts
 
 SCRIPT = """

@@ -1,7 +1,7 @@
 """jobs/benchmarks/key_cost.py compares a round with a key for each member to one with a shared key."""
 
-from benchmark_scripts import run_script, tables
 from key_cost import OWN, SHARED, Cost, row_of
+from support.jobs.benchmark_scripts import run_script, tables
 
 
 def test_costs_are_compared_within_each_repeat():

@@ -7,10 +7,10 @@ import runpy
 from dataclasses import replace
 
 import pytest
-from benchmark_scripts import OUTCOME, needs_slow_links, run_script, tables
-from launch import ROOT
 from learners.runs import Results, Run
 from learners.tables import Study, interval, share_of_gain
+from support.jobs.benchmark_scripts import OUTCOME, needs_slow_links, run_script, tables
+from support.launch import ROOT
 
 SCRIPT = ROOT / "jobs/benchmarks/learning.py"
 RUN = Run("transformer", steps=400, step_s=0.05)

@@ -4,8 +4,8 @@ import re
 
 import h5py
 import pytest
-from launch import finish, healmpi, sets, start
-from slurm_jobs import interpreter
+from support.jobs.slurm_jobs import interpreter
+from support.launch import finish, healmpi, sets, start
 
 SHORTER = sets(
     "run.cycles=12", "learner.local_steps=3", "evaluation.every=9", "data.test_samples=200"

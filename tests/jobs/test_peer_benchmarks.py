@@ -7,7 +7,7 @@ import runpy
 import shutil
 
 import pytest
-from launch import PREFIXES, ROOT, finish, python, start
+from support.launch import PREFIXES, ROOT, finish, python, start
 
 OSU = """
 # OSU MPI Latency Test v7.5

@@ -11,7 +11,7 @@ from racing import race, tuning
 from racing.entrant import Entrant
 from racing.team import RacingTeam
 from racing.trainer import Trainer
-from simulate import simulate_config
+from support.runs.simulate import simulate_config
 
 from healmpi.peer.protocol.environment import LARGE
 from healmpi.runs import suite_file

@@ -3,11 +3,11 @@
 from dataclasses import replace
 
 import pytest
-from benchmark_scripts import OUTCOME
 from learners.agreement import Pair, rows_of_means
 from learners.process import batches_of
 from learners.runs import PEER, Run
 from learners.workloads import split_digits
+from support.jobs.benchmark_scripts import OUTCOME
 
 RUN = Run("skewed", 200, 0.1, PEER, processes=4, link_mbit=2, kills=True, victims=1)
 NOMINAL_S = 21

@@ -1,7 +1,7 @@
 """jobs/benchmarks/recipes.py trains real peers beside one process and ideal DDP."""
 
 import pytest
-from benchmark_scripts import needs_slow_links, run_script, tables
+from support.jobs.benchmark_scripts import needs_slow_links, run_script, tables
 
 
 def test_all_three_sides_learn_with_muon_and_with_batchnorm(tmp_path):

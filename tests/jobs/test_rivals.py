@@ -8,7 +8,7 @@ from collections import Counter
 
 import numpy as np
 import pytest
-from launch import ROOT, finish, python, start
+from support.launch import ROOT, finish, python, start
 from teams import kills
 
 

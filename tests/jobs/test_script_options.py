@@ -4,7 +4,7 @@ import re
 import subprocess
 
 import pytest
-from launch import ROOT
+from support.launch import ROOT
 
 from healmpi.config.configuration import Config
 

@@ -12,7 +12,7 @@ import pytest
 import torch
 from large.loops import bytes_in_round
 from large.model import Transformer
-from launch import ROOT, Done, python, run_command
+from support.launch import ROOT, Done, python, run_command
 
 TINY = "--millions 0.1 --rounds 20 --least-s 1 --blocks 1"
 

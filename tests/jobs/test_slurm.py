@@ -14,7 +14,8 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import (
+from support.jobs.slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
+from support.launch import (
     HUGGING_FACE,
     PREFIXES,
     ROOT,
@@ -26,8 +27,7 @@ from launch import (
     start,
     start_forked,
 )
-from peers import free_address
-from slurm_jobs import SCRIPT, Cluster, as_rank, checkout, interpreter, log
+from support.peer.peers import free_address
 
 from healmpi.peer.protocol.membership.member import ALONE_AFTER_REVIEWS, REVIEW_INTERVAL_TICKS
 from healmpi.transport.clock import TICKS_IN_S
@@ -324,7 +324,7 @@ def test_the_local_cluster_accepts_a_script_with_the_options_of_the_manual(slurm
 
 @on_slurm
 def test_the_tasks_of_srun_are_peers_that_end_with_the_same_bits(slurm, tmp_path):
-    script = ROOT / "tests/support/peer_ranks.py"
+    script = ROOT / "tests/support/peer/transport/peer_ranks.py"
     program = interpreter(tmp_path, "mpich")
     command = "srun", "--mpi=pmi2", "-N3", program, script, "together"
     # As in slurm_jobs.SITES: the addresses of UCX can be too long for Slurm's PMI2.
@@ -757,7 +757,12 @@ def test_a_trainer_finishes_its_schedule_in_the_next_job(slurm, tmp_path, hub, l
     pytest.importorskip(library)
     variables = f"export GLOO_SOCKET_IFNAME=lo FORK_SERVER_IMPORTS='{HUGGING_FACE}'"
     folder = checkout(tmp_path, "openmpi", variables)
-    program = [SUPPORT / "trainer_runs.py", library, "job", json.dumps({"join": hub})]
+    program = [
+        SUPPORT / "peer/integrations/trainer_runs.py",
+        library,
+        "job",
+        json.dumps({"join": hub}),
+    ]
     number = slurm.submit(folder, "team.sh", *program, "--pause-at=12", f"--devices={devices}")
     slurm.until("12 steps", lambda: (folder / "waiting").exists() or "Error" in log(folder), 280)
     assert "Error" not in log(folder)

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from launch import ROOT
+from support.launch import ROOT
 
 ANSWERING = """
 case "$*" in *%e) exit 1 ;; esac

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 import torch
-from image_files import configured, loaded
+from support.datasets.image_files import configured, loaded
 
 from healmpi.learning.augmentation import augmented, cropped, flipped
 from healmpi.runs.preparation import prepare

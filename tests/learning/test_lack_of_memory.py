@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from simulate import simulate
+from support.runs.simulate import simulate
 
 from healmpi.config.configuration import Config
 from healmpi.machine import allocator

@@ -3,10 +3,10 @@
 import subprocess
 import sys
 
-import drawn
 import pytest
-from compare import assert_same
-from simulate import bits
+from support.results.compare import assert_same
+from support.runs import drawn
+from support.runs.simulate import bits
 
 from healmpi.algorithms.averages import mean
 from healmpi.learning import wide_perceptron

@@ -10,10 +10,10 @@ import threading
 import urllib.request
 
 import pytest
-from drawn import TINY
-from launch import SUPPORT, finish, healmpi, start
-from realtime_runs import free_ports
-from simulate import execute
+from support.clocks.realtime_runs import free_ports
+from support.launch import SUPPORT, finish, healmpi, start
+from support.runs.drawn import TINY
+from support.runs.simulate import execute
 
 from healmpi.cli.dispatch import main
 from healmpi.ledger import blocks, contract
@@ -96,7 +96,7 @@ def ask(url: str, method: str, *params: object):
 
 
 def test_a_contract_with_other_code_is_refused_and_an_earlier_one_is_not(folder, compiled):
-    server = start([sys.executable, SUPPORT / "ethereum_chain.py"], folder)
+    server = start([sys.executable, SUPPORT / "ledger/ethereum_chain.py"], folder)
     try:
         url, key = server.stdout.readline().split()
         (folder / "key").write_text(key)
@@ -121,7 +121,7 @@ def test_a_contract_with_other_code_is_refused_and_an_earlier_one_is_not(folder,
 @pytest.fixture
 def chain(tmp_path):
     """The URL of the oldest chain that the manual names, and the key of an account with money."""
-    server = start([sys.executable, SUPPORT / "ethereum_chain.py", "London"], tmp_path)
+    server = start([sys.executable, SUPPORT / "ledger/ethereum_chain.py", "London"], tmp_path)
     yield server.stdout.readline().split()
     server.kill()
     finish(server, 60)

@@ -11,19 +11,29 @@ import sys
 from pathlib import Path
 
 import h5py
-import ledger_runs
 import numpy as np
 import pytest
-import realtime_runs
-from compare import tables
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
-from drawn import TINY
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import ROOT, SUPPORT, finish, healmpi, run_many, sets, start, wait_until, without
-from ledger_runs import LEDGER, byzantine, complaints, figures, verified
-from simulate import execute, in_pieces
+from support.clocks import realtime_runs
+from support.launch import (
+    ROOT,
+    SUPPORT,
+    finish,
+    healmpi,
+    run_many,
+    sets,
+    start,
+    wait_until,
+    without,
+)
+from support.ledger import ledger_runs
+from support.ledger.ledger_runs import LEDGER, byzantine, complaints, figures, verified
+from support.results.compare import tables
+from support.runs.drawn import TINY
+from support.runs.simulate import execute, in_pieces
 
 from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from drawn import TINY
-from ledger_runs import complaints
-from simulate import until
+from support.ledger.ledger_runs import complaints
+from support.runs.drawn import TINY
+from support.runs.simulate import until
 
 from healmpi.config.configuration import Config
 from healmpi.ledger.folder import LedgerFolder

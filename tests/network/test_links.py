@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from simulate import simulate_config
+from support.runs.simulate import simulate_config
 
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, LOST, MODEL, Message

@@ -4,7 +4,7 @@ import math
 import statistics
 
 import pytest
-from launch import ROOT
+from support.launch import ROOT
 
 from healmpi.network import profiles
 from healmpi.network.links import Links

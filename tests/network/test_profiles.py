@@ -3,8 +3,8 @@
 import hashlib
 
 import pytest
-from launch import ROOT, healmpi, sets
-from simulate import execute
+from support.launch import ROOT, healmpi, sets
+from support.runs.simulate import execute
 
 from healmpi.network import profiles
 from healmpi.network.links import Links

@@ -1,10 +1,10 @@
 """Two nodes that accept no connections cannot talk, and only a server has `network.server_mbit`."""
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same
-from simulate import bits, check_valid, simulate
+from support.results.compare import assert_same
+from support.runs import drawn
+from support.runs.simulate import bits, check_valid, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.faults.boundary import Traffic

@@ -3,10 +3,10 @@
 import math
 import random
 
-import drawn
 import numpy as np
 import pytest
-from simulate import simulate
+from support.runs import drawn
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.dsgd import DecentralizedSGD

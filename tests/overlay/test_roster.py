@@ -3,13 +3,13 @@
 import itertools
 import random
 
-import drawn
 import numpy as np
 import pytest
 from healmpi_analysis.hubs.story import story_of
 from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import recoveries
-from simulate import execute, simulate
+from support.runs import drawn
+from support.runs.simulate import execute, simulate
 
 from healmpi.messages import Message
 from healmpi.overlay.roster.choice import chosen

@@ -2,12 +2,12 @@
 
 import random
 
-import drawn
 import numpy as np
 import pytest
 import torch
-from compare import assert_same, bits_on_ranks
-from simulate import Simulated, bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs import drawn
+from support.runs.simulate import Simulated, bits, simulate
 
 from healmpi.messages import MODEL
 from healmpi.overlay.standby import KINDS

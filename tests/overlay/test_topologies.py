@@ -3,10 +3,10 @@
 import random
 from collections import Counter
 
-import graph_measures
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.overlay import graph_measures
 
 from healmpi.config.catalogue import TOPOLOGIES
 from healmpi.config.configuration import Config

@@ -4,14 +4,13 @@ import contextlib
 import gc
 import threading
 
-import device_loops
-import launch
-import own_loops
 import pytest
 import torch
-from device_loops import RATE, network, state_on_host, train
-from peers import DEADLINE_S, Team
-from sites import end
+from support import launch
+from support.peer.integrations.sites import end
+from support.peer.peers import DEADLINE_S, Team
+from support.peer.training import device_loops, own_loops
+from support.peer.training.device_loops import RATE, network, state_on_host, train
 from torch import distributed, nn
 
 from healmpi.peer.checkpoint.folder import read_latest

@@ -10,12 +10,12 @@ import os
 import re
 import signal
 
-import endings
-import launch
 import pytest
-from endings import OPTIONS, OTHER_VALUE, STEPS, Case
-from peers import DEADLINE_S, Tally, Team, free_address
-from sites import LOOPBACK, end
+from support import launch
+from support.peer import endings
+from support.peer.endings import OPTIONS, OTHER_VALUE, STEPS, Case
+from support.peer.integrations.sites import LOOPBACK, end
+from support.peer.peers import DEADLINE_S, Tally, Team, free_address
 
 from healmpi.peer.status import Inquiry
 

@@ -6,11 +6,11 @@ import os
 import re
 import signal
 
-import launch
 import numpy as np
 import pytest
 import torch
-from paced_script import BOARD
+from support import launch
+from support.peer.paced_script import BOARD
 from testbed.hosts import Hosts
 
 from healmpi.transport.tcp.key import write_key
@@ -80,7 +80,7 @@ class Scripts:
         join = [] if through is None else ["--join", hosts.address(hosts.names[through])]
         command = [
             *hosts.on(host),
-            *(launch.python(), launch.SUPPORT / "paced_script.py", folder / "board", place),
+            *(launch.python(), launch.SUPPORT / "peer/paced_script.py", folder / "board", place),
             *(EXAMPLES / "own_loop_peer.py", "data.npz", "model.pt"),
             *("--epochs", STEPS // BATCHES),
             *("--listen", hosts.address(host), *join),

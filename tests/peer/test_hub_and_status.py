@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 import torch
-from launch import wait_until
-from peers import DEADLINE_S, QUICK, Tally, Team, free_address
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, QUICK, Tally, Team, free_address
 from testbed.hosts import Hosts
 
 import healmpi

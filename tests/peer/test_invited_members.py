@@ -6,8 +6,8 @@ import sys
 
 import pytest
 import torch
-from invited_teams import InvitedTeam
-from peers import DEADLINE_S, Tally
+from support.peer.invited_teams import InvitedTeam
+from support.peer.peers import DEADLINE_S, Tally
 
 from healmpi import UsageError
 from healmpi.cli.dispatch import main

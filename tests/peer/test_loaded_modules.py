@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from peers import DEADLINE_S, free_address
+from support.peer.peers import DEADLINE_S, free_address
 
 from healmpi.config.configuration import Config
 from healmpi.config.protocol.catalogue import ALGORITHMS

@@ -6,9 +6,9 @@ import re
 import numpy as np
 import pytest
 import torch
-from launch import ROOT, finish, python, run_command, start_forked
-from launched import run_launcher
-from peers import DEADLINE_S, Team, free_address
+from support.launch import ROOT, finish, python, run_command, start_forked
+from support.peer.launch.launched import run_launcher
+from support.peer.peers import DEADLINE_S, Team, free_address
 from torch import nn
 
 PLAIN, PEER = (ROOT / "docs/examples" / name for name in ("own_loop.py", "own_loop_peer.py"))

@@ -8,11 +8,11 @@ import signal
 import sys
 
 import h5py
-import launch
 import numpy as np
 import pytest
 import torch
-from peers import DEADLINE_S, Team
+from support import launch
+from support.peer.peers import DEADLINE_S, Team
 
 import healmpi
 from healmpi.peer import event_log

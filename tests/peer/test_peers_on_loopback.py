@@ -2,8 +2,8 @@
 
 import pytest
 import torch
-from launch import wait_until
-from peers import DEADLINE_S, QUICK, Tally, Team
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, QUICK, Tally, Team
 
 from healmpi import UsageError
 from healmpi.peer.checkpoint.folder import read_latest

@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from invited_teams import Cable, InvitedTeam
+from support.peer.invited_teams import Cable, InvitedTeam
 
 from healmpi import UsageError
 from healmpi.peer.keys.keyring import Keyring

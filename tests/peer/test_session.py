@@ -5,7 +5,7 @@ import signal
 import threading
 
 import pytest
-from peers import Team
+from support.peer.peers import Team
 
 from healmpi import UsageError
 

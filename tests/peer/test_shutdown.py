@@ -10,8 +10,8 @@ import time
 
 import pytest
 import torch
-from launch import wait_until
-from peers import DEADLINE_S, Tally, Team, free_address
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, Tally, Team, free_address
 
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from signal import SIG_DFL, SIG_IGN, SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2
 
 import pytest
-from launch import wait_until
+from support.launch import wait_until
 
 from healmpi.peer.shutdown import Shutdown, other_fatal_signals
 

@@ -3,7 +3,7 @@
 import contextlib
 
 import pytest
-from peers import DEADLINE_S, Team, free_address
+from support.peer.peers import DEADLINE_S, Team, free_address
 
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,

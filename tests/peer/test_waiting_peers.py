@@ -6,10 +6,10 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import launch
 import pytest
 import torch
-from peers import DEADLINE_S, Tally, Team
+from support import launch
+from support.peer.peers import DEADLINE_S, Tally, Team
 
 from healmpi.results import peer_log
 

@@ -7,7 +7,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
-from peer_network import Network
+from support.peer.protocol.peer_network import Network
 
 from healmpi.algorithms.codecs import changes
 from healmpi.machine import cgroups

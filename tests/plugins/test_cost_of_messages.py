@@ -6,9 +6,9 @@ microsecond, which is a tick. So a model takes a second on the uplink, and anoth
 
 import h5py
 import pytest
-from compare import assert_same, assert_same_on_ranks, tables
-from launch import ROOT
-from simulate import bits, execute, in_pieces, simulate, until
+from support.launch import ROOT
+from support.results.compare import assert_same, assert_same_on_ranks, tables
+from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.clocks.simulated import rehearsal

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 import numpy as np
 import pytest
-from compare import assert_same
-from simulate import bits, simulate
+from support.results.compare import assert_same
+from support.runs.simulate import bits, simulate
 
 from healmpi.algorithms.epidemic import Epidemic
 from healmpi.algorithms.heal.client import Client

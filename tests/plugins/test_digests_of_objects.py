@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from cells import run_cell, session
+from support.plugins.cells import run_cell, session
 
 from healmpi.plugins.digests import digest_of
 

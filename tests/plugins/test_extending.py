@@ -7,9 +7,9 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks, tables
-from launch import ROOT, SUPPORT, healmpi, healmpi_mpi, mpirun, python, run_command, sets
-from simulate import bits, execute, in_pieces, simulate
+from support.launch import ROOT, SUPPORT, healmpi, healmpi_mpi, mpirun, python, run_command, sets
+from support.results.compare import assert_same, assert_same_on_ranks, tables
+from support.runs.simulate import bits, execute, in_pieces, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed

@@ -12,10 +12,10 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from cells import IMPORTS, naming, run_cell, session
-from digests import digests
-from launch import ROOT, SUPPORT, mpirun, run_command
-from simulate import bits, execute, until
+from support.launch import ROOT, SUPPORT, mpirun, run_command
+from support.plugins.cells import IMPORTS, naming, run_cell, session
+from support.results.digests import digests
+from support.runs.simulate import bits, execute, until
 
 from healmpi import cli
 from healmpi.config.configuration import Config
@@ -141,10 +141,10 @@ def test_a_class_of_a_script_gives_on_three_ranks_the_bits_of_a_file_on_one(here
     (here / "script.py").write_text(
         f"""{IMPORTS}{NET}
 import sys
-sys.path.append({str(SUPPORT)!r})
+sys.path.append({str(SUPPORT.parent)!r})
 from pathlib import Path
-from cells import naming
-from simulate import until
+from support.plugins.cells import naming
+from support.runs.simulate import until
 from healmpi.runs.ranks import Ranks, Refused
 from healmpi.transport.mpi import transport as mpi
 ranks = Ranks(*mpi.place(), mpi)

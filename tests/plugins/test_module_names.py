@@ -8,7 +8,7 @@ from pathlib import Path
 
 import h5py
 import pytest
-from launch import ROOT, finish, healmpi, healmpi_mpi, python, sets, start
+from support.launch import ROOT, finish, healmpi, healmpi_mpi, python, sets, start
 
 from healmpi.plugins.finding import PREFIX, find
 from healmpi.settings import UsageError

@@ -5,7 +5,7 @@ from typing import ClassVar
 import numpy as np
 import pytest
 import torch
-from simulate import bits, simulate
+from support.runs.simulate import bits, simulate
 from torch import nn
 
 from healmpi.algorithms.codecs.whole_models import rounding

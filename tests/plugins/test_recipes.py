@@ -10,8 +10,8 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from documents import follow
-from launch import HUGGING_FACE, Done, python, run_command, run_many, sets
+from support.docs.documents import follow
+from support.launch import HUGGING_FACE, Done, python, run_command, run_many, sets
 
 SMALL = ["run.nodes=3", "run.cycles=2", "learner.local_steps=2"]
 

@@ -3,7 +3,7 @@
 import sys
 
 import pytest
-from cells import run_cell
+from support.plugins.cells import run_cell
 
 from healmpi.plugins.digests import digest_of
 

@@ -8,7 +8,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from launch import ROOT
+from support.launch import ROOT
 
 import healmpi
 from healmpi.results.commit import commit

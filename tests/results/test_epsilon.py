@@ -9,8 +9,8 @@ from collections import Counter
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from simulate import bits, execute, in_pieces, simulate, until
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.engine.recorder import Recorder
 from healmpi.engine.spending import shares_of

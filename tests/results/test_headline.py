@@ -5,8 +5,15 @@ import subprocess
 
 import h5py
 import pytest
-from launch import SUPPORT, healmpi_mpi, mpirun, run_command, sets
-from results_sample import config, finish, group_row, open_writer, random_run, write_run
+from support.launch import SUPPORT, healmpi_mpi, mpirun, run_command, sets
+from support.results.results_sample import (
+    config,
+    finish,
+    group_row,
+    open_writer,
+    random_run,
+    write_run,
+)
 
 from healmpi.config.configuration import Config
 from healmpi.machine.cores import CoreWait
@@ -166,6 +173,6 @@ def test_class_c_ends_with_its_figures_and_records_the_memory_of_each_rank(tmp_p
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("mpich", 3)])
 def test_the_bare_calls_move_the_bytes_of_the_run_and_add_all_models(flavour, ranks, tmp_path):
     done = run_command(
-        [*mpirun(flavour, ranks), "-m", "mpi4py", SUPPORT / "bare_ranks.py"], tmp_path
+        [*mpirun(flavour, ranks), "-m", "mpi4py", SUPPORT / "results/bare_ranks.py"], tmp_path
     )
     assert done.code == 0 and done.out.count("all agree") == ranks, done.err

@@ -16,9 +16,9 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from digests import unseal
-from launch import ROOT
-from simulate import execute
+from support.launch import ROOT
+from support.results.digests import unseal
+from support.runs.simulate import execute
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import hash_of

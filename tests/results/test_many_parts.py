@@ -9,7 +9,7 @@ from collections import Counter
 import h5py
 import numpy as np
 import pytest
-from results_sample import random_run, write_run
+from support.results.results_sample import random_run, write_run
 
 from healmpi.results import blocks, merge, merged_file, parts, writer
 from healmpi.results.folder import PartsFolder

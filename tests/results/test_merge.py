@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from launch import SUPPORT
-from results_sample import (
+from support.launch import SUPPORT
+from support.results.results_sample import (
     KINDS,
     config,
     finish,
@@ -235,10 +235,10 @@ def test_the_estimated_size_of_strings_is_sufficient(tmp_path):
 
 IMPORTS = f"""
 import os, signal, sys
-sys.path.insert(0, {str(SUPPORT)!r})
+sys.path.insert(0, {str(SUPPORT.parent)!r})
 from pathlib import Path
 import numpy as np
-from results_sample import config, group_row, make_rows, open_writer
+from support.results.results_sample import config, group_row, make_rows, open_writer
 from healmpi.results import ResultsError, merge
 from healmpi.results.writer import FaultRow
 """

@@ -17,12 +17,10 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from digests import fixed_length
-from launch import (
+from support.launch import (
     SUPPORT,
     finish,
     healmpi,
@@ -33,6 +31,8 @@ from launch import (
     start_forked,
     wait_until,
 )
+from support.results.digests import fixed_length
+from support.runs import drawn
 
 from healmpi import messages
 from healmpi.config.configuration import Config, hash_of
@@ -296,7 +296,7 @@ def test_parts_can_be_verified_while_a_run_writes_them(
     )
     folder, process = (
         PartsFolder(tmp_path / "out.h5"),
-        start([sys.executable, "-c", WRITING, Path(__file__).parent, SUPPORT], tmp_path),
+        start([sys.executable, "-c", WRITING, Path(__file__).parent, SUPPORT.parent], tmp_path),
     )
     try:
         wait_until(
@@ -779,7 +779,7 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
     found: Counter[str] = Counter()
-    # Few random bits hit data, so two are aimed. tests/support/damage.py tries many more bits.
+    # Few random bits hit data, so two are aimed. tests/support/results/damage.py tries many more bits.
     with h5py.File(part) as file:
         in_a_cycle = file["cycles/loss"].id.get_chunk_info(0).byte_offset
         in_the_start = file["partition/label_counts"].id.get_offset()
@@ -796,7 +796,7 @@ def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path):
     out, part = copied(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(12)
     found: Counter[str] = Counter()
-    for _ in range(6):  # tests/support/damage.py tries more
+    for _ in range(6):  # tests/support/results/damage.py tries more
         part.write_bytes(changed(content, rng))
         found[outcome(good, out, part, expected)] += 1
     print(dict(found))
@@ -1033,7 +1033,7 @@ for cycle in range(1, 100_000):
     for number in range(5):
         out = tmp_path / f"{number}.h5"
         process = start_forked(
-            [python(), "write.py", Path(__file__).parent, SUPPORT, out], tmp_path
+            [python(), "write.py", Path(__file__).parent, SUPPORT.parent, out], tmp_path
         )
         try:
             assert process.stdout.readline() == "begun\n"

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from results_sample import (
+from support.results.results_sample import (
     KIND_COUNT,
     VIEW,
     random_run,

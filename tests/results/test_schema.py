@@ -8,8 +8,8 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from launch import ROOT
-from results_sample import (
+from support.launch import ROOT
+from support.results.results_sample import (
     KIND_COUNT,
     config,
     finish,

@@ -9,8 +9,8 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from digests import unseal
-from results_sample import (
+from support.results.digests import unseal
+from support.results.results_sample import (
     KINDS,
     config,
     finish,

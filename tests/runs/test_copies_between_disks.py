@@ -5,7 +5,7 @@ import random
 from types import SimpleNamespace
 
 import pytest
-from fake_ranks import on_ranks
+from support.datasets.fake_ranks import on_ranks
 
 from healmpi.runs.output_path import disks
 

@@ -1,7 +1,7 @@
 """A run that resumes from version 0.2 is told of the corrections that concern it, and no others."""
 
 import pytest
-from launch import ROOT
+from support.launch import ROOT
 
 from healmpi.config.configuration import Config
 from healmpi.runs import computation

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 import torch
-from simulate import until
-from typed_tables import patients
+from support.datasets.typed_tables import patients
+from support.runs.simulate import until
 
 from healmpi.datasets import uncorrected_data
 from healmpi.runs import computation

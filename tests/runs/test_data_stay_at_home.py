@@ -5,12 +5,12 @@ import re
 import shutil
 
 import h5py
-import hospitals
 import numpy as np
 import pytest
-from compare import tables
-from launch import ROOT, finish, sets, start
-from simulate import execute
+from support.datasets import hospitals
+from support.launch import ROOT, finish, sets, start
+from support.results.compare import tables
+from support.runs.simulate import execute
 from testbed.hosts import Hosts
 
 pytestmark = [pytest.mark.hosts, pytest.mark.mpi]

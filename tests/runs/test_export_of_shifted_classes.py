@@ -2,8 +2,8 @@
 
 import h5py
 import torch
-from launch import ROOT
-from simulate import until
+from support.launch import ROOT
+from support.runs.simulate import until
 
 from healmpi.datasets import uncorrected_data
 from healmpi.results.integrity import seal

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import h5py
-import hospitals
 import pytest
-from compare import assert_same, tables
-from launch import SUPPORT, healmpi, healmpi_mpi
+from support.datasets import hospitals
+from support.launch import SUPPORT, healmpi, healmpi_mpi
+from support.results.compare import assert_same, tables
 
 from healmpi.runs import free_ranks, run_suite, suite_file
 from healmpi.runs.free_ranks import Claims, Reports, remove_claims

@@ -7,7 +7,7 @@ import signal
 import time
 
 import pytest
-from launch import (
+from support.launch import (
     finish,
     healmpi,
     mpirun,

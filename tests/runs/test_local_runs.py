@@ -4,16 +4,16 @@ import json
 import shutil
 
 import h5py
-import hospitals
 import numpy as np
 import pytest
-import realtime_runs
 import torch
-from compare import assert_same, tables
 from healmpi_analysis.cli import main as report
-from launch import SUPPORT, finish, healmpi_mpi, mpirun, run_command, sets
-from launch import healmpi as command
-from simulate import execute
+from support.clocks import realtime_runs
+from support.datasets import hospitals
+from support.launch import SUPPORT, finish, healmpi_mpi, mpirun, run_command, sets
+from support.launch import healmpi as command
+from support.results.compare import assert_same, tables
+from support.runs.simulate import execute
 
 import healmpi
 from healmpi.datasets.local_files import shared_out
@@ -47,7 +47,13 @@ def place(folder, layout, name="site"):
 
 def on_ranks(flavour, ranks, folder, jobs):
     (folder / "jobs.json").write_text(json.dumps(jobs))
-    script = [*mpirun(flavour, ranks), "-m", "mpi4py", SUPPORT / "local_runs.py", "jobs.json"]
+    script = [
+        *mpirun(flavour, ranks),
+        "-m",
+        "mpi4py",
+        SUPPORT / "datasets/local_runs.py",
+        "jobs.json",
+    ]
     done = run_command(script, folder)
     assert done.code == 0, done.err
 

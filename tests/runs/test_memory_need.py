@@ -4,12 +4,12 @@ import random
 import re
 import tracemalloc
 
-import drawn
 import h5py
 import pytest
 import torch
-from launch import healmpi, healmpi_mpi, sets, shell
-from simulate import simulate_config
+from support.launch import healmpi, healmpi_mpi, sets, shell
+from support.runs import drawn
+from support.runs.simulate import simulate_config
 
 from healmpi.config.configuration import Config
 from healmpi.learning.models.cnn import Cnn

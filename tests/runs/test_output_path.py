@@ -9,7 +9,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from simulate import until
+from support.runs.simulate import until
 
 from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config

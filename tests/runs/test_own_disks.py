@@ -3,8 +3,8 @@
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, tables
-from launch import mpirun, run_command, sets
+from support.launch import mpirun, run_command, sets
+from support.results.compare import assert_same, tables
 
 pytestmark = pytest.mark.mpi
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from simulate import bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs.simulate import bits, simulate
 
 from healmpi.datasets import lazy_rows
 from healmpi.learning.learners import learner

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 import pytest
-from launch import (
+from support.launch import (
     ROOT,
     finish,
     healmpi_mpi,

@@ -4,7 +4,7 @@ import shutil
 
 import h5py
 import pytest
-from simulate import execute
+from support.runs.simulate import execute
 
 from healmpi.cli.dispatch import main
 from healmpi.engine import provenance

@@ -8,7 +8,7 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from simulate import until
+from support.runs.simulate import until
 
 from healmpi.clocks.realtime import journal
 from healmpi.datasets import uncorrected_data

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from launch import Done, healmpi, healmpi_mpi, sets
+from support.launch import Done, healmpi, healmpi_mpi, sets
 
 LOGGED = {"PYTHONPROFILEIMPORTTIME": "1"}
 HEAVY = {"torch", "scipy", "pandas", "pyarrow", "matplotlib", "PIL", "transformers", "zmq"}

@@ -1,11 +1,11 @@
 """`privacy.randomness`: noise from the system, which no rank can compute, or from the seed."""
 
 import h5py
-import hospitals
 import numpy as np
 import pytest
-from compare import tables
-from simulate import execute, in_pieces
+from support.datasets import hospitals
+from support.results.compare import tables
+from support.runs.simulate import execute, in_pieces
 
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.learner import TrainJob

@@ -7,10 +7,9 @@ import shutil
 from collections import defaultdict
 from pathlib import Path
 
-import drawn
 import h5py
 import pytest
-from launch import (
+from support.launch import (
     ROOT,
     finish,
     healmpi,
@@ -19,7 +18,8 @@ from launch import (
     start_forked,
     wait_until,
 )
-from simulate import simulate_config
+from support.runs import drawn
+from support.runs.simulate import simulate_config
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset

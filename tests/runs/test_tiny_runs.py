@@ -7,12 +7,12 @@ import math
 import tomllib
 
 import h5py
-import hospitals
 import numpy as np
 import pytest
 import torch
-from launch import sets
-from simulate import execute, simulate, until
+from support.datasets import hospitals
+from support.launch import sets
+from support.runs.simulate import execute, simulate, until
 from torch import nn
 from torch.nn.functional import cross_entropy
 

@@ -7,12 +7,12 @@ import threading
 import time
 from collections import Counter, defaultdict
 
-import counted_time
 import h5py
 import numpy as np
 import pytest
-import realtime_runs
-from launch import ROOT, finish, healmpi, healmpi_mpi, mpirun, run_command, sets
+from support.clocks import realtime_runs
+from support.launch import ROOT, finish, healmpi, healmpi_mpi, mpirun, run_command, sets
+from support.runs import counted_time
 
 from healmpi.clocks.lockstep.hub_groups import LockstepGroups
 from healmpi.config.configuration import Config

@@ -12,8 +12,8 @@ import sqlite3
 import h5py
 import numpy as np
 import pytest
-from launch import healmpi, healmpi_mpi, python, run_command, sets
-from offline_wandb import wandb_history
+from support.launch import healmpi, healmpi_mpi, python, run_command, sets
+from support.runs.offline_wandb import wandb_history
 
 from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from healmpi_analysis import metrics
 from healmpi_analysis.records import read_record
-from launch import finish, healmpi, healmpi_mpi, python, start_forked
+from support.launch import finish, healmpi, healmpi_mpi, python, start_forked
 
 from healmpi.results import info
 from healmpi.runs import suite_file as suites

@@ -1,6 +1,10 @@
 """The released path of jobs/benchmarks/firewalls.py."""
 
-import checkout  # noqa: F401
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "jobs" / "benchmarks"))
+
 from firewalls import main
 
 if __name__ == "__main__":

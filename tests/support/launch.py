@@ -10,7 +10,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from checkout import ROOT, SUPPORT
+from support.checkout import ROOT, SUPPORT
 from testbed.launching import ENVIRONMENT as ENVIRONMENT
 from testbed.launching import PREFIXES as PREFIXES
 from testbed.launching import SERVER as SERVER
@@ -44,9 +44,9 @@ def shell(script: str, folder: Path, timeout_s: float = 280, **environment: str)
 def run_many(
     flavour: str, ranks: int, runs: list[list[str]], folder: Path, cwd: Path = ROOT, *more: str
 ) -> None:
-    """Run all configurations in one mpirun. For the files and for `more` see tests/support/run_many.py."""
+    """Run all configurations in one mpirun. For the files and for `more` see tests/support/runs/run_many.py."""
     (folder / "jobs.json").write_text(json.dumps(runs))
-    many = [SUPPORT / "run_many.py", folder / "jobs.json", folder, *more]
+    many = [SUPPORT / "runs/run_many.py", folder / "jobs.json", folder, *more]
     done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", *many], cwd)
     assert done.code == 0, f"exit code {done.code}\n{done.out}\n{done.err}"
     assert done.out.count(f"has finished {len(runs)} runs") == ranks

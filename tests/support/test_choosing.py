@@ -7,14 +7,14 @@ import subprocess
 import sys
 
 import pytest
-from checkout import BENCHMARKS, SUPPORT
-from choosing import durations
-from choosing.durations import Duration, Key, key_of
-from choosing.tiers import SHARE_S, Case, Tiers
+from support.checkout import BENCHMARKS, SUPPORT
+from support.choosing import durations
+from support.choosing.durations import Duration, Key, key_of
+from support.choosing.tiers import SHARE_S, Case, Tiers
 
 TESTS = """
 import pytest
-from choosing import durations, measuring
+from support.choosing import durations, measuring
 spent_s = []
 measuring.clocks = lambda: durations.Duration(sum(spent_s), sum(spent_s))
 
@@ -46,7 +46,7 @@ def test_costly(case): spent_s.append(5000)
 
 def run_pytest(root, *options):
     """Return the names of the cases that pass, and all output."""
-    plugins = "-p", "xdist.plugin", "-p", "choosing.plugin"
+    plugins = "-p", "xdist.plugin", "-p", "support.choosing.plugin"
     environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [
         sys.executable,
@@ -65,7 +65,9 @@ def run_pytest(root, *options):
 @pytest.fixture
 def root(tmp_path):
     """A project whose tests have been measured in a worker."""
-    (tmp_path / "pytest.ini").write_text(f"[pytest]\npythonpath = '{SUPPORT}' '{BENCHMARKS}'\n")
+    (tmp_path / "pytest.ini").write_text(
+        f"[pytest]\npythonpath = '{SUPPORT.parent}' '{BENCHMARKS}'\n"
+    )
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_a.py").write_text(TESTS)
     (tmp_path / "tests/promises.md").write_text("| a promise | `a::promised` |")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import gpu_stand_in
 import numpy as np
 import pytest
 import torch
+from support.learning import gpu_stand_in
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from healmpi.datasets.data import dataset

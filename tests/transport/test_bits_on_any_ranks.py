@@ -1,11 +1,11 @@
 """Runs are VALID and give the same bits in one process, on any number of ranks, under both MPIs."""
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks, tables
-from launch import run_many
-from simulate import bits, execute, simulate
+from support.launch import run_many
+from support.results.compare import assert_same, bits_on_ranks, tables
+from support.runs import drawn
+from support.runs.simulate import bits, execute, simulate
 
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL

@@ -2,13 +2,13 @@
 
 import random
 
-import drawn
 import h5py
 import pytest
-from compare import assert_same, tables
-from launch import ROOT, healmpi_mpi, run_many
-from simulate import execute, until
-from stored_checkpoints import RUNS
+from support.engine.stored_checkpoints import RUNS
+from support.launch import ROOT, healmpi_mpi, run_many
+from support.results.compare import assert_same, tables
+from support.runs import drawn
+from support.runs.simulate import execute, until
 
 from healmpi.config.configuration import Config
 from healmpi.engine.checkpoints import checkpoint

@@ -5,10 +5,10 @@ from __future__ import annotations
 import h5py
 import numpy as np
 import pytest
-from digests import digests
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import SUPPORT, healmpi, healmpi_mpi, mpirun, run_command, sets
+from support.launch import SUPPORT, healmpi, healmpi_mpi, mpirun, run_command, sets
+from support.results.digests import digests
 
 from healmpi.transport.interface import Facts
 from healmpi.transport.wire_checks import ERRORS, WireChecks, holds, with_sum
@@ -73,7 +73,7 @@ def test_checks_do_not_change_results_and_a_corrupt_link_is_reported(flavour, tm
             *mpirun(flavour, 2),
             "-m",
             "mpi4py",
-            SUPPORT / "wire_fault.py",
+            SUPPORT / "transport/wire_fault.py",
             which,
             *CHECKED,
         ]

@@ -1,8 +1,8 @@
 """What the coordinator and a member of an all-reduce send when, if messages take time."""
 
 import pytest
-from actions import plain
-from heal_node import ME, FixedHubs, vector
+from support.algorithms.actions import plain
+from support.algorithms.heal_node import ME, FixedHubs, vector
 
 from healmpi.algorithms.allreduce.quorum import (
     CURRENT,

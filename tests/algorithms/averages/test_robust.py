@@ -6,15 +6,15 @@ import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import drawn
 import h5py
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks
 from hypothesis import given
 from hypothesis import strategies as st
-from launch import healmpi, sets
-from simulate import bits, execute, simulate, simulate_config
+from support.launch import healmpi, sets
+from support.results.compare import assert_same, assert_same_on_ranks
+from support.runs import drawn
+from support.runs.simulate import bits, execute, simulate, simulate_config
 
 from healmpi.algorithms.averages.robust_base import BEFORE, RobustSettings
 from healmpi.algorithms.averaging import BLOCK, Average, Counts

@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from launch import ROOT
+from support.launch import ROOT
 
 from healmpi.algorithms.codecs import changes, numpy_kernel
 from healmpi.algorithms.codecs.changes import (

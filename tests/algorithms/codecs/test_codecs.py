@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from simulate import bits, simulate
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs.simulate import bits, simulate
 
 from healmpi.algorithms.codecs.codec import floats_sent
 from healmpi.algorithms.codecs.common_model import PATIENCE, CommonModel

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from actions import plain
+from support.algorithms.actions import plain
 
 from healmpi.algorithms.codecs.codec import floats_sent
 from healmpi.algorithms.codecs.common_model import CommonModel

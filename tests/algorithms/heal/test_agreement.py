@@ -1,6 +1,6 @@
 """How hubs agree on a group, as events and actions."""
 
-from heal_node import ME, hub_with_models, message, rule, vector
+from support.algorithms.heal_node import ME, hub_with_models, message, rule, vector
 
 from healmpi.algorithms.heal import agreement
 from healmpi.algorithms.heal.agreement import (

@@ -1,7 +1,7 @@
 """The round of a HEAL client (arXiv 2605.27475), as events and actions."""
 
 import pytest
-from heal_node import ME, message, rule, vector
+from support.algorithms.heal_node import ME, message, rule, vector
 
 from healmpi.algorithms.heal.agreement import (
     ATTEMPT_TICKS,

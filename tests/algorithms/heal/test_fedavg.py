@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
-from compare import assert_same
-from simulate import bits, simulate
+from support.results.compare import assert_same
+from support.runs.simulate import bits, simulate
 
 from healmpi.learning.learners.learner import TrainJob
 

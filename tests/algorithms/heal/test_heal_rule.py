@@ -4,7 +4,7 @@ import gc
 import weakref
 
 import pytest
-from heal_node import ME, rule
+from support.algorithms.heal_node import ME, rule
 
 from healmpi.algorithms.heal.agreement import Agreement
 from healmpi.algorithms.heal.rule import Heal

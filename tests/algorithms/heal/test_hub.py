@@ -1,6 +1,6 @@
 """The round of a HEAL hub (arXiv 2605.27475), as events and actions."""
 
-from heal_node import ME, hub_with_models, message, rule, vector
+from support.algorithms.heal_node import ME, hub_with_models, message, rule, vector
 
 from healmpi.algorithms.heal.agreement import (
     GROUP_COMMIT,

@@ -13,7 +13,7 @@ from statistics import mean, median, stdev
 
 import numpy as np
 import pytest
-from simulate import Simulated, simulate
+from support.runs.simulate import Simulated, simulate
 
 PUBLISHED = [
     "data.dataset=spambase", "model.name=logistic", "run.nodes=100", "elevator.hub_count=5", "topology.view_size=20", "rule.fanout=1",

@@ -4,8 +4,8 @@ import random
 
 import numpy as np
 import pytest
-from actions import plain
-from heal_node import ME, FixedHubs, vector
+from support.algorithms.actions import plain
+from support.algorithms.heal_node import ME, FixedHubs, vector
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.heal.agreement import (

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 import torch
-from serial_training import SKEWED, trained
-from simulate import check_valid, simulate
+from support.algorithms.serial_training import SKEWED, trained
+from support.runs.simulate import check_valid, simulate
 
 from healmpi.algorithms.heal_fast.notes import SLICE
 

@@ -2,12 +2,12 @@
 
 import pickle
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same
-from launch import run_many
-from simulate import bits, check_valid, simulate
+from support.launch import run_many
+from support.results.compare import assert_same
+from support.runs import drawn
+from support.runs.simulate import bits, check_valid, simulate
 
 from healmpi.algorithms.heal_fast.hub import Hub
 from healmpi.algorithms.heal_fast.rule import HealFast

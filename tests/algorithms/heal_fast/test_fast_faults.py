@@ -2,12 +2,20 @@
 
 from unittest import mock
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks, tables
-from launch import mpirun, run_command, sets
-from simulate import Interruption, bits, check_valid, execute, simulate, simulate_config, until
+from support.launch import mpirun, run_command, sets
+from support.results.compare import assert_same, assert_same_on_ranks, tables
+from support.runs import drawn
+from support.runs.simulate import (
+    Interruption,
+    bits,
+    check_valid,
+    execute,
+    simulate,
+    simulate_config,
+    until,
+)
 
 from healmpi.algorithms.heal_fast import notes
 from healmpi.algorithms.heal_fast.exchange import Exchange

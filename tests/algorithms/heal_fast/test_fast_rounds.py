@@ -4,9 +4,9 @@ from unittest import mock
 
 import numpy as np
 import pytest
-from actions import plain
-from fast_node import WAITS, fast_setup, label, receipt
-from heal_node import vector
+from support.algorithms.actions import plain
+from support.algorithms.fast_node import WAITS, fast_setup, label, receipt
+from support.algorithms.heal_node import vector
 
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.heal_fast.exchange import Exchange

@@ -1,10 +1,10 @@
 """Each training enters the global model of heal-fast once, with its node's share, at any timing."""
 
-import drawn
 import numpy as np
 import pytest
-from serial_training import SKEWED, sizes, trained
-from simulate import simulate
+from support.algorithms.serial_training import SKEWED, sizes, trained
+from support.runs import drawn
+from support.runs.simulate import simulate
 
 from healmpi.algorithms.heal_fast.rule import HealFast
 

@@ -2,9 +2,9 @@
 
 import numpy as np
 import pytest
-from actions import plain
-from fast_node import MOMENTUM, WAITS, fast_setup, label, receipt
-from heal_node import vector
+from support.algorithms.actions import plain
+from support.algorithms.fast_node import MOMENTUM, WAITS, fast_setup, label, receipt
+from support.algorithms.heal_node import vector
 
 from healmpi.algorithms.heal_fast.client import GlobalCopy
 from healmpi.algorithms.heal_fast.hub import Answer, Hub

@@ -4,7 +4,7 @@ The network is simulated, so that other work on the machine changes nothing.
 """
 
 import pytest
-from simulate import simulate
+from support.runs.simulate import simulate
 
 from healmpi.clocks import timeouts
 from healmpi.clocks.timeouts import Needs, durations_of

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import h5py
 import numpy as np
 import pytest
-import realtime_runs
-from launch import (
+from support.clocks import realtime_runs
+from support.launch import (
     finish,
     healmpi,
     mpirun,
@@ -20,7 +20,7 @@ from launch import (
     start,
     start_forked,
 )
-from simulate import execute, until
+from support.runs.simulate import execute, until
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.clocks.realtime import incidents, journal

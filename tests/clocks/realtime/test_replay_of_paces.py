@@ -1,7 +1,7 @@
 """A replay gives each node the pace that its journal records, whichever version wrote it."""
 
 import pytest
-from simulate import simulate
+from support.runs.simulate import simulate
 
 from healmpi.clocks.realtime.journal import Code, Journal, entries
 from healmpi.clocks.realtime.replay import Replay

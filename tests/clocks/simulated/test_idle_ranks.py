@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 
 import pytest
-from launch import SUPPORT, mpirun, run_command
+from support.launch import SUPPORT, mpirun, run_command
 
 
 @pytest.mark.mpi
 @pytest.mark.parametrize(("flavour", "ranks"), [("openmpi", 2), ("openmpi", 5), ("mpich", 3)])
 def test_trainings_by_other_ranks_give_the_same_bits(flavour, ranks, tmp_path):
-    program = SUPPORT / "train_for_rank_0.py"
+    program = SUPPORT / "clocks/train_for_rank_0.py"
     done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", program], tmp_path)
     assert done.code == 0 and "rank 0 has the right bits" in done.out, done
     taken = {

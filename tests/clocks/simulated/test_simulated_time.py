@@ -3,12 +3,12 @@
 import random
 from dataclasses import fields
 
-import drawn
 import numpy as np
 import pytest
-from compare import assert_same, assert_same_on_ranks, tables
-from launch import healmpi, healmpi_mpi, sets
-from simulate import bits, execute, simulate, simulate_config
+from support.launch import healmpi, healmpi_mpi, sets
+from support.results.compare import assert_same, assert_same_on_ranks, tables
+from support.runs import drawn
+from support.runs.simulate import bits, execute, simulate, simulate_config
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

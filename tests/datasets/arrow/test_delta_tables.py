@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from typed_tables import patients, read, refusal, write
+from support.datasets.typed_tables import patients, read, refusal, write
 
 from healmpi.datasets import uncorrected_data
 

@@ -5,7 +5,7 @@ import os
 import h5py
 import numpy as np
 import pytest
-from typed_tables import options_of, patients, refusal, write
+from support.datasets.typed_tables import options_of, patients, refusal, write
 
 import healmpi
 from healmpi.config.configuration import Config

@@ -5,11 +5,11 @@ import socket
 from pathlib import Path
 
 import h5py
-import launch
-import mock_hub
 import pytest
-from mock_hub import ELSEWHERE, LOOPBACK, NAME
-from typed_tables import options_of, patients, refusal, write
+from support import launch
+from support.datasets import mock_hub
+from support.datasets.mock_hub import ELSEWHERE, LOOPBACK, NAME
+from support.datasets.typed_tables import options_of, patients, refusal, write
 
 pytest.importorskip("datasets")
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from typed_tables import assert_same, patients, read, refusal, write
+from support.datasets.typed_tables import assert_same, patients, read, refusal, write
 
 from healmpi.datasets.arrow import json_lines
 from healmpi.datasets.arrow.piece import without_records

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from typed_tables import assert_same, patients, read, refusal, write
+from support.datasets.typed_tables import assert_same, patients, read, refusal, write
 
 datasets = pytest.importorskip("datasets")
 Image = pytest.importorskip("PIL.Image")

@@ -9,9 +9,17 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from fake_ranks import Folder
-from simulate import bits
-from typed_tables import assert_same, options_of, patients, read, refusal, workbook, write
+from support.datasets.fake_ranks import Folder
+from support.datasets.typed_tables import (
+    assert_same,
+    options_of,
+    patients,
+    read,
+    refusal,
+    workbook,
+    write,
+)
+from support.runs.simulate import bits
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.formats.tables import Tables

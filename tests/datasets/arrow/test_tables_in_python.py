@@ -6,8 +6,8 @@ import sqlite3
 import h5py
 import numpy as np
 import pytest
-from launch import ROOT
-from typed_tables import assert_same, patients, read, refusal, write
+from support.datasets.typed_tables import assert_same, patients, read, refusal, write
+from support.launch import ROOT
 
 import healmpi
 from healmpi.datasets.formats.in_python import data_of

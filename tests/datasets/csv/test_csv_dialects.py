@@ -11,8 +11,8 @@ import zipfile
 from csv import field_size_limit
 
 import pytest
-from csv_variants import rows_of
-from data_files import csv
+from support.datasets.csv_variants import rows_of
+from support.datasets.data_files import csv
 
 from healmpi.datasets.csv import blocks
 from healmpi.datasets.formats.tables import Csv

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from csv_variants import CELLS, Written, arbitrary, complaint_about, rows_of
-from data_files import AGES, ILL, csv, load, table
 from hypothesis import given
 from hypothesis import strategies as st
+from support.datasets.csv_variants import CELLS, Written, arbitrary, complaint_about, rows_of
+from support.datasets.data_files import AGES, ILL, csv, load, table
 
 import healmpi
 from healmpi.datasets.formats.spambase import Spambase

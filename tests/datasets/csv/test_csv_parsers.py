@@ -8,7 +8,7 @@ from dataclasses import fields
 
 import numpy as np
 import pytest
-from data_files import csv
+from support.datasets.data_files import csv
 
 from healmpi.datasets.csv import blocks, libraries
 from healmpi.datasets.tables.sources import text_table

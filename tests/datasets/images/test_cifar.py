@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from image_files import cifar, configured, loaded, stripes
+from support.datasets.image_files import cifar, configured, loaded, stripes
 
 from healmpi.datasets import lazy_rows
 from healmpi.runs.preparation import preview

@@ -8,8 +8,8 @@ import zlib
 
 import numpy as np
 import pytest
-from image_files import configured, loaded, plain_images, save, striped_folder
-from simulate import bits
+from support.datasets.image_files import configured, loaded, plain_images, save, striped_folder
+from support.runs.simulate import bits
 
 from healmpi.datasets import lazy_rows, uncorrected_data
 from healmpi.datasets.images.decoding import pixels

@@ -6,7 +6,7 @@ import json
 
 import numpy as np
 import pytest
-from launch import sets
+from support.launch import sets
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

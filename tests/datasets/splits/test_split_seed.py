@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
-from compare import assert_same
-from simulate import bits, execute
+from support.results.compare import assert_same
+from support.runs.simulate import bits, execute
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config

@@ -13,7 +13,7 @@ import json
 import numpy as np
 import pytest
 from numpy.lib.stride_tricks import sliding_window_view
-from simulate import simulate
+from support.runs.simulate import simulate
 
 from healmpi import streams
 from healmpi.config.configuration import Config

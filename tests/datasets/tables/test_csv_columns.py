@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 import pytest
-from csv_variants import rows_of
-from data_files import AGES, ILL, SEXES, csv, npz, table
+from support.datasets.csv_variants import rows_of
+from support.datasets.data_files import AGES, ILL, SEXES, csv, npz, table
 
 from healmpi.datasets.data import Dataset
 from healmpi.settings import UsageError

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import numpy as np
 import pytest
-from data_files import csv, table
+from support.datasets.data_files import csv, table
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.tables import dates

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import numpy as np
 import pytest
-from typed_tables import SQLITE, assert_same, read, refusal, write
+from support.datasets.typed_tables import SQLITE, assert_same, read, refusal, write
 
 from healmpi.datasets.formats.options import TableSettings
 from healmpi.datasets.sentences.words import numbers_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from data_files import csv, load, table
+from support.datasets.data_files import csv, load, table
 
 from healmpi.datasets import uncorrected_data
 from healmpi.datasets.formats.tables import Csv

@@ -5,8 +5,16 @@ import shutil
 
 import numpy as np
 import pytest
-from fake_ranks import Folder, on_ranks
-from typed_tables import SQLITE, assert_same, options_of, read, refusal, workbook, write
+from support.datasets.fake_ranks import Folder, on_ranks
+from support.datasets.typed_tables import (
+    SQLITE,
+    assert_same,
+    options_of,
+    read,
+    refusal,
+    workbook,
+    write,
+)
 
 from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import survey

@@ -7,7 +7,7 @@ from datetime import date, timedelta
 
 import numpy as np
 import pytest
-from fake_ranks import Folder
+from support.datasets.fake_ranks import Folder
 
 from healmpi.datasets.formats.tables import Csv
 from healmpi.learning.tasks.multi_label import MultiLabel

@@ -6,7 +6,7 @@ import random
 import subprocess
 
 import pytest
-from data_files import table
+from support.datasets.data_files import table
 
 from healmpi.config.configuration import Config
 from healmpi.runs.preparation import load

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import simulate
+from support.runs import simulate
 
 from healmpi.config.configuration import Config
 from healmpi.config.effects.notes import notes_on

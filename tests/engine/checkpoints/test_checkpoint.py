@@ -8,12 +8,10 @@ import shutil
 import time
 from dataclasses import replace
 
-import drawn
 import pytest
-from compare import assert_same, tables
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from launch import (
+from support.launch import (
     SUPPORT,
     finish,
     healmpi,
@@ -23,7 +21,9 @@ from launch import (
     start,
     wait_until,
 )
-from simulate import bits, execute, in_pieces
+from support.results.compare import assert_same, tables
+from support.runs import drawn
+from support.runs.simulate import bits, execute, in_pieces
 
 from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions

@@ -7,9 +7,9 @@ import tarfile
 
 import numpy as np
 import pytest
-from launch import SUPPORT
-from simulate import simulate_config
-from stored_checkpoints import FAST_RUNS, NETWORK, STOP
+from support.engine.stored_checkpoints import FAST_RUNS, NETWORK, STOP
+from support.launch import SUPPORT
+from support.runs.simulate import simulate_config
 
 from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, NOTE, SLICE
 from healmpi.algorithms.heal_fast.rule import FastSettings

@@ -5,13 +5,13 @@ import random
 import shutil
 from dataclasses import replace
 
-import drawn
 import h5py
 import pytest
-from compare import assert_same, tables
-from launch import healmpi, healmpi_mpi, run_many, sets
-from simulate import execute, until
-from stored_checkpoints import BASE, FAULTS, RUNS
+from support.engine.stored_checkpoints import BASE, FAULTS, RUNS
+from support.launch import healmpi, healmpi_mpi, run_many, sets
+from support.results.compare import assert_same, tables
+from support.runs import drawn
+from support.runs.simulate import execute, until
 
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed

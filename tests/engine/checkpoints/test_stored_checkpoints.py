@@ -19,12 +19,12 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from digests import LEARNT, probe
-from launch import SUPPORT
-from realtime_runs import overload
-from simulate import until
-from stored_arrays import loaded_arrays, stored_arrays
-from stored_checkpoints import FAST_RUNS, RUNS, STOP, expected
+from support.clocks.realtime_runs import overload
+from support.engine.stored_arrays import loaded_arrays, stored_arrays
+from support.engine.stored_checkpoints import FAST_RUNS, RUNS, STOP, expected
+from support.launch import SUPPORT
+from support.results.digests import LEARNT, probe
+from support.runs.simulate import until
 
 from healmpi import state
 from healmpi.engine.checkpoints import checkpoint

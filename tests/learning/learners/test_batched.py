@@ -5,9 +5,9 @@ import itertools
 import numpy as np
 import pytest
 import torch
-from drawn import covering
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.runs.drawn import covering
 
 from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.learners.batched import BatchedLearner

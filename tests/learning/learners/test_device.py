@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from small_learners import Task, cycles, last_accuracy, make_learner
+from support.learning.small_learners import Task, cycles, last_accuracy, make_learner
 
 from healmpi.learning.learners import device
 from healmpi.learning.learners.kinds import Serial

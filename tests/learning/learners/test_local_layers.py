@@ -10,9 +10,9 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from compare import assert_same, bits_on_ranks, tables
-from launch import run_many
-from simulate import bits, check_valid, execute, simulate, simulate_config, until
+from support.launch import run_many
+from support.results.compare import assert_same, bits_on_ranks, tables
+from support.runs.simulate import bits, check_valid, execute, simulate, simulate_config, until
 
 import healmpi
 from healmpi.config.configuration import Config

@@ -9,7 +9,16 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from small_learners import NETS, Task, blobs, chosen, cycles, last_accuracy, make_learner, own
+from support.learning.small_learners import (
+    NETS,
+    Task,
+    blobs,
+    chosen,
+    cycles,
+    last_accuracy,
+    make_learner,
+    own,
+)
 from torch import nn
 
 from healmpi import streams

@@ -10,9 +10,9 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from compare import bits_on_ranks
-from launch import healmpi, sets
-from simulate import execute
+from support.launch import healmpi, sets
+from support.results.compare import bits_on_ranks
+from support.runs.simulate import execute
 from torch import nn
 
 from healmpi import streams

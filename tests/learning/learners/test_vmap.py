@@ -13,10 +13,10 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from compare import assert_same, tables
 from costs.device import compared, table
-from launch import healmpi_mpi, sets
-from simulate import bits, execute, simulate
+from support.launch import healmpi_mpi, sets
+from support.results.compare import assert_same, tables
+from support.runs.simulate import bits, execute, simulate
 from torch import nn
 
 from healmpi.datasets.data import dataset

@@ -7,9 +7,9 @@ import shutil
 import numpy as np
 import pytest
 import torch
-from digests import digests
-from launch import HUGGING_FACE, healmpi, healmpi_mpi, run_many, sets
-from simulate import execute
+from support.launch import HUGGING_FACE, healmpi, healmpi_mpi, run_many, sets
+from support.results.digests import digests
+from support.runs.simulate import execute
 
 from healmpi import streams
 from healmpi.cli.dispatch import main

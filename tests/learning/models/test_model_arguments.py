@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from cells import IMPORTS, session
+from support.plugins.cells import IMPORTS, session
 
 from healmpi.learning.model import CustomModel
 from healmpi.plugins.finding import find

@@ -8,7 +8,7 @@ import sys
 import numpy as np
 import pytest
 import torch
-from small_learners import NETS, Task, chosen, make_learner, own
+from support.learning.small_learners import NETS, Task, chosen, make_learner, own
 from torch import nn
 
 from healmpi.config.catalogue import own as own_choice

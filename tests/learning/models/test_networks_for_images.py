@@ -8,9 +8,9 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from image_files import loaded, stripes
-from launch import run_many, sets
-from simulate import bits, check_valid, simulate
+from support.datasets.image_files import loaded, stripes
+from support.launch import run_many, sets
+from support.runs.simulate import bits, check_valid, simulate
 from torch.nn import functional
 
 from healmpi.cli.dispatch import main

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from cells import session
+from support.plugins.cells import session
 
 from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.learners.kinds import Serial

@@ -10,8 +10,8 @@ import h5py
 import numpy as np
 import pytest
 import torch
-from digests import digests
-from launch import healmpi, healmpi_mpi, sets
+from support.launch import healmpi, healmpi_mpi, sets
+from support.results.digests import digests
 from torch import nn
 
 from healmpi import streams

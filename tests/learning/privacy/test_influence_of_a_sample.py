@@ -7,7 +7,13 @@ import copy
 
 import pytest
 import torch
-from private_loops import FAINT, Apply, private_loop, train_privately, weights_of
+from support.peer.privacy.private_loops import (
+    FAINT,
+    Apply,
+    private_loop,
+    train_privately,
+    weights_of,
+)
 from torch import nn
 from torch.nn.functional import cross_entropy
 

@@ -4,8 +4,8 @@ import itertools
 
 import numpy as np
 import pytest
-from compare import assert_same, bits_on_ranks
-from simulate import bits, check_valid, simulate, simulate_config
+from support.results.compare import assert_same, bits_on_ranks
+from support.runs.simulate import bits, check_valid, simulate, simulate_config
 
 from healmpi.algorithms.heal_fast.notes import SLICE
 from healmpi.config.configuration import Config

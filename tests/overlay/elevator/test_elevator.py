@@ -1,11 +1,11 @@
 """A node of Elevator (arXiv 2406.07946) follows the published steps, and hubs emerge and stay."""
 
-import graph_measures
 import pytest
-from elevator_fleet import Fleet
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from simulate import simulate
+from support.overlay import graph_measures
+from support.overlay.elevator_fleet import Fleet
+from support.runs.simulate import simulate
 
 from healmpi.messages import Kind, Message
 from healmpi.overlay.elevator.node import (

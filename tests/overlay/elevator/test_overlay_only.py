@@ -7,13 +7,13 @@ from collections import defaultdict
 
 import numpy as np
 import pytest
-from compare import assert_same, tables
 from healmpi_analysis.published.overlays import can_be_measured, overlay_numbers
 from healmpi_analysis.records import read_record
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from launch import ROOT, mpirun, run_command
-from simulate import execute
+from support.launch import ROOT, mpirun, run_command
+from support.results.compare import assert_same, tables
+from support.runs.simulate import execute
 
 from healmpi.engine import overlay_only
 from healmpi.overlay.elevator import arrays
@@ -186,7 +186,7 @@ def test_ranks_share_the_arrays(flavour, ranks, tmp_path):
     command = [
         "-m",
         "mpi4py",
-        "tests/support/elevator_with_arrays.py",
+        "tests/support/overlay/elevator_with_arrays.py",
         "run",
         *sets,
         "-o",

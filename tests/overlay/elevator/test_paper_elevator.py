@@ -11,10 +11,10 @@ import functools
 import pickle
 from statistics import mean, median
 
-import graph_measures
 import numpy as np
 import pytest
-from elevator_fleet import Fleet
+from support.overlay import graph_measures
+from support.overlay.elevator_fleet import Fleet
 
 from healmpi.overlay.elevator.arrays import VectorizedElevator
 from healmpi.overlay.elevator.topology import ElevatorSettings

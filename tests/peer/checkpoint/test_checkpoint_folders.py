@@ -19,12 +19,17 @@ import tracemalloc
 import zipfile
 from pathlib import Path
 
-import checkpoint_fuzz
 import numpy as np
 import pytest
 import torch
-from checkpoint_fuzz import checked_progress, numbered, rewrite_head, saved_files
-from launch import SUPPORT
+from support.launch import SUPPORT
+from support.peer.checkpoint import checkpoint_fuzz
+from support.peer.checkpoint.checkpoint_fuzz import (
+    checked_progress,
+    numbered,
+    rewrite_head,
+    saved_files,
+)
 from torch import nn
 
 from healmpi.cli.dispatch import main

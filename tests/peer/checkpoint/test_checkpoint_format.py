@@ -6,7 +6,7 @@ import zlib
 
 import numpy as np
 import pytest
-from checkpoint_fuzz import numbered
+from support.peer.checkpoint.checkpoint_fuzz import numbered
 
 from healmpi.peer.checkpoint import file_format
 from healmpi.peer.checkpoint.file_format import Damaged, read_head, read_snapshot, write_snapshot

@@ -5,7 +5,7 @@ import time
 
 import pytest
 import torch
-from peers import QUICK, Tally, Team, free_address
+from support.peer.peers import QUICK, Tally, Team, free_address
 from torch import nn
 
 import healmpi

@@ -4,7 +4,7 @@ import contextlib
 
 import numpy as np
 import pytest
-from peer_network import Network
+from support.peer.protocol.peer_network import Network
 
 from healmpi.peer import serve
 from healmpi.peer.checkpoint.folder import Folder

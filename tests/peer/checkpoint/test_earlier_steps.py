@@ -5,7 +5,7 @@ import contextlib
 import numpy as np
 import pytest
 import torch
-from peer_network import Network
+from support.peer.protocol.peer_network import Network
 
 from healmpi import UsageError
 from healmpi.peer import serve

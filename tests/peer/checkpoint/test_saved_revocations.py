@@ -3,9 +3,9 @@
 import contextlib
 
 import pytest
-from invited_teams import InvitedTeam
-from launch import wait_until
-from peers import DEADLINE_S
+from support.launch import wait_until
+from support.peer.invited_teams import InvitedTeam
+from support.peer.peers import DEADLINE_S
 
 from healmpi import UsageError
 from healmpi.peer.checkpoint import revocations

@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from peers import Tally, Team
+from support.peer.peers import Tally, Team
 
 from healmpi import UsageError
 from healmpi.peer.checkpoint.folder import read_latest

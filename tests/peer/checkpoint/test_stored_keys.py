@@ -3,8 +3,8 @@
 import shutil
 
 import pytest
-from invited_teams import InvitedTeam
-from launch import SUPPORT
+from support.launch import SUPPORT
+from support.peer.invited_teams import InvitedTeam
 
 from healmpi import UsageError
 

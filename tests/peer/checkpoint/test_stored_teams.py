@@ -8,9 +8,9 @@ import sys
 import numpy as np
 import pytest
 import torch
-from launch import SUPPORT
-from peers import Team
-from stored_team import INPUTS, LABELS, OPTIONS, new_model
+from support.launch import SUPPORT
+from support.peer.checkpoint.stored_team import INPUTS, LABELS, OPTIONS, new_model
+from support.peer.peers import Team
 
 from healmpi.peer.checkpoint.file_format import VERSION
 

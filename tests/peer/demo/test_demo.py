@@ -6,8 +6,8 @@ import re
 import signal
 
 import pytest
-from launch import finish, processes, python, start_forked, wait_until
 from PIL import Image
+from support.launch import finish, processes, python, start_forked, wait_until
 
 from healmpi.cli.dispatch import main
 from healmpi.peer.demo.loops import Report

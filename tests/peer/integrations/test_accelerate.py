@@ -2,13 +2,13 @@
 
 import json
 
-import launch
 import numpy as np
 import pytest
 import torch
-from peers import Team, free_address
-from sites import end
-from thread_ranks import on_ranks
+from support import launch
+from support.peer.integrations.sites import end
+from support.peer.integrations.thread_ranks import on_ranks
+from support.peer.peers import Team, free_address
 from torch import distributed, nn
 from torch.utils.data import DataLoader
 
@@ -102,7 +102,12 @@ def test_ranks_that_would_count_differently_are_refused(accelerator, team):
 
 def start_example(team, folder, name, place, **environment):
     example = launch.ROOT / "docs/examples/accelerate_peer.py"
-    traced = [launch.python(), launch.SUPPORT / "traced_accelerate.py", name, example]
+    traced = [
+        launch.python(),
+        launch.SUPPORT / "peer/integrations/traced_accelerate.py",
+        name,
+        example,
+    ]
     words = ["data.npz", f"{name}.pt", "--cpu", "--classes", "160", "--updates", "100"]
     process = launch.start_forked([*traced, *words, *place], folder, **environment)
     team.callback(end, process)

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 import torch
-from peers import Tally, free_address
+from support.peer.peers import Tally, free_address
 
 from healmpi import Peer
 from healmpi.transport.tcp.key import write_key

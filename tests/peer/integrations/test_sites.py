@@ -2,13 +2,13 @@
 
 import time
 
-import launch
 import pytest
-import sites as programs
 import torch
-from observed_models import Odd
-from peers import DEADLINE_S, Tally, free_address
-from sites import RATE, Network, Sites, digests_of
+from support import launch
+from support.peer.integrations import sites as programs
+from support.peer.integrations.sites import RATE, Network, Sites, digests_of
+from support.peer.peers import DEADLINE_S, Tally, free_address
+from support.peer.training.observed_models import Odd
 
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest

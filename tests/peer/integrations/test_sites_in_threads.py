@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 import torch
-from launch import wait_until
-from peers import free_address
-from thread_ranks import on_ranks
+from support.launch import wait_until
+from support.peer.integrations.thread_ranks import on_ranks
+from support.peer.peers import free_address
 from torch import distributed, nn
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.tensor import DTensor, Partial, Replicate, Shard, distribute_tensor

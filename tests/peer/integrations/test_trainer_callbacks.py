@@ -5,12 +5,12 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import launch
 import numpy as np
 import pytest
 import torch
-from launch import ROOT
-from peers import DEADLINE_S, QUICK, Tally, Team, free_address
+from support import launch
+from support.launch import ROOT
+from support.peer.peers import DEADLINE_S, QUICK, Tally, Team, free_address
 
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
@@ -169,7 +169,7 @@ def test_the_peer_of_a_lightning_trainer_leaves_after_an_exception(tmp_path, mon
 @foreign_warnings
 @both_recipes
 def test_a_hugging_face_trainer_mixes_with_another_peer(tmp_path, monkeypatch, recipe):
-    from tiny_models import CAUSAL, make, packages
+    from support.learning.tiny_models import CAUSAL, make, packages
 
     transformers, _ = packages()
     model, other = make("llama", CAUSAL), make("llama", CAUSAL)
@@ -226,7 +226,7 @@ def reported(monkeypatch):
 
 
 def small_trainer(folder, callbacks, **arguments):
-    from tiny_models import CAUSAL, make, packages
+    from support.learning.tiny_models import CAUSAL, make, packages
 
     transformers, _ = packages()
     data = [{"input_ids": torch.arange(5, 10), "labels": torch.arange(5, 10)}] * 12
@@ -447,7 +447,7 @@ def run_two_sites(folder, example, arguments_of, forks_ranks):
     places["single"] = ["--listen", addresses[1], "--join", addresses[0]]
     processes = []
     for name, launcher in ("pair", torchrun), ("single", []):
-        traced = [launch.SUPPORT / "traced_example.py", name, EXAMPLES / example]
+        traced = [launch.SUPPORT / "peer/integrations/traced_example.py", name, EXAMPLES / example]
         command = [launch.python(), *launcher, *traced, *arguments_of(name), *places[name]]
         processes.append(launch.start_forked(command, folder, **environment))
     ends = [launch.finish(process, 280) for process in processes]
@@ -479,7 +479,7 @@ def test_the_example_for_lightning_runs_under_torchrun(tmp_path):
 
 @pytest.mark.timeout(600)
 def test_the_example_for_the_trainer_runs_under_torchrun(tmp_path):
-    from tiny_models import CAUSAL, load, make, packages
+    from support.learning.tiny_models import CAUSAL, load, make, packages
 
     make("gpt2", CAUSAL, tmp_path / "tiny", vocab_size=384)
     packages()[0].ByT5Tokenizer().save_pretrained(tmp_path / "tiny")

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 import zmq
-from bare_ends import BareEnd, Driven, drive, framed
-from peers import DEADLINE_S, free_address
+from support.peer.peers import DEADLINE_S, free_address
+from support.transport.bare_ends import BareEnd, Driven, drive, framed
 
 from healmpi import UsageError
 from healmpi.peer.keys import keyring, links, owner

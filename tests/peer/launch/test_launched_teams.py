@@ -7,9 +7,15 @@ import shutil
 
 import pytest
 import torch
-from launch import SUPPORT, finish, python, start, wait_until
-from launched import DEADLINE_S, kill_all, neighbouring_ports, run_launcher, start_launcher
-from peers import Team, free_address
+from support.launch import SUPPORT, finish, python, start, wait_until
+from support.peer.launch.launched import (
+    DEADLINE_S,
+    kill_all,
+    neighbouring_ports,
+    run_launcher,
+    start_launcher,
+)
+from support.peer.peers import Team, free_address
 from testbed.hosts import Hosts
 
 from healmpi.peer.launch.team_file import create_team_file
@@ -17,7 +23,7 @@ from healmpi.transport.tcp.address import Address
 
 pytestmark = pytest.mark.timeout(600)
 
-UNEDITED = SUPPORT / "unedited_scripts.py"
+UNEDITED = SUPPORT / "peer/launch/unedited_scripts.py"
 
 OWN_LOOP = """
 import json, os, time

@@ -6,8 +6,13 @@ import re
 import signal
 
 import pytest
-from launch import finish, processes, python, start, wait_until
-from launched import DEADLINE_S, neighbouring_ports, run_launcher, start_launcher
+from support.launch import finish, processes, python, start, wait_until
+from support.peer.launch.launched import (
+    DEADLINE_S,
+    neighbouring_ports,
+    run_launcher,
+    start_launcher,
+)
 
 COUNTING = """
 import os, pathlib, signal, subprocess, sys, time

@@ -5,7 +5,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from peers import free_address
+from support.peer.peers import free_address
 
 from healmpi.cli.dispatch import main
 from healmpi.peer.launch.team_file import create_team_file, read_team_file

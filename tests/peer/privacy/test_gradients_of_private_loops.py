@@ -4,7 +4,14 @@ import copy
 
 import pytest
 import torch
-from private_loops import FAINT, Apply, private_loop, train_privately, usual_step, weights_of
+from support.peer.privacy.private_loops import (
+    FAINT,
+    Apply,
+    private_loop,
+    train_privately,
+    usual_step,
+    weights_of,
+)
 from torch import nn
 from torch.nn.functional import cross_entropy, linear
 

@@ -8,7 +8,7 @@ import math
 import numpy as np
 import pytest
 import torch
-from lone_loop import LoneLoop
+from support.peer.training.lone_loop import LoneLoop
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 

@@ -4,7 +4,7 @@ import json
 
 import numpy as np
 import pytest
-from scripted_peers import S
+from support.peer.protocol.scripted_peers import S
 
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.messages import Header

@@ -2,8 +2,8 @@
 
 import random
 
-import peer_fuzz
 import pytest
+from support.peer.protocol import peer_fuzz
 
 
 def test_damaged_envelopes_are_rejected_or_can_be_encoded_again():

@@ -5,10 +5,10 @@ import shutil
 from pathlib import Path
 
 import pytest
-from checkpoint_fuzz import rewrite_head, saved_files
-from launch import wait_until
-from peer_network import Network
-from peers import DEADLINE_S, Tally, Team
+from support.launch import wait_until
+from support.peer.checkpoint.checkpoint_fuzz import rewrite_head, saved_files
+from support.peer.peers import DEADLINE_S, Tally, Team
+from support.peer.protocol.peer_network import Network
 
 from healmpi import UsageError
 from healmpi.peer.checkpoint.folder import Folder, read_latest

@@ -1,7 +1,7 @@
 """Member 1 as a client of hub 0."""
 
 import pytest
-from round_parts import Sent, floats, fragment_of, trainer, view_of
+from support.peer.round.round_parts import Sent, floats, fragment_of, trainer, view_of
 
 from healmpi.peer.round.client import Client
 from healmpi.peer.round.messages import Change, Fetch, Poll, PollReply, Pull, Receipt, State

@@ -2,8 +2,8 @@
 
 import pytest
 import torch
-from optimizer_teams import Combined
-from round_parts import Sent, floats, fragment_of, trainer, view_of
+from support.peer.round.round_parts import Sent, floats, fragment_of, trainer, view_of
+from support.peer.training.optimizer_teams import Combined
 
 from healmpi.peer.round.control_variates import INTERVAL_MOVES, PATIENCE_MOVES, GradientExchange
 from healmpi.peer.round.messages import Correction, Gradient, GradientRequest

@@ -3,8 +3,8 @@
 import zlib
 
 import pytest
-from round_fuzz import bytes_of, damaged_batches, framed
-from round_parts import view_of
+from support.peer.round.round_fuzz import bytes_of, damaged_batches, framed
+from support.peer.round.round_parts import view_of
 
 from healmpi.peer.round.encoding import decode
 from healmpi.peer.round.messages import Call

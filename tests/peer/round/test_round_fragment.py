@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from round_parts import advance, change_of, floats, fragment_of
+from support.peer.round.round_parts import advance, change_of, floats, fragment_of
 
 from healmpi.algorithms.averages.robust import Median
 from healmpi.peer.round.outbox import Outbox, Steps

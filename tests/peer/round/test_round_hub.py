@@ -1,7 +1,7 @@
 """Member 0 as the hub of trainers 1 and 2."""
 
 import pytest
-from round_parts import GATHERING, Sent, advance, change_of, fragment_of, view_of
+from support.peer.round.round_parts import GATHERING, Sent, advance, change_of, fragment_of, view_of
 
 from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.round.heads import Head

@@ -1,13 +1,13 @@
-"""Some seeds of tests/support/round_soak.py, and defects that it must find."""
+"""Some seeds of tests/support/peer/round/round_soak.py, and defects that it must find."""
 
 import inspect
 import sys
 import textwrap
 
 import pytest
-from round_fuzz import odd_messages
-from round_ordeals import FAULTS, absence, cut_pair, ordeal
-from round_soak import life
+from support.peer.round.round_fuzz import odd_messages
+from support.peer.round.round_ordeals import FAULTS, absence, cut_pair, ordeal
+from support.peer.round.round_soak import life
 
 from healmpi.peer.round.absence import Absence
 from healmpi.peer.round.client import Client

@@ -1,7 +1,7 @@
 """Whom member 1 follows, and which views it makes. Lower ids are older."""
 
 import pytest
-from round_parts import PLANNER, Sent, trainer, view_of
+from support.peer.round.round_parts import PLANNER, Sent, trainer, view_of
 
 from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.round.leadership import Leadership

@@ -1,7 +1,7 @@
 """Extreme messages of a broken member exhaust neither counts nor memory."""
 
 import pytest
-from round_parts import PLANNER, advance, change_of, fragment_of, trainer
+from support.peer.round.round_parts import PLANNER, advance, change_of, fragment_of, trainer
 
 from healmpi.peer.round.heads import Dilution, Entry, Head, Mark
 from healmpi.peer.round.messages import Pull, State

@@ -1,7 +1,7 @@
 """A member's changes until its head contains them."""
 
 import pytest
-from round_parts import advance, change_of, floats, fragment_of
+from support.peer.round.round_parts import advance, change_of, floats, fragment_of
 
 from healmpi.peer.round.outbox import Outbox, Steps
 

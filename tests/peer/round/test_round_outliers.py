@@ -1,7 +1,7 @@
 """The limits of outliers, for member 0 with the weights (3, 4) and a fragment of zeros."""
 
 import pytest
-from round_parts import floats, fragment_of, view_of
+from support.peer.round.round_parts import floats, fragment_of, view_of
 
 from healmpi.peer.round.heads import Entry
 from healmpi.peer.round.outbox import Outbox, Steps

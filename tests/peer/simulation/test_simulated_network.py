@@ -4,7 +4,7 @@ import random
 
 import numpy as np
 import pytest
-from peer_network import Network, backlog_s
+from support.peer.protocol.peer_network import Network, backlog_s
 
 from healmpi.peer.protocol.environment import LARGE, SMALL
 from healmpi.peer.protocol.membership.states import MemberState

@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 import torch
-from launch import wait_until
-from peers import DEADLINE_S, Tally, Team
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, Tally, Team
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, DistributedSampler
 

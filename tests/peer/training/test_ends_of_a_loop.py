@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from launch import wait_until
-from lone_loop import LoneLoop
+from support.launch import wait_until
+from support.peer.training.lone_loop import LoneLoop
 
 from healmpi.peer.training import last_steps
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess

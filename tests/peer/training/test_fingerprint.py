@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from peers import QUICK, Tally, Team
+from support.peer.peers import QUICK, Tally, Team
 from torch import nn
 
 from healmpi.peer.protocol.membership.same_batches_alert import are_alike

@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from peers import Team
+from support.peer.peers import Team
 from torch import nn
 
 from healmpi.settings import UsageError

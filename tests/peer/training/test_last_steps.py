@@ -10,10 +10,10 @@ import threading
 
 import pytest
 import torch
-from launch import wait_until
-from observed_models import Odd, assert_has_seen
-from peer_network import Network
-from peers import DEADLINE_S, Tally, Team, free_address
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, Tally, Team, free_address
+from support.peer.protocol.peer_network import Network
+from support.peer.training.observed_models import Odd, assert_has_seen
 from torch import nn
 
 from healmpi.peer.checkpoint.folder import Folder, read_latest

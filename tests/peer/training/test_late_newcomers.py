@@ -2,8 +2,8 @@
 
 import pytest
 import torch
-from peers import Team
-from sites import Counter, Sites, step_with_adam
+from support.peer.integrations.sites import Counter, Sites, step_with_adam
+from support.peer.peers import Team
 
 
 # With a constant gradient, a step of Adam is as long as its learning rate.

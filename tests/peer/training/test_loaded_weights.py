@@ -4,8 +4,8 @@ import copy
 
 import pytest
 import torch
-from launch import wait_until
-from peers import DEADLINE_S, Team
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, Team
 
 
 @pytest.fixture

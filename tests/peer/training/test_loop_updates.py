@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from lone_loop import LoneLoop, Vector
+from support.peer.training.lone_loop import LoneLoop, Vector
 
 from healmpi import UsageError
 from healmpi.peer.shared_state import OtherSteps, SharedState, SyncRequest

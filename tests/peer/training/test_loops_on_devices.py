@@ -1,9 +1,9 @@
 """Loops in bfloat16 and on the stand-in for a GPU, in a simulated team."""
 
-import gpu_stand_in
 import pytest
 import torch
-from peer_network import SIZE, Network
+from support.learning import gpu_stand_in
+from support.peer.protocol.peer_network import SIZE, Network
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.gradient_corrections import GradientCorrections

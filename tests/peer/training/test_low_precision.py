@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from peers import Team
+from support.peer.peers import Team
 from torch import nn
 
 STEPS, WORDS, WIDTH, CLASSES = 150, 128, 24, 4

@@ -3,10 +3,10 @@
 import copy
 import time
 
-import own_loops
 import pytest
 import torch
-from peers import DEADLINE_S, Team
+from support.peer.peers import DEADLINE_S, Team
+from support.peer.training import own_loops
 from torch import nn
 
 from healmpi.settings import UsageError

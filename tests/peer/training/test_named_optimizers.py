@@ -2,12 +2,12 @@
 
 import gc
 
-import own_loops
 import pytest
 import torch
-from peers import free_address
-from private_loops import FAINT, usual_step, weights_of
-from thread_ranks import on_ranks
+from support.peer.integrations.thread_ranks import on_ranks
+from support.peer.peers import free_address
+from support.peer.privacy.private_loops import FAINT, usual_step, weights_of
+from support.peer.training import own_loops
 from torch import distributed, nn, optim
 from torch.nn.modules import module as modules
 from torch.optim import optimizer as optimizers

@@ -2,8 +2,8 @@
 
 import pytest
 import torch
-from peer_processes import Processes
-from peers import Team
+from support.peer.peer_processes import Processes
+from support.peer.peers import Team
 
 
 @pytest.fixture

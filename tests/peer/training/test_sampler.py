@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 import torch
-from peers import Tally, Team, free_address
-from thread_ranks import on_ranks
+from support.peer.integrations.thread_ranks import on_ranks
+from support.peer.peers import Tally, Team, free_address
 from torch.utils.data import ChainDataset, DataLoader, DistributedSampler
 
 from healmpi import Peer, UsageError

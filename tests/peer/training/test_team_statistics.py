@@ -4,7 +4,7 @@ import copy
 
 import pytest
 import torch
-from stepped_team import SteppedTeam
+from support.peer.training.stepped_team import SteppedTeam
 from torch import nn
 from torch.optim.swa_utils import update_bn
 

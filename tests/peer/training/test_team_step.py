@@ -4,7 +4,7 @@ import functools
 
 import numpy as np
 import pytest
-from optimizer_teams import STEP_S, Descent, OptimizerTeam, SignDescent
+from support.peer.training.optimizer_teams import STEP_S, Descent, OptimizerTeam, SignDescent
 from torch import optim
 
 from healmpi.peer.protocol.averaging import guidance

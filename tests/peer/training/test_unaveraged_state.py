@@ -4,10 +4,10 @@ import shutil
 
 import pytest
 import torch
-from launch import SUPPORT, finish, python, start_forked
-from observed_models import Odd, Ranged, advanced, assert_has_seen
-from peers import DEADLINE_S, Team
-from sites import end
+from support.launch import SUPPORT, finish, python, start_forked
+from support.peer.integrations.sites import end
+from support.peer.peers import DEADLINE_S, Team
+from support.peer.training.observed_models import Odd, Ranged, advanced, assert_has_seen
 
 from healmpi.cli.dispatch import main
 from healmpi.learning.models.files import STATE

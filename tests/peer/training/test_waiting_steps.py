@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
-from lone_loop import LoneLoop
+from support.peer.training.lone_loop import LoneLoop
 
 from healmpi.peer.shutdown import Shutdown
 from healmpi.peer.training import last_steps, loop

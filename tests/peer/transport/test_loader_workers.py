@@ -5,8 +5,8 @@ import signal
 
 import pytest
 import torch
-from launch import SUPPORT, finish, python, start_forked
-from peers import Team, free_address
+from support.launch import SUPPORT, finish, python, start_forked
+from support.peer.peers import Team, free_address
 from torch.utils.data import DataLoader
 
 
@@ -17,7 +17,7 @@ def test_a_peer_with_workers_mixes_and_returns_to_its_address_after_a_kill(metho
     with Team(tmp_path) as team:
         team.add(0)
         listen = team.addresses[1] = free_address()
-        script, worker = SUPPORT / "peer_with_workers.py", tmp_path / "worker"
+        script, worker = SUPPORT / "peer/transport/peer_with_workers.py", tmp_path / "worker"
         arguments = listen, team.addresses[0], team.key, method, life
         process = start_forked([python(), script, *arguments], tmp_path)
         try:

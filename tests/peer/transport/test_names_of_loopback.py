@@ -4,7 +4,7 @@ import contextlib
 import socket
 
 import pytest
-from peers import free_address
+from support.peer.peers import free_address
 
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.transport.tcp import TcpTransport

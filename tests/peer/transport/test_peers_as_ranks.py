@@ -1,12 +1,12 @@
-"""healmpi.Peer without addresses, under a real mpirun. The ranks run tests/support/peer_ranks.py."""
+"""healmpi.Peer without addresses, under a real mpirun. The ranks run tests/support/peer/transport/peer_ranks.py."""
 
 import json
 import shutil
 import sys
 
 import pytest
-from launch import PREFIXES, SUPPORT, mpirun, run_command
-from peers import Tally, Team
+from support.launch import PREFIXES, SUPPORT, mpirun, run_command
+from support.peer.peers import Tally, Team
 
 import healmpi
 
@@ -14,7 +14,7 @@ on_each_mpi = pytest.mark.parametrize("flavour", PREFIXES)
 
 
 def found_by_ranks(flavour, ranks, scene, folder):
-    command = [*mpirun(flavour, ranks), SUPPORT / "peer_ranks.py", scene]
+    command = [*mpirun(flavour, ranks), SUPPORT / "peer/transport/peer_ranks.py", scene]
     done = run_command(command, folder, FORK_SERVER_IMPORTS="pytest")  # launch.py imports it
     assert (done.code, done.err) == (0, ""), done.err
     return json.loads(done.out)

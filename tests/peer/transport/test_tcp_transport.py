@@ -4,8 +4,8 @@ import contextlib
 import re
 
 import pytest
-from launch import wait_until
-from peers import DEADLINE_S, free_address
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, free_address
 
 from healmpi import UsageError
 from healmpi.peer.protocol.environment import LARGE, SMALL

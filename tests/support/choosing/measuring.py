@@ -12,10 +12,9 @@ from pathlib import Path
 from time import monotonic, process_time  # by name, since tests may patch the module
 
 import pytest
+from support.choosing import durations
+from support.choosing.durations import FIXTURE, Duration, Key, key_of
 from testbed import launching
-
-from choosing import durations
-from choosing.durations import FIXTURE, Duration, Key, key_of
 
 
 def clocks() -> Duration:

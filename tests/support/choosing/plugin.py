@@ -8,12 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from choosing import durations
-from choosing.durations import FIXTURE, Duration, Key, key_of
-from choosing.measuring import Renewal, Stopwatch
-from choosing.promises import promised_tests
-from choosing.tiers import Case, Tiers
+from support.choosing import durations
+from support.choosing.durations import FIXTURE, Duration, Key, key_of
+from support.choosing.measuring import Renewal, Stopwatch
+from support.choosing.promises import promised_tests
+from support.choosing.tiers import Case, Tiers
 
 LEFT_OUT_FILE = "build/left-out.txt"
 

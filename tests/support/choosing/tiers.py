@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from choosing.durations import Duration, Key
+from support.choosing.durations import Duration, Key
 
 QUICK_S = 0.1
 QUICK_FIXTURES_S = 0.5

@@ -1,8 +1,8 @@
 """A rank that dies under ULFM ends a run that is not in real time with a sentence."""
 
 import pytest
-from drawn import TINY
-from launch import mpirun, run_command, sets
+from support.launch import mpirun, run_command, sets
+from support.runs.drawn import TINY
 
 DYING = """
 import os, signal, torch

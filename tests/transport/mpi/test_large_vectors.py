@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from launch import SUPPORT, mpirun, run_command
+from support.launch import SUPPORT, mpirun, run_command
 
 
 @pytest.mark.mpi
@@ -11,6 +11,6 @@ from launch import SUPPORT, mpirun, run_command
     ("flavour", "ranks"), [("openmpi", 2), ("openmpi", 5), ("mpich", 2), ("mpich", 4)]
 )
 def test_vectors_of_all_lengths_arrive_and_do_not_change_later(flavour, ranks, tmp_path):
-    program = SUPPORT / "send_vectors.py"
+    program = SUPPORT / "transport/send_vectors.py"
     done = run_command([*mpirun(flavour, ranks), "-m", "mpi4py", program], tmp_path)
     assert done.code == 0 and done.out.count("has the right bits") == ranks, done

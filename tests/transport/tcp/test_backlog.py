@@ -8,8 +8,8 @@ import weakref
 import numpy as np
 import pytest
 import zmq
-from bare_ends import BareEnd, Driven, drive, framed
-from peers import DEADLINE_S, free_address
+from support.peer.peers import DEADLINE_S, free_address
+from support.transport.bare_ends import BareEnd, Driven, drive, framed
 
 from healmpi.transport.connection_state import State
 from healmpi.transport.identity import Access, AccessEvent

@@ -11,8 +11,8 @@ import sys
 import threading
 
 import pytest
-from launch import wait_until
-from peers import DEADLINE_S, Team, free_address
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, Team, free_address
 
 from healmpi.transport.connection_state import State
 from healmpi.transport.tcp import gate

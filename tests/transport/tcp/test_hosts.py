@@ -8,11 +8,11 @@ import time
 
 import h5py
 import pytest
-import realtime_runs
-from compare import assert_same, tables
 from healmpi_analysis.cli import main as report
-from launch import finish, python, run_command, sets, start, wait_for_start
-from simulate import execute
+from support.clocks import realtime_runs
+from support.launch import finish, python, run_command, sets, start, wait_for_start
+from support.results.compare import assert_same, tables
+from support.runs.simulate import execute
 from testbed.hosts import Hosts
 
 from healmpi.clocks.realtime.journal import Code, entries

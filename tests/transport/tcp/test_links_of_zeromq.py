@@ -10,7 +10,7 @@ import weakref
 import numpy as np
 import pytest
 import zmq
-from peers import DEADLINE_S, free_address
+from support.peer.peers import DEADLINE_S, free_address
 
 from healmpi.transport.connection_state import State
 from healmpi.transport.tcp.address import Address

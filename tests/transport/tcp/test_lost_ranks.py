@@ -8,8 +8,8 @@ import threading
 import h5py
 import numpy as np
 import pytest
-import realtime_runs
-from launch import python, sets, start_forked, wait_for_start, wait_until
+from support.clocks import realtime_runs
+from support.launch import python, sets, start_forked, wait_for_start, wait_until
 
 from healmpi.results.folder import PartsFolder
 

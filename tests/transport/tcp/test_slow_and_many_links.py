@@ -11,8 +11,8 @@ import threading
 import time
 
 import pytest
-from launch import SUPPORT, wait_until
-from peers import DEADLINE_S, free_address
+from support.launch import SUPPORT, wait_until
+from support.peer.peers import DEADLINE_S, free_address
 from testbed.hosts import Hosts
 
 from healmpi.peer.transport.tcp import HEARTBEAT_TIMEOUT_S
@@ -34,7 +34,7 @@ def stack():
 
 def play(stack, *arguments, on=()):
     """Start a part of link_ends.py."""
-    command = [*on, sys.executable, SUPPORT / "link_ends.py", *map(str, arguments)]
+    command = [*on, sys.executable, SUPPORT / "transport/link_ends.py", *map(str, arguments)]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
     stack.callback(process.kill)

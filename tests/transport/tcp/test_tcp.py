@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import h5py
 import pytest
-import realtime_runs
 from hypothesis import given, strategies
-from launch import finish, healmpi, sets, start, wait_until
+from support.clocks import realtime_runs
+from support.launch import finish, healmpi, sets, start, wait_until
 
 from healmpi.settings import UsageError
 from healmpi.transport.tcp import connect as tcp_start

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-import tiny_models as tiny
-from tiny_models import CAUSAL, CLASSIFIER
+from support.learning import tiny_models as tiny
+from support.learning.tiny_models import CAUSAL, CLASSIFIER
 
 from healmpi.runs.ranks import Refused
 

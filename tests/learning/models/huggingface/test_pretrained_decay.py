@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-import tiny_models as tiny
 import torch
-from digests import digests
-from launch import HUGGING_FACE, healmpi, sets
-from tiny_models import CLASSIFIER
+from support.launch import HUGGING_FACE, healmpi, sets
+from support.learning import tiny_models as tiny
+from support.learning.tiny_models import CLASSIFIER
+from support.results.digests import digests
 
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.learner import TrainJob

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import tiny_models as tiny
 import torch
-from tiny_models import CAUSAL, CLASSIFIER
+from support.learning import tiny_models as tiny
+from support.learning.tiny_models import CAUSAL, CLASSIFIER
 
 from healmpi.config.configuration import Config
 from healmpi.runs import model_export, preparation

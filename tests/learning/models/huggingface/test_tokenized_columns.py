@@ -8,9 +8,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import tiny_models
 import torch
-from tiny_models import CAUSAL, CLASSIFIER
+from support.learning import tiny_models
+from support.learning.tiny_models import CAUSAL, CLASSIFIER
 
 from healmpi.config.configuration import Config
 from healmpi.runs import preparation

@@ -6,8 +6,8 @@ from functools import partial
 from unittest import mock
 
 import pytest
-from peers import QUICK, Team
-from trainer_runs import Run, peer_callback
+from support.peer.integrations.trainer_runs import Run, peer_callback
+from support.peer.peers import QUICK, Team
 
 
 @pytest.fixture(params=["transformers", "lightning"])

@@ -5,12 +5,12 @@ import itertools
 import math
 import random
 
-import launch
 import pytest
 import torch
-from peers import DEADLINE_S, free_address
+from support import launch
+from support.peer.integrations.trainer_runs import Run
+from support.peer.peers import DEADLINE_S, free_address
 from torch.utils.data import DataLoader, DistributedSampler, IterableDataset
-from trainer_runs import Run
 
 from healmpi.peer.checkpoint.folder import Folder
 

@@ -2,10 +2,10 @@
 
 from functools import partial
 
-import launch
 import pytest
 import torch
-from peers import DEADLINE_S
+from support import launch
+from support.peer.peers import DEADLINE_S
 from torch.optim import lr_scheduler
 
 from healmpi import UsageError

@@ -10,14 +10,14 @@ from functools import partial
 from itertools import pairwise
 
 import h5py
-import launch
 import numpy as np
 import pytest
 import torch
-from peers import DEADLINE_S, free_address
+from support import launch
+from support.peer.integrations.trainer_runs import Samples, falling
+from support.peer.peers import DEADLINE_S, free_address
 from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, IterableDataset
-from trainer_runs import Samples, falling
 
 from healmpi import UsageError
 
@@ -429,7 +429,12 @@ def test_the_callback_needs_no_global_hook(run_of, callback_of):
 
 
 def start(library, folder, name, *options, launcher=(), **arguments):
-    program = [launch.SUPPORT / "trainer_runs.py", library, name, json.dumps(arguments)]
+    program = [
+        launch.SUPPORT / "peer/integrations/trainer_runs.py",
+        library,
+        name,
+        json.dumps(arguments),
+    ]
     command = [launch.python(), *launcher, *program, *options]
     imports = launch.HUGGING_FACE
     return launch.start_forked(

@@ -1,9 +1,9 @@
 """A bad link costs only its owner. The team is the manual's example, in simulated time."""
 
-import checkout  # noqa: F401
 import numpy as np
 import pytest
-from peer_network import Network
+from support import checkout  # noqa: F401
+from support.peer.protocol.peer_network import Network
 from testbed.shrunk import EXAMPLE, STEP_CHANGE, STRIPES, ShrunkTeam
 
 from healmpi.peer.round.fragment import Fragment

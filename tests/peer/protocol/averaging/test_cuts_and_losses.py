@@ -4,8 +4,8 @@ import random
 
 import numpy as np
 import pytest
-from marked_teams import random_life
-from peer_network import Network, ticks
+from support.peer.protocol.marked_teams import random_life
+from support.peer.protocol.peer_network import Network, ticks
 
 BANDS = 32
 WIDTH = 800

@@ -11,8 +11,8 @@ from divergence import (
     trained_team,
     without_the_rule,
 )
-from peer_network import Network
-from peers import Team
+from support.peer.peers import Team
+from support.peer.protocol.peer_network import Network
 from torch import nn
 
 waiting_or_not = pytest.mark.parametrize("waits", [False, True])

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 import torch
-from marked_teams import MarkedTeam, random_life
-from peer_network import Network
+from support.peer.protocol.marked_teams import MarkedTeam, random_life
+from support.peer.protocol.peer_network import Network
 
 EXACTLY = {"abs": 1e-5}
 

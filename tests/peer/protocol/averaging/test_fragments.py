@@ -5,8 +5,8 @@ import tracemalloc
 
 import numpy as np
 import pytest
-from marked_teams import MarkedTeam, random_life
-from peer_network import Network, backlog_s, ticks
+from support.peer.protocol.marked_teams import MarkedTeam, random_life
+from support.peer.protocol.peer_network import Network, backlog_s, ticks
 
 from healmpi.peer.protocol import messages, serializer
 from healmpi.peer.protocol.averaging import streamed

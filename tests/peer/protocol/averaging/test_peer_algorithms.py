@@ -4,7 +4,7 @@ import random
 
 import pytest
 import torch
-from peers import DEADLINE_S, QUICK, Tally, Team
+from support.peer.peers import DEADLINE_S, QUICK, Tally, Team
 
 import healmpi
 from healmpi.overlay.elevator.node import ElevatorNode, ElevatorSettings, RandomKeys

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from peer_network import Network, ticks
+from support.peer.protocol.peer_network import Network, ticks
 
 STEP_S = 0.25
 

@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
-from marked_teams import MarkedTeam
-from peer_network import Network
+from support.peer.protocol.marked_teams import MarkedTeam
+from support.peer.protocol.peer_network import Network
 
 from healmpi import UsageError
 from healmpi.peer.options import plan_of

@@ -7,7 +7,7 @@ import time
 import numpy as np
 import pytest
 import torch
-from peers import DEADLINE_S, Tally, free_address
+from support.peer.peers import DEADLINE_S, Tally, free_address
 
 import healmpi
 from healmpi.transport.tcp.key import write_key

@@ -1,7 +1,7 @@
 """How often a team averages. The network is simulated, and a step takes 0.1 s."""
 
 import pytest
-from peer_network import Network, backlog_s, ticks
+from support.peer.protocol.peer_network import Network, backlog_s, ticks
 
 from healmpi.peer.options import described, plan_of
 

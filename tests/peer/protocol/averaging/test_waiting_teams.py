@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from peer_network import SIZE, Network
+from support.peer.protocol.peer_network import SIZE, Network
 
 STEP_TIMES_S = (0.1, 0.15, 0.4)
 RATES = np.array([0.01, 0.02, 0.05])

@@ -1,7 +1,7 @@
 """The access log counts every event, and writes few lines."""
 
 import pytest
-from scripted_peers import S
+from support.peer.protocol.scripted_peers import S
 
 from healmpi.peer.member_thread import real_environment
 from healmpi.peer.protocol.membership import access_log

@@ -4,8 +4,8 @@ import random
 
 import numpy as np
 import pytest
-from marked_teams import MarkedTeam
-from peer_network import Network
+from support.peer.protocol.marked_teams import MarkedTeam
+from support.peer.protocol.peer_network import Network
 
 HUBS = 20, 21
 EXACTLY = {"abs": 1e-5}

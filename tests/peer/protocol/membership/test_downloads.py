@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from marked_teams import MarkedTeam
-from scripted_peers import S, contact
+from support.peer.protocol.marked_teams import MarkedTeam
+from support.peer.protocol.scripted_peers import S, contact
 
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.membership.carried_refresh import CarriedRefresh

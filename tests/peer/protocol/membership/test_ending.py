@@ -3,8 +3,8 @@
 import logging
 
 import pytest
-from marked_teams import MarkedTeam
-from peers import Team
+from support.peer.peers import Team
+from support.peer.protocol.marked_teams import MarkedTeam
 
 import healmpi
 

@@ -5,7 +5,7 @@ import logging
 import random
 
 import pytest
-from scripted_peers import S
+from support.peer.protocol.scripted_peers import S
 
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership.alerts import Alerts

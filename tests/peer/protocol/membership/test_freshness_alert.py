@@ -1,8 +1,8 @@
 """When a peer is told that it can gain little, and what it is told to change."""
 
 import pytest
-from peer_network import Network
-from scripted_peers import S
+from support.peer.protocol.peer_network import Network
+from support.peer.protocol.scripted_peers import S
 
 from healmpi.peer.options import plan_of
 from healmpi.peer.protocol.membership.freshness_alert import FreshnessAlert

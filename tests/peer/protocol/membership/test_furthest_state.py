@@ -5,8 +5,8 @@ import random
 
 import numpy as np
 import pytest
-from marked_teams import MarkedTeam
-from peer_network import Network
+from support.peer.protocol.marked_teams import MarkedTeam
+from support.peer.protocol.peer_network import Network
 
 
 def progress_of(team, number):

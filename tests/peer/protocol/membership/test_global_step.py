@@ -1,7 +1,7 @@
 """The global step and the wait for peers, in simulated teams. Steps vary by 20 % there."""
 
 import pytest
-from peer_network import Network
+from support.peer.protocol.peer_network import Network
 
 from healmpi.peer.simulation import team as simulation
 

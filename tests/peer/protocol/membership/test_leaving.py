@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from scripted_peers import S, contact
+from support.peer.protocol.scripted_peers import S, contact
 
 from healmpi.peer.protocol.membership.alerts import Alerts
 from healmpi.peer.protocol.membership.final_agreement import FinalAgreement

@@ -7,8 +7,8 @@ import threading
 import networkx
 import numpy as np
 import pytest
-from peer_network import SIZE, Network
-from scripted_peers import S, ScriptedPeer
+from support.peer.protocol.peer_network import SIZE, Network
+from support.peer.protocol.scripted_peers import S, ScriptedPeer
 
 from healmpi import UsageError
 from healmpi.peer.options import PROTOCOL, protocol

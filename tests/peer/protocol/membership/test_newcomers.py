@@ -1,7 +1,7 @@
 """What a peer learns right after it has joined reaches its team."""
 
 import pytest
-from peers import Team
+from support.peer.peers import Team
 
 
 # With 2 steps the first training is usually over before a hub has answered, and with 30 it is not.

@@ -3,7 +3,7 @@
 import statistics
 
 import pytest
-from peer_network import Network
+from support.peer.protocol.peer_network import Network
 
 
 def team_of(count, view_size=0):

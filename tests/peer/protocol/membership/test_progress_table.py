@@ -4,7 +4,7 @@ import json
 
 import numpy as np
 import pytest
-from scripted_peers import S
+from support.peer.protocol.scripted_peers import S
 
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.precedence import outranks

@@ -6,10 +6,10 @@ import typing
 
 import numpy as np
 import pytest
-from invited_teams import InvitedTeam
-from launch import wait_until
-from peer_fuzz import any_of
-from peers import DEADLINE_S
+from support.launch import wait_until
+from support.peer.invited_teams import InvitedTeam
+from support.peer.peers import DEADLINE_S
+from support.peer.protocol.peer_fuzz import any_of
 
 from healmpi.messages import Message
 from healmpi.peer.member_thread import real_environment

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 import torch
-from peers import QUICK, Tally, Team, free_address
+from support.peer.peers import QUICK, Tally, Team, free_address
 
 import healmpi
 from healmpi.transport.tcp.address import Address

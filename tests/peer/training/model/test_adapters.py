@@ -2,8 +2,8 @@
 
 import pytest
 import torch
-from peers import Team
-from tiny_models import CLASSIFIER, make, packages, texts
+from support.learning.tiny_models import CLASSIFIER, make, packages, texts
+from support.peer.peers import Team
 
 from healmpi import UsageError
 from healmpi.peer.training.model.adapters import replaced_by

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from lone_loop import LoneLoop
+from support.peer.training.lone_loop import LoneLoop
 
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.model import captured_state

@@ -4,7 +4,7 @@ import random
 
 import pytest
 import torch
-from observed_models import Odd, Ranged, advanced, assert_has_seen
+from support.peer.training.observed_models import Odd, Ranged, advanced, assert_has_seen
 from torch import nn
 
 from healmpi.peer.protocol import records

@@ -6,7 +6,7 @@ import functools
 import numpy as np
 import pytest
 import torch
-from peers import Tally, Team
+from support.peer.peers import Tally, Team
 from torch import optim
 
 from healmpi.peer.protocol.layout import Layout

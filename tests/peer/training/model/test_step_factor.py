@@ -3,11 +3,11 @@
 import contextlib
 from functools import partial
 
-import checkout  # noqa: F401
 import pytest
 import torch
 from cookbook.muon import Muon
-from optimizer_teams import Combined, Descent, SignDescent
+from support import checkout  # noqa: F401
+from support.peer.training.optimizer_teams import Combined, Descent, SignDescent
 from torch import nn, optim
 
 from healmpi.peer.shared_state import Tuning

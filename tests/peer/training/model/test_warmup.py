@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 import torch
-from optimizer_teams import SignDescent
+from support.peer.training.optimizer_teams import SignDescent
 from torch import nn, optim
 
 from healmpi.peer.shared_state import Tuning

@@ -8,9 +8,9 @@ import contextlib
 import threading
 
 import numpy as np
-import own_loops
 import pytest
 import torch
+from support.peer.training import own_loops
 from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
