@@ -8,7 +8,7 @@ from drawing.settings import drawn
 from drawing.team import DrawnTeam
 from support.jobs.benchmark_scripts import run_script, tables
 
-from healmpi.peer.protocol.averaging import guidance
+from healmpi.peer.protocol.averaging import step_tuning
 
 PLAIN = {"rule": {"step": "mean"}}
 
@@ -36,7 +36,7 @@ def test_peers_with_their_own_classes_come_near_ddp():
 
 
 def test_a_large_model_with_own_classes_gets_a_warning_with_the_option(monkeypatch, caplog):
-    monkeypatch.setattr(guidance, "MOST_CORRECTED_VALUES", 0)
+    monkeypatch.setattr(step_tuning, "MOST_CORRECTED_VALUES", 0)
     assert outcome_of(drawn(4), {}).points_behind > 3
     assert "rule.control_variates = true" in caplog.text
 

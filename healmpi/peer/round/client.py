@@ -45,7 +45,7 @@ class _Route:
     - sent_after, pulled_after: the serial of the last poll before its change, and its open pull
     - heard_after: that of the last poll before the hub's last head came
     - sent_at, window_bytes: when that change left, and the bytes under way then; 0: it is repeated
-    - is_level: the head is the hub's, as far as the client knows
+    - is_up_to_date: the head is the hub's, as far as the client knows
     - is_rounded: it is that of a shortcut
     """
 
@@ -56,7 +56,7 @@ class _Route:
     sent_at: int = 0
     window_bytes: int = 0
     pulled_at: int = 0
-    is_level: bool = False
+    is_up_to_date: bool = False
     is_rounded: bool = False
 
 
@@ -89,8 +89,8 @@ class Client:
         self.meter = LinkMeter()
         self.wake = 0
 
-    def is_level(self, index: int) -> bool:
-        return self._routes[index].is_level
+    def is_up_to_date(self, index: int) -> bool:
+        return self._routes[index].is_up_to_date
 
     def is_rounded(self, index: int) -> bool:
         return self._routes[index].is_rounded
@@ -98,7 +98,7 @@ class Client:
     def doubt_heads(self, now: int) -> None:
         """The team has gone on without this member."""
         for route in self._routes:
-            route.is_level = False
+            route.is_up_to_date = False
             route.window_bytes = 0
         self._next_polls = {}
         self.wake = now
@@ -152,7 +152,7 @@ class Client:
         if route.pulled_after is not None and not isinstance(message, Move):
             self._measure_pull(route, message, now)
         route.is_rounded = isinstance(message, Shortcut)
-        route.is_level = not route.is_rounded
+        route.is_up_to_date = not route.is_rounded
         route.heard_after = self._polls
         route.pulled_after = None
         if not route.is_rounded or self._own.id in self._view.slow:
@@ -189,10 +189,12 @@ class Client:
                 self._send_change(index)
             if route.pulled_after is None or route.pulled_after < reply.serial:
                 route.pulled_after = None
-                route.is_level = head_id == self._fragments[index].head.id
-                route.is_rounded &= not route.is_level
+                route.is_up_to_date = head_id == self._fragments[index].head.id
+                route.is_rounded &= not route.is_up_to_date
                 # While exact heads arrive, the hub sends the next ones unasked.
-                if route.is_rounded or (not route.is_level and route.heard_after < reply.serial):
+                if route.is_rounded or (
+                    not route.is_up_to_date and route.heard_after < reply.serial
+                ):
                     self._to_pull[index] = None
 
     def on_fetch(self, sender: int, fetch: Fetch, now: int) -> int:

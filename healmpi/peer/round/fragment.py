@@ -236,10 +236,10 @@ class Fragment:
     def _outer_step(self, move: Move) -> np.ndarray:
         outer = self._rules.outer
         passes = min(max(1, move.part), WHOLE) / WHOLE
-        coast = self.momentum[: self.trained]
-        step = move_of(outer, self.unpacked(move.codec, move.payload), coast, passes)
+        velocity = self.momentum[: self.trained]
+        step = move_of(outer, self.unpacked(move.codec, move.payload), velocity, passes)
         self.momentum = np.zeros_like(self.momentum)
-        self.momentum[: self.trained] = coast_after(outer, step, coast, passes)
+        self.momentum[: self.trained] = coast_after(outer, step, velocity, passes)
         return step
 
     def advance_alone(self, values: np.ndarray, entry: Entry, turn: int) -> None:

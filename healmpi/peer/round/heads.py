@@ -25,7 +25,7 @@ WHOLE = 2**30
 SIZE_UNIT = 1e-3
 """The size of a change travels as a whole number of these."""
 
-FULL_EFFORT = 0.6
+FULL_TIME = 0.6
 """An author counts fully in a merge with this part of the longest time that any has trained apart.
 
 So all fragments get the same weights, although they have forked at different moments.
@@ -33,7 +33,7 @@ So all fragments get the same weights, although they have forked at different mo
 
 
 class Entry(NamedTuple):
-    """One change in a head. weight: its author's. effort: the milliseconds of training in it.
+    """One change in a head. weight: its author's. training_ms: the time of its steps.
 
     - size, steps: of the largest among its author's latest changes of all fragments (outliers.py)
     - is_left_out: its author has dropped the steps that it should have had
@@ -41,7 +41,7 @@ class Entry(NamedTuple):
 
     author: int
     weight: int
-    effort: int
+    training_ms: int
     size: int = 0
     steps: int = 0
     is_left_out: bool = False
@@ -62,13 +62,13 @@ class Dilution(NamedTuple):
 class Mark(NamedTuple):
     """What a head has of one author.
 
-    - serial, effort: the number of its changes, and their milliseconds of training
+    - serial, training_ms: the number of its changes, and their milliseconds of training
     - weight, number: its weight at the last one, and the number of the head that took that
     - dilutions: in the order of their serials. They say nothing up to the serial `untracked`
     """
 
     serial: int = 0
-    effort: int = 0
+    training_ms: int = 0
     weight: int = 0
     number: int = 0
     untracked: int = 0
@@ -134,11 +134,11 @@ class Head(NamedTuple):
         number = self.number + 1
         turn = min(turn, self.turn + LARGEST_TURN_STEP)
         marks = dict(self.marks)
-        for author, weight, effort, *_ in entries:
+        for author, weight, training_ms, *_ in entries:
             last = marks.get(author, NO_MARK)
             marks[author] = Mark(
                 last.serial + 1,
-                last.effort + effort,
+                last.training_ms + training_ms,
                 weight,
                 number,
                 last.untracked,
@@ -152,15 +152,15 @@ def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
 
     A side weighs as much as its trainers. One that has hardly trained weighs next to nothing.
     """
-    our_efforts = _efforts_beyond(ours, theirs)
-    their_efforts = _efforts_beyond(theirs, ours)
-    longest = max(*our_efforts.values(), *their_efforts.values())
-    our_weight = _weight_of_side(ours, our_efforts, longest)
-    their_weight = _weight_of_side(theirs, their_efforts, longest)
+    our_times = _times_beyond(ours, theirs)
+    their_times = _times_beyond(theirs, ours)
+    longest = max(*our_times.values(), *their_times.values())
+    our_weight = _weight_of_side(ours, our_times, longest)
+    their_weight = _weight_of_side(theirs, their_times, longest)
     their_part = their_weight / (our_weight + their_weight)
 
-    marks = {**ours.marks, **{author: theirs.marks[author] for author in their_efforts}}
-    trainers = our_efforts.keys() | their_efforts.keys()
+    marks = {**ours.marks, **{author: theirs.marks[author] for author in their_times}}
+    trainers = our_times.keys() | their_times.keys()
     total_weight = sum(marks[author].weight for author in trainers)
     for author in trainers | (ours.marks.keys() & theirs.marks.keys()):
         both = ours.mark_of(author), theirs.mark_of(author)
@@ -175,17 +175,17 @@ def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
     return _pruned(head), their_part
 
 
-def _efforts_beyond(head: Head, other: Head) -> dict[int, int]:
+def _times_beyond(head: Head, other: Head) -> dict[int, int]:
     return {
-        author: max(1, head.marks[author].effort - other.mark_of(author).effort)
+        author: max(1, head.marks[author].training_ms - other.mark_of(author).training_ms)
         for author in head.authors_beyond(other)
     }
 
 
-def _weight_of_side(head: Head, efforts: Mapping[int, int], longest: int) -> float:
+def _weight_of_side(head: Head, times: Mapping[int, int], longest: int) -> float:
     total = 0.0
-    for author, effort in efforts.items():
-        part = 1.0 if effort >= FULL_EFFORT * longest else effort / longest
+    for author, training_ms in times.items():
+        part = 1.0 if training_ms >= FULL_TIME * longest else training_ms / longest
         total += part * max(1, head.marks[author].weight)
     return total
 

@@ -229,7 +229,7 @@ class FragmentHub:
             self.wake = self._fetch_deadline
             return False
         others = self._view.authors.keys() - {self._id}
-        unheard = {member for member in others if not self._is_level(member)}
+        unheard = {member for member in others if not self._is_up_to_date(member)}
         wait = HANDOVER_TICKS if self._former in unheard else SUSPICION_TICKS
         deadline = self._named_at + wait + 2 * self._longest_lag(unheard)
         self.is_settled = not unheard or now >= deadline
@@ -241,7 +241,7 @@ class FragmentHub:
         """A head that comes after the deadline is merged."""
         return self._source is not None and now < self._fetch_deadline
 
-    def _is_level(self, member: int) -> bool:
+    def _is_up_to_date(self, member: int) -> bool:
         """Whether a member follows this hub, and is not ahead of it."""
         report = self._reports.get(member)
         if report is None or report.view < self._first_view:

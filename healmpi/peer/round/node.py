@@ -103,14 +103,14 @@ class RoundNode:
         """Whether it has had the team's head of each fragment."""
         return not self._never_level
 
-    def is_level(self, index: int) -> bool:
+    def is_up_to_date(self, index: int) -> bool:
         """Whether its head of a fragment is the team's, as far as it knows."""
         hub = self._hubs[index]
-        return hub.is_settled if hub.is_serving else self.client.is_level(index)
+        return hub.is_settled if hub.is_serving else self.client.is_up_to_date(index)
 
     def has_delivered(self, index: int) -> bool:
         """Whether another member, if there is any, has all its changes of a fragment."""
-        follows = self.is_level(index) or self.client.is_rounded(index)
+        follows = self.is_up_to_date(index) or self.client.is_rounded(index)
         if not (self.outboxes[index].is_empty and follows):
             return False
         if self.is_alone or index not in self._serving:
@@ -174,8 +174,8 @@ class RoundNode:
         """A slow member sends its oldest steps first. In turn, it might always miss the same ones."""
         order = self.by_turn()
         if self._id not in self.view.awaited and not self.leadership.profile.is_leaving:
-            efforts = [box.unsent.effort if box.unsent else 0 for box in self.outboxes]
-            order.sort(key=efforts.__getitem__, reverse=True)
+            times = [box.unsent.training_ms if box.unsent else 0 for box in self.outboxes]
+            order.sort(key=times.__getitem__, reverse=True)
         return order
 
     def train_alone(self, index: int, steps: Steps, now: int) -> None:
@@ -185,7 +185,9 @@ class RoundNode:
         if fragment.values.nbytes <= fragment.history_bytes:
             self.outboxes[index].add(steps)  # it remembers them for a merge
             self.outboxes[index].seal("none", 1.0, self._weight, turn)
-        fragment.advance_alone(steps.values, Entry(self._author, self._weight, steps.effort), turn)
+        fragment.advance_alone(
+            steps.values, Entry(self._author, self._weight, steps.training_ms), turn
+        )
         self._follow_head(index, now)
         self.renewed.discard(index)
 
@@ -212,7 +214,7 @@ class RoundNode:
     def _next_turn(self, steps: Steps) -> int:
         """If the loop waits, all changes of a step have one turn, and those of no step are late."""
         if self._waits:
-            return self._turn + 1 if steps.effort or steps.is_last else 0
+            return self._turn + 1 if steps.training_ms or steps.is_last else 0
         self._turn += 1
         return self._turn
 
@@ -236,7 +238,7 @@ class RoundNode:
                 self._follow_head(index, now)
                 self._exchanges[index].after_move(self.view)
         self.client.review(now)
-        self._behind = {index for index in self._behind if not self.is_level(index)}
+        self._behind = {index for index in self._behind if not self.is_up_to_date(index)}
         self._never_level &= self._behind
         self._renew_profile()
         self._requests.clear()

@@ -48,7 +48,7 @@ class Steps(NamedTuple):
 
     values: np.ndarray
     base: np.ndarray
-    effort: int
+    training_ms: int
     is_last: bool = False
     steps: int = 0
     norm: float = math.inf
@@ -110,7 +110,7 @@ class Outbox:
             steps = steps._replace(
                 values=values,
                 base=base,
-                effort=earlier.effort + steps.effort,
+                training_ms=earlier.training_ms + steps.training_ms,
                 steps=earlier.steps + steps.steps,
                 norm=max(earlier.norm, steps.norm),
             )
@@ -121,7 +121,7 @@ class Outbox:
         """Empty the unsent steps. They keep their turn, so that no hub waits for them."""
         assert self.unsent is not None
         values = self._fragment.values
-        self.unsent = Steps(values, values, min(1, self.unsent.effort), self.unsent.is_last)
+        self.unsent = Steps(values, values, min(1, self.unsent.training_ms), self.unsent.is_last)
 
     def drop_buffers(self) -> None:
         """Give the unsent steps the head's buffers."""
@@ -148,7 +148,7 @@ class Outbox:
             self._correct(mark)
         self.sealed = Change(
             position=fragment.position,
-            entry=Entry(self._author, weight, self.unsent.effort),
+            entry=Entry(self._author, weight, self.unsent.training_ms),
             serial=mark.serial + 1,
             turn=turn,
             is_last=self._has_ended,

@@ -101,7 +101,7 @@ class Scaling(NamedTuple):
     """What makes the team's step as long as DDP's. By default it is the plain mean.
 
     - boost: in UNIT, the highest speed of a trainer divided by their mean speed (scaling.py)
-    - batches: in UNIT, how many the team has for each of the fastest's (averaging/guidance.py)
+    - batches: in UNIT, how many the team has for each of the fastest's (averaging/step_tuning.py)
     - step_time: of the fastest, if there is a boost
     """
 

@@ -1,4 +1,4 @@
-"""Fits the steps of a loop's optimizers to its team, as protocol/averaging/guidance.py asks."""
+"""Fits the steps of a loop's optimizers to its team, as protocol/averaging/step_tuning.py asks."""
 
 from __future__ import annotations
 

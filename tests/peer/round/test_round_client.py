@@ -58,7 +58,7 @@ def test_nothing_is_pulled_while_heads_arrive():
     driven = Driven()
     driven.client.note_head(0, fragment_of(0).state, 0)
     assert driven.reply(1).receivers(Pull) == []
-    assert not driven.client.is_level(0)
+    assert not driven.client.is_up_to_date(0)
 
 
 def test_a_new_hub_is_polled_at_once():

@@ -19,7 +19,7 @@ def test_changes_add_up_and_buffers_follow_the_shares(total_weight, buffer):
 def test_buffers_keep_their_share_if_the_others_have_finished_meanwhile():
     fragment = fragment_of(0, 0, buffers=1)
     outbox = Outbox(fragment, author=1)
-    outbox.add(Steps(floats(8, 8), fragment.values, effort=1, is_last=True))
+    outbox.add(Steps(floats(8, 8), fragment.values, training_ms=1, is_last=True))
     outbox.seal("none", share=1 / 4, weight=1, turn=0)
     advance(fragment, outbox.sealed, total_weight=1)
     assert fragment.values.tolist() == [2, 2]

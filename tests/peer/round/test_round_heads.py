@@ -5,8 +5,8 @@ import pytest
 from healmpi.peer.round.heads import WHOLE, Entry, Head, merged
 
 
-def after(head, *authors, weight=1, effort=100):
-    return head.child(head.id + 1, 0, [Entry(author, weight, effort) for author in authors])
+def after(head, *authors, weight=1, training_ms=100):
+    return head.child(head.id + 1, 0, [Entry(author, weight, training_ms) for author in authors])
 
 
 COMMON = after(Head(0), 1, 2, 3, 4)
@@ -25,17 +25,19 @@ def test_the_same_changes_in_another_order_are_no_fork():
 
 
 @pytest.mark.parametrize(
-    ("weight", "effort", "part"),
+    ("weight", "training_ms", "part"),
     [(1, 100, 1 / 4), (9, 100, 3 / 4), (1, 60, 1 / 4), (1, 1, 1 / 301)],
 )
-def test_a_side_weighs_as_much_as_its_trainers_unless_they_hardly_trained(weight, effort, part):
-    theirs = after(COMMON, 4, weight=weight, effort=effort)
+def test_a_side_weighs_as_much_as_its_trainers_unless_they_hardly_trained(
+    weight, training_ms, part
+):
+    theirs = after(COMMON, 4, weight=weight, training_ms=training_ms)
     _, their_part = merged(9, after(COMMON, 1, 2, 3), theirs)
     assert their_part == pytest.approx(part)
 
 
 def test_a_merge_has_the_changes_of_both_sides_and_says_which_it_diluted():
-    head, _ = merged(9, after(COMMON, 1, effort=200), after(after(COMMON, 2), 2))
+    head, _ = merged(9, after(COMMON, 1, training_ms=200), after(after(COMMON, 2), 2))
     assert [head.serial_of(author) for author in (1, 2, 3)] == [2, 3, 1]
     assert head.number == 4
     kept = [head.mark_of(2).dilution_of(serial).kept / WHOLE for serial in (1, 2, 3, 4)]

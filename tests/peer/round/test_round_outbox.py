@@ -20,7 +20,7 @@ def test_steps_from_different_bases_add_up():
     box.add(Steps(floats(23), floats(20), 5))
     box.seal("none", 0.5, weight=1, turn=1)
     assert box.sealed.payload.view("float32").tolist() == [2]
-    assert box.sealed.entry.effort == 15
+    assert box.sealed.entry.training_ms == 15
 
 
 def test_a_change_stays_until_the_head_contains_it():

@@ -7,7 +7,7 @@ import pytest
 from support.peer.training.optimizer_teams import STEP_S, Descent, OptimizerTeam, SignDescent
 from torch import optim
 
-from healmpi.peer.protocol.averaging import guidance
+from healmpi.peer.protocol.averaging import step_tuning
 from healmpi.peer.status import status_of
 
 MEAN = {"rule": {"step": "mean"}}
@@ -51,7 +51,7 @@ def test_the_factor_grows_slowly_at_first():
 
 
 def test_the_factor_has_a_limit(monkeypatch):
-    monkeypatch.setattr(guidance, "LARGEST_FACTOR", 1.5)
+    monkeypatch.setattr(step_tuning, "LARGEST_FACTOR", 1.5)
     assert max(trained(optim.Adam).lengths[0]) == pytest.approx(1.5, rel=0.001)
 
 

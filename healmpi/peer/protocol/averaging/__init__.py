@@ -3,7 +3,7 @@
 streamed.py         the default runner, for peer/round: each step counts once
   sync_schedule.py  which fragments the loop submits next
   share.py          the weight of a peer's steps
-  guidance.py       tells the loop how to adjust its optimizers; own_data.py finds unequal data
+  step_tuning.py    tells the loop how to adjust its optimizers; own_data.py finds unequal data
   batches.py        which messages share an envelope
   hub_election.py   Elevator, for the algorithms in which it chooses the hubs
 by_rule.py          the runner for any other rule of the benchmark; groups.py has its hub groups

@@ -61,9 +61,9 @@ These rules send no sizes of changes, so that move stands for those of the other
 class RuleRunner(Runner):
     """See Runner. node: None while the peer is alone."""
 
-    def __init__(self, around: RunnerContext, standing: TeamPosition, now: int):
-        super().__init__(around, standing, around.plan.cadence.period, now)
-        self._chosen = around.plan.config.chosen
+    def __init__(self, context: RunnerContext, position: TeamPosition, now: int):
+        super().__init__(context, position, context.plan.cadence.period, now)
+        self._chosen = context.plan.config.chosen
         self.node: Node | None = None
         self._held = self.common[0]  # the model from which the loop continues
         self._unsent: np.ndarray | None = None  # progress for which the node has not asked yet
@@ -76,8 +76,8 @@ class RuleRunner(Runner):
         self._trainings = 0
         self._concluded_at: int | None = None  # their count when all had finished
         self._own: list[Message] = []  # messages of the node to itself
-        average = self._chosen.average.at(around.node, Counts()).among_hubs
-        self._groups = Groups(around.node, around.layout.size, average, self._around.send)
+        average = self._chosen.average.at(context.node, Counts()).among_hubs
+        self._groups = Groups(context.node, context.layout.size, average, self._context.send)
         self._pace = self._pace_of((), ())
         self._begin_training(now)
 
@@ -138,22 +138,22 @@ class RuleRunner(Runner):
         chosen = self._chosen
         overlay = chosen.topology.open_overlay(self._start(known))
         rule = chosen.rule(self._setup(chosen.rule_settings, overlay, self._held, self._pace))
-        self.node = Node(self._around.node, overlay, rule, self._pace)
+        self.node = Node(self._context.node, overlay, rule, self._pace)
         self._updated_in = None
         self._next_cycle = now
         self.run(now, ())
 
     def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
-        plan = self._around.plan
-        layout = self._around.layout
-        node = self._around.node
+        plan = self._context.plan
+        layout = self._context.layout
+        node = self._context.node
         return Setup(
             node,
             plan.config.run.nodes,
             settings,
             overlay,
             model,
-            streams.picker(self._around.random_bits(SEED_BITS), "learning"),
+            streams.picker(self._context.random_bits(SEED_BITS), "learning"),
             plan.config.chosen.average.at(node, Counts()),
             pace=pace,
             joins=self._joins,
@@ -208,9 +208,9 @@ class RuleRunner(Runner):
             self._begin_training(now)
             return
         if self._is_outlier(update):
-            self._warn_of_outliers({self._around.node}, now)
+            self._warn_of_outliers({self._context.node}, now)
             update = update._replace(values=self._held, base=self._held)
-        change = update.change(self._around.layout.trained_in(0))
+        change = update.change(self._context.layout.trained_in(0))
         if self.node.training:
             self._end_training(self._moved(self._held, change), update.steps, now)
         else:  # the node of a newcomer waits for the global model, or the loop has ended early
@@ -218,14 +218,14 @@ class RuleRunner(Runner):
             self._begun = None
 
     def _is_outlier(self, update: Update) -> bool:
-        trained = self._around.layout.trained_in(0)
+        trained = self._context.layout.trained_in(0)
         size = distance(update.values[:trained], update.base[:trained])
         if not self._last_move or size <= OUTLIER_FACTOR * max(LEAST_WEIGHTS, self._last_move):
             return False
         return size > OUTLIER_FACTOR * float(np.linalg.norm(self._held[:trained]))
 
     def _moved(self, vector: np.ndarray, change: np.ndarray) -> np.ndarray:
-        trained = len(vector) - self._around.layout.buffers
+        trained = len(vector) - self._context.layout.buffers
         moved = change.copy()
         moved[:trained] += vector[:trained]
         moved.flags.writeable = False
@@ -235,10 +235,10 @@ class RuleRunner(Runner):
         assert self.node is not None
         for action in actions:
             if type(action) is Message:
-                if action.target == self._around.node:
+                if action.target == self._context.node:
                     self._own.append(action)
                 else:
-                    self._around.send(action)
+                    self._context.send(action)
             elif type(action) is EnterGroup:
                 self._groups.enter(action, now)
             elif type(action) is Train:
@@ -261,7 +261,7 @@ class RuleRunner(Runner):
         self._updated_in = updated_in
         if is_average:
             self._count_average(now)
-            trained = self._around.layout.trained_in(0)
+            trained = self._context.layout.trained_in(0)
             self._last_move = distance(model[:trained], self._held[:trained]) or self._last_move
         if self._unsent is not None:
             model = self._moved(model, self._unsent)
@@ -274,7 +274,7 @@ class RuleRunner(Runner):
 
     def _begin_training(self, now: int) -> None:
         self._begun = now
-        self._last_step = self._around.shared.steps + self._around.plan.cadence.steps
+        self._last_step = self._context.shared.steps + self._context.plan.cadence.steps
         self._ends_at = now + self._period
         self._trainings += 1
 

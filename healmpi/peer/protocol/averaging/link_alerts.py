@@ -32,9 +32,9 @@ CATCHING_UP = (
 
 
 class LinkAlerts:
-    def __init__(self, around: RunnerContext, now: int):
-        self._around = around
-        layout = around.layout
+    def __init__(self, context: RunnerContext, now: int):
+        self._context = context
+        layout = context.layout
         self._megabytes = np.float32().itemsize * layout.size * layout.scale / 1e6
         self._checked_at = now
         self._has_told_of_lag = False
@@ -42,7 +42,7 @@ class LinkAlerts:
 
     def review(self, node: RoundNode, now: int) -> None:
         while node.leadership.cuts:
-            names = sorted(map(self._around.name_of, node.leadership.cuts.pop()))
+            names = sorted(map(self._context.name_of, node.leadership.cuts.pop()))
             self._warn(CUT.format(*names), now)
         if node.is_alone or not node.leadership.profile.is_behind:
             self._has_told_of_lag = False
@@ -50,7 +50,7 @@ class LinkAlerts:
         elif now >= self._checked_at + BEHIND_TICKS and not self._has_told_of_lag:
             self._checked_at = now
             is_rounded = any(map(node.client.is_rounded, range(len(node.fragments))))
-            lags = is_rounded and self._around.node in node.view.slow
+            lags = is_rounded and self._context.node in node.view.slow
             self._has_told_of_lag = lags
             self._warn((SLOW_LINK if lags else CATCHING_UP).format(self._megabytes), now)
 

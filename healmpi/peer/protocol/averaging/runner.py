@@ -54,7 +54,7 @@ class RunnerContext(NamedTuple):
     - node: its id
     - send: takes the message of a rule or an overlay for another peer
     - send_batch: takes the id of another peer, and messages of the streamed round
-    - effort: returns the ticks of processor time that the thread and the transport have used so far
+    - cpu_ticks: returns the ticks of processor time that the thread and the transport have used so far
     - dials_out, is_dedicated: it accepts no connections; it is a `healmpi hub`
     - name_of: returns what users call the member with an id
     """
@@ -65,7 +65,7 @@ class RunnerContext(NamedTuple):
     shared: SharedState
     send: Callable[[Message], None]
     send_batch: Callable[[int, Sequence[round_messages.Message]], None]
-    effort: Callable[[], int]
+    cpu_ticks: Callable[[], int]
     random_bits: Callable[[int], int]
     event_log: EventLog | None
     dials_out: bool
@@ -112,15 +112,15 @@ class Runner:
     - has_finished: whether the loop has made its last update
     """
 
-    def __init__(self, around: RunnerContext, standing: TeamPosition, period: int, now: int):
-        self._around = around
-        self._epoch = standing.epoch
-        self.common = [*standing.fragments]
-        self.momentum = [*standing.momentum]
+    def __init__(self, context: RunnerContext, position: TeamPosition, period: int, now: int):
+        self._context = context
+        self._epoch = position.epoch
+        self.common = [*position.fragments]
+        self.momentum = [*position.momentum]
         self.averaged_at: int | None = None
         self.callers: Sequence[int] = ()
-        self.cycle = standing.cycle
-        self.round = standing.round
+        self.cycle = position.cycle
+        self.round = position.round
         self.heard_round = 0
         self.heard_cycle = 0
         self.has_finished = False
@@ -132,7 +132,7 @@ class Runner:
         self._waiting_since: int | None = None  # of the first update after the last average
         self._long = WARN_AFTER_TICKS
         self._quiet_until: dict[int, int] = {}  # by the id of a member with outliers
-        around.shared.offers = [Offer(self._epoch, 0, values) for values in self.common]
+        context.shared.offers = [Offer(self._epoch, 0, values) for values in self.common]
 
     # For the member. The user's thread may read `model`, `is_hub` and `round`.
 
@@ -225,7 +225,7 @@ class Runner:
         self.has_finished = update.linger is not None
         if self._waiting_since is None:
             self._waiting_since = now
-        if event_log := self._around.event_log:
+        if event_log := self._context.event_log:
             steps = update.steps if index == 0 else 0  # they count once for all fragments
             event_log.trained(update.values, steps, index)
 
@@ -290,7 +290,7 @@ class Runner:
         return [work for work in works if work]
 
     def _hop(self, round_trips: Sequence[int]) -> int:
-        slack = waits.given_slack(self._around.plan.config.clock)
+        slack = waits.given_slack(self._context.plan.config.clock)
         return slack + waits.way_of(max(round_trips, default=0))
 
     def _begins_cycle(self, now: int) -> bool:
@@ -305,14 +305,14 @@ class Runner:
         return True
 
     def _start(self, known: Sequence[int]) -> Start:
-        rng = streams.picker(self._around.random_bits(SEED_BITS), "overlay")
-        return Start(self._around.node, sorted(known), self.cycle + 1, rng)
+        rng = streams.picker(self._context.random_bits(SEED_BITS), "overlay")
+        return Start(self._context.node, sorted(known), self.cycle + 1, rng)
 
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
-        self._around.shared.offers[index] = Offer(self._epoch, self._serials[index], values)
+        self._context.shared.offers[index] = Offer(self._epoch, self._serials[index], values)
 
     def _request_sync(self, step: int) -> None:
-        self._around.shared.sync_request = SyncRequest(self._epoch, self._serial, step)
+        self._context.shared.sync_request = SyncRequest(self._epoch, self._serial, step)
 
     def _count_average(self, now: int) -> None:
         self.averaged_at = now
@@ -326,15 +326,15 @@ class Runner:
         }
         for member in sorted(left_out - self._quiet_until.keys()):
             self._quiet_until[member] = now + WARNING_INTERVAL_TICKS
-            name = self._around.name_of(member)
-            LOG.warning(LEFT_OUT, f"{name} (this peer)" if member == self._around.node else name)
+            name = self._context.name_of(member)
+            LOG.warning(LEFT_OUT, f"{name} (this peer)" if member == self._context.node else name)
 
     def _compare(self, values: np.ndarray, index: int = 0) -> None:
         """Note for the log with which values a fragment goes on after its round."""
-        if event_log := self._around.event_log:
+        if event_log := self._context.event_log:
             event_log.offered(values, index)
 
     def _record(self, is_average: bool) -> None:
         """End a round in the log."""
-        if event_log := self._around.event_log:
+        if event_log := self._context.event_log:
             event_log.ended(self.round, is_average, self.is_hub)

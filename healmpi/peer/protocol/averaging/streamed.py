@@ -20,7 +20,6 @@ from healmpi.node import NEVER
 from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.batches import batches_of
-from healmpi.peer.protocol.averaging.guidance import Guidance
 from healmpi.peer.protocol.averaging.hub_election import HubElection, pace_for
 from healmpi.peer.protocol.averaging.link_alerts import LinkAlerts
 from healmpi.peer.protocol.averaging.runner import (
@@ -31,6 +30,7 @@ from healmpi.peer.protocol.averaging.runner import (
     TeamPosition,
 )
 from healmpi.peer.protocol.averaging.share import Share
+from healmpi.peer.protocol.averaging.step_tuning import StepTuning
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
@@ -54,47 +54,47 @@ AUTHOR_BITS = 44
 SPARE_BYTES = 2**24
 """However small a model is, its recent moves may take so much memory, and so may its changes."""
 
-LEAST_EFFORT = 1
+LEAST_TRAINING_MS = 1
 """With these milliseconds, an empty change counts as a step and takes its turn."""
 
 
 class StreamedRunner(Runner):
     """See Runner. node: the peer in the round; while it is alone, it is its own hub."""
 
-    def __init__(self, around: RunnerContext, standing: TeamPosition, now: int):
-        assert around.plan.streamed is not None
-        super().__init__(around, standing, CYCLE_TICKS, now)
-        self._streamed = around.plan.streamed
-        self._shared = around.shared
+    def __init__(self, context: RunnerContext, position: TeamPosition, now: int):
+        assert context.plan.streamed is not None
+        super().__init__(context, position, CYCLE_TICKS, now)
+        self._streamed = context.plan.streamed
+        self._shared = context.shared
         self._indices = range(len(self.common))
         profile = Profile(
-            id=around.node,
-            author=around.random_bits(AUTHOR_BITS),
-            joined=standing.cycle,
-            dials_out=around.dials_out,
-            is_dedicated=around.is_dedicated,
+            id=context.node,
+            author=context.random_bits(AUTHOR_BITS),
+            joined=position.cycle,
+            dials_out=context.dials_out,
+            is_dedicated=context.is_dedicated,
             is_current=not self._joins,
-            waits=around.shared.waits,
+            waits=context.shared.waits,
         )
         self.node = RoundNode(
-            profile, self._fragments(standing.heads), _planner(around.plan, around.layout), now
+            profile, self._fragments(position.heads), _planner(context.plan, context.layout), now
         )
         by_samples = self._streamed.settings.weighting == BY_SAMPLES
         self._share = Share(
-            around.shared, by_samples, len(self.common), now, is_late=self.round > 0
+            context.shared, by_samples, len(self.common), now, is_late=self.round > 0
         )
         self._schedule = SyncSchedule(
-            around.plan.cadence, len(self.common), now, around.shared.steps
+            context.plan.cadence, len(self.common), now, context.shared.steps
         )
-        self._guidance = Guidance(around, standing)
-        self._alerts = LinkAlerts(around, now)
+        self._tuning = StepTuning(context, position)
+        self._alerts = LinkAlerts(context, now)
         self._election: HubElection | None = None
         self._neighbours: Sequence[int] = ()
         self._hop_ticks = self._hop([])
         self._is_closing = False
         self._next_turn = NEVER
         self._heard_at = now
-        self._effort = around.effort()
+        self._cpu_ticks = context.cpu_ticks()
         self._digests: dict[int, int] = {}  # by the id of a head
         # Fragments:
         self._open: dict[int, tuple[int, int]] = {}  # -> time and steps of the unanswered update
@@ -103,21 +103,21 @@ class StreamedRunner(Runner):
         self._unaveraged = {*self._indices}  # in the present round
 
     def _fragments(self, heads: Mapping[int, Head]) -> list[Fragment]:
-        around = self._around
+        context = self._context
         rules = Rules(
-            average=around.plan.config.chosen.average.at(around.node, Counts()),
+            average=context.plan.config.chosen.average.at(context.node, Counts()),
             outer=self._streamed.settings,
-            random_bits=around.random_bits,
-            spare_bytes=int(SPARE_BYTES / around.layout.scale / len(self.common)),
+            random_bits=context.random_bits,
+            spare_bytes=int(SPARE_BYTES / context.layout.scale / len(self.common)),
         )
         momentum = self.momentum or [NO_MOMENTUM] * len(self.common)
-        precise = around.layout.precise_places()
+        precise = context.layout.precise_places()
         return [
             Fragment(
                 index,
                 values,
                 momentum[index],
-                around.layout.trained_in(index),
+                context.layout.trained_in(index),
                 rules,
                 heads.get(index),
                 precise[index],
@@ -135,11 +135,11 @@ class StreamedRunner(Runner):
 
     @property
     def is_hub(self) -> bool:
-        return not self.node.is_alone and self._around.node in self.node.view.hubs
+        return not self.node.is_alone and self._context.node in self.node.view.hubs
 
     @property
     def leads(self) -> bool:
-        return not self.node.is_alone and self.node.view.leader == self._around.node
+        return not self.node.is_alone and self.node.view.leader == self._context.node
 
     @property
     def view(self) -> Sequence[int]:
@@ -196,11 +196,11 @@ class StreamedRunner(Runner):
         self._next_turn = now
 
     def meet(self, known: Sequence[int], now: int) -> None:
-        self._neighbours = known[: self._around.plan.config.chosen.topology.view_size]
-        if self._streamed.elevator is not None and not self._around.dials_out:
+        self._neighbours = known[: self._context.plan.config.chosen.topology.view_size]
+        if self._streamed.elevator is not None and not self._context.dials_out:
             overlay = self._streamed.elevator.open_overlay(self._start(known))
             pace = pace_for(self._hop_ticks)
-            self._election = HubElection(self._around.node, overlay, pace, self._around.send)
+            self._election = HubElection(self._context.node, overlay, pace, self._context.send)
 
     def part(self, now: int) -> None:
         self._neighbours = ()
@@ -212,16 +212,16 @@ class StreamedRunner(Runner):
 
     @property
     def takes_halves(self) -> bool:
-        return not (self.node.is_alone or self._around.event_log)
+        return not (self.node.is_alone or self._context.event_log)
 
     def trained(self, update: Update, now: int) -> None:
         super().trained(update, now)
         index = update.fragment
-        is_empty = update.is_empty(self._around.layout.trained_in(index))
+        is_empty = update.is_empty(self._context.layout.trained_in(index))
         self._is_closing |= update.is_last
         self._share.submitted(now, index, is_empty)
         self._schedule.submitted(now, update)
-        self._guidance.note(update, self.common)
+        self._tuning.note(update, self.common)
         self.node.called.discard(index)
         if self.has_finished:
             self._share.finish()
@@ -229,10 +229,12 @@ class StreamedRunner(Runner):
             self._note_cost()
         self._withdraw_offer(update)
 
-        effort = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
+        training_ms = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
         if is_empty and not self._share.weight:  # a watcher has no weight in a merge
-            effort = LEAST_EFFORT if update.is_awaited else 0
-        steps = Steps(update.values, update.base, effort, update.is_last, update.steps, update.norm)
+            training_ms = LEAST_TRAINING_MS if update.is_awaited else 0
+        steps = Steps(
+            update.values, update.base, training_ms, update.is_last, update.steps, update.norm
+        )
         # Before it has a weight, a loop may wait for another fragment while hubs wait for this one.
         takes_part = bool(self._share.weight) or update.is_awaited
         is_expected = takes_part and bool(update.steps or update.is_last)
@@ -264,7 +266,7 @@ class StreamedRunner(Runner):
         shared.taken[index] = outdated
 
     def _train_alone(self, index: int, steps: Steps, is_empty: bool, now: int) -> None:
-        trained = self._around.layout.trained_in(index)
+        trained = self._context.layout.trained_in(index)
         has_same_buffers = np.array_equal(steps.values[trained:], steps.base[trained:])
         if not (is_empty and has_same_buffers):
             self.node.train_alone(index, steps, now)
@@ -278,10 +280,10 @@ class StreamedRunner(Runner):
             self._record(is_average=False)
 
     def _note_cost(self) -> None:
-        before = self._effort
-        self._effort = self._around.effort()
+        before = self._cpu_ticks
+        self._cpu_ticks = self._context.cpu_ticks()
         if not self.node.is_alone and self._schedule.interval:
-            self._schedule.note_cost(self._effort - before)
+            self._schedule.note_cost(self._cpu_ticks - before)
 
     # Each tick.
 
@@ -293,12 +295,12 @@ class StreamedRunner(Runner):
                 for message in arrival.messages:
                     node.receive(arrival.sender, message, now)
         self._review_profile(now)
-        self._guidance.follow(node, self._schedule, self.round)
+        self._tuning.follow(node, self._schedule, self.round)
         self._seal(now)
-        self._guidance.send_gradients(node)
+        self._tuning.send_gradients(node)
         while True:  # as a hub, it may answer its own changes and so make room for more
-            for receiver, batch in batches_of(node.run(now), self._around.layout.scale):
-                self._around.send_batch(receiver, batch)
+            for receiver, batch in batches_of(node.run(now), self._context.layout.scale):
+                self._context.send_batch(receiver, batch)
             if not self._seal(now):
                 break
         self._follow_heads(now)
@@ -346,7 +348,7 @@ class StreamedRunner(Runner):
             is_leaving=is_leaving,
             speed=speed,
         )
-        node.leadership.set_profile(self._guidance.completed(profile))
+        node.leadership.set_profile(self._tuning.completed(profile))
         node.follow_view(now)
 
     def _seal(self, now: int) -> bool:
@@ -389,7 +391,7 @@ class StreamedRunner(Runner):
     def _follow_outliers(self, now: int) -> None:
         """Warn of the members whose steps are left out. If this is one, reset its loop."""
         left_out = self.node.outliers.left_out
-        if self._around.node in left_out and not self._is_closing:
+        if self._context.node in left_out and not self._is_closing:
             self._shared.reset = Reset(self._epoch, tuple(self.common))
         self._warn_of_outliers(left_out, now)
         left_out.clear()
@@ -411,7 +413,7 @@ class StreamedRunner(Runner):
 
     def _limit(self) -> str:
         view = self.node.view
-        if self._around.node in view.slow:
+        if self._context.node in view.slow:
             return "link"
         if view.pace.limit:
             return view.pace.limit
@@ -471,7 +473,7 @@ class StreamedRunner(Runner):
 
     @property
     def hubs(self) -> Sequence[int]:
-        return [hub for hub in self.node.view.hubs if hub != self._around.node]
+        return [hub for hub in self.node.view.hubs if hub != self._context.node]
 
     @property
     def has_delivered(self) -> bool:

@@ -545,7 +545,7 @@ class Member:
             shared=self.shared,
             send=self._send_for_round,
             send_batch=self._send_batch,
-            effort=self._cpu_ticks,
+            cpu_ticks=self._cpu_ticks,
             random_bits=environment.rng.getrandbits,
             event_log=environment.event_log,
             dials_out=not is_reachable(environment.transport.address),

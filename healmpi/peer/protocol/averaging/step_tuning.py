@@ -42,21 +42,21 @@ LEAST_TRAINED_PART = 0.5
 """If most values change without an optimizer, their pull says nothing about gradients."""
 
 
-class Guidance:
+class StepTuning:
     """One peer's, in one team. Times are ticks."""
 
-    def __init__(self, around: RunnerContext, standing: TeamPosition):
-        assert around.plan.streamed is not None
-        options = around.plan.streamed.step
-        self._shared = around.shared
-        self._values = around.layout.size - around.layout.buffers
-        self._scales = options.scales(standing.keeps_mean)
+    def __init__(self, context: RunnerContext, position: TeamPosition):
+        assert context.plan.streamed is not None
+        options = context.plan.streamed.step
+        self._shared = context.shared
+        self._values = context.layout.size - context.layout.buffers
+        self._scales = options.scales(position.keeps_mean)
         self._shared.tuning = Tuning(is_scaled=self._scales)
         self._is_asked = options.control_variates is True
         self._is_automatic = options.control_variates is None and self._scales
         self._has_own_data = self._is_asked
         self._has_told = False
-        self._detector = OwnDataDetector(around.layout, standing.fragments, around.shared.steps)
+        self._detector = OwnDataDetector(context.layout, position.fragments, context.shared.steps)
         self._view = View()
         self._corrects = False
 

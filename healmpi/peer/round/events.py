@@ -1,0 +1,77 @@
+"""What a RoundNode tells its owner. Each of its methods returns those that have happened in it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.peer.round.messages import Message
+
+
+class Outgoing(NamedTuple):
+    """Send this message to the member with that id."""
+
+    receiver: int
+    message: Message
+
+
+class Queued(NamedTuple):
+    """Steps wait for the team's average. are_kept: in an absence, they are fit to be saved."""
+
+    fragment: int
+    are_kept: bool
+
+
+class TrainedAlone(NamedTuple):
+    """The values after the only member's steps are the head."""
+
+    fragment: int
+
+
+class Sealed(NamedTuple):
+    """The queued steps have got their share, and have left as a change."""
+
+    fragment: int
+
+
+class NewHead(NamedTuple):
+    """is_average: it comes from a round of the team, and not from a member that is alone or new."""
+
+    fragment: int
+    is_average: bool
+
+
+class Called(NamedTuple):
+    """Another trainer has begun the fragment's next round."""
+
+    fragment: int
+
+
+class GradientWanted(NamedTuple):
+    """A hub asks for `send_gradient`."""
+
+    fragment: int
+
+
+class Corrected(NamedTuple):
+    """What the loop shall add to each gradient (control_variates.py)."""
+
+    fragment: int
+    correction: np.ndarray
+
+
+class LeftOut(NamedTuple):
+    """A member, maybe this one, has dropped steps, since its loop has diverged (outliers.py)."""
+
+    member: int
+
+
+class Cut(NamedTuple):
+    """Two members cannot reach each other, and have no common leader."""
+
+    pair: tuple[int, int]
+
+
+OfSteps = Queued | TrainedAlone | Sealed | NewHead | Called
+Event = Outgoing | OfSteps | GradientWanted | Corrected | LeftOut | Cut
