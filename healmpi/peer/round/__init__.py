@@ -1,8 +1,8 @@
 """The streamed round, in which a team averages a model fragment by fragment (docs/teams.md).
 
-It has no I/O and no clock: a `RoundNode` takes messages and the time, and returns messages.
+It has no I/O and no clock: a `RoundNode` takes steps, messages and the time, and returns events.
 
-node.py          one member, which joins the parts below
+node.py          one member, which joins the parts below; events.py has what it returns
 messages.py      what members send each other; encoding.py turns that into bytes
 views.py         a view: the members, their shares, the hubs and the pace
   leadership.py  who leads, and when there is a new view

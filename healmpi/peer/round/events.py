@@ -30,9 +30,10 @@ class TrainedAlone(NamedTuple):
 
 
 class Sealed(NamedTuple):
-    """The queued steps have got their share, and have left as a change."""
+    """A change has been made. A probe is empty, and the steps stay queued (outliers.py)."""
 
     fragment: int
+    is_probe: bool
 
 
 class NewHead(NamedTuple):

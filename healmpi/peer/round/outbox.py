@@ -44,6 +44,8 @@ class Steps(NamedTuple):
 
     - values, base: float32, or halves (codecs/changes.py) in a fragment without buffers
     - norm: at least the Euclidean norm of `values`
+    - is_empty, is_needed: no trained value has changed; it has, or hubs wait for them all the same
+    - begin_at_head: `base` is the present head, and not an earlier one
     """
 
     values: np.ndarray
@@ -52,6 +54,9 @@ class Steps(NamedTuple):
     is_last: bool = False
     steps: int = 0
     norm: float = math.inf
+    is_empty: bool = False
+    is_needed: bool = True
+    begin_at_head: bool = True
 
 
 @dataclass(slots=True)

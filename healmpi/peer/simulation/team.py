@@ -39,7 +39,7 @@ class SimulatedTeam(SimulatedNetwork):
     - learn: makes a step of the peer with this number, and may return its number of samples
     - models: the arrays that `learn` changes
     - step_s: the mean time of each peer's steps; None: its loop pauses
-    - watchers: the peers whose loops make steps without learning
+    - evaluators: the peers whose loops make steps without learning
     - cpu_s_for_byte: the processor time that members count for each byte that they move
     - wake_ticks: members wake only at multiples of this, and so handle several messages at once
     - ended: for each peer that has closed, what its model lacks
@@ -64,7 +64,7 @@ class SimulatedTeam(SimulatedNetwork):
         self.loops: dict[int, Loop] = {}
         self.models: dict[int, np.ndarray] = {}
         self.step_s: dict[int, float | None] = {}
-        self.watchers: set[int] = set()
+        self.evaluators: set[int] = set()
         self.cpu_s_for_byte = 0.0
         self.wake_ticks = 1
         self.closing: set[int] = set()
@@ -200,7 +200,7 @@ class SimulatedTeam(SimulatedNetwork):
         elif loop.is_waiting:
             loop.load_awaited()
         elif step_s is not None and number not in self.frozen:
-            samples = None if number in self.watchers else self.learn(number)
+            samples = None if number in self.evaluators else self.learn(number)
             loop.step(samples or 0)
         duration_s = (step_s or IDLE_POLL_S) * self.rng.uniform(0.8, 1.2)
         if loop.is_waiting:

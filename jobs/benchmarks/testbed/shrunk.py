@@ -85,9 +85,9 @@ class ShrunkTeam(TeamOnMachines):
         if self.members[number].runner is None:
             return Counts()
         node = self.node(number)
-        author = node.leadership.profile.author
-        changes = sum(fragment.head.serial_of(author) for fragment in node.fragments)
-        return Counts(self.members[number].shared.steps, changes / len(node.fragments))
+        heads = [*map(node.head_of, range(len(self._layout.fragments)))]
+        changes = sum(head.serial_of(node.profile.author) for head in heads)
+        return Counts(self.members[number].shared.steps, changes / len(heads))
 
     def intervals(self, seconds: float) -> list[float]:
         """Run on. Returns each peer's steps between averages."""

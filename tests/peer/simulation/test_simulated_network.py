@@ -126,7 +126,7 @@ def test_the_seed_alone_decides_every_byte():
 
 def test_a_watcher_gets_the_model_and_adds_no_step():
     team = pair()
-    team.watchers = {1}
+    team.evaluators = {1}
     team.run(2)
     trainer, watcher = team.members.values()
     team.close_all()
@@ -148,7 +148,7 @@ def test_members_average_less_often_if_bytes_cost_processor_time():
 def test_after_random_faults_all_are_one_team_that_ends_with_the_same_bits(seed):
     rng = random.Random(seed)
     team = Network(seed=seed, fragments=rng.choice((1, 4)))
-    team.watchers = {2}
+    team.evaluators = {2}
     for number in range(4):
         team.add(number, [0][:number], step_s=0.3, listens=number < 3)
         team.transports[number].bytes_in_s = rng.choice((1e4, 1e6))

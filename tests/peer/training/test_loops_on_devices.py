@@ -17,7 +17,7 @@ class Team(Network):
         self._like = torch.zeros(SIZE, device=device, dtype=dtype)
         self.weights = {}
         self.learn = self._add_one
-        self.watchers = {1}
+        self.evaluators = {1}
         for number in 0, 1:
             self.add(number, [0][:number], step_s=0.1 if number else None)
         self.run(3)  # until the watcher has no share
@@ -64,7 +64,7 @@ def test_the_wait_for_a_gpus_own_work_is_no_cost_of_averaging():
             loop._clock_ns = lambda: 50 * gpu_stand_in.stream.waited_ns
         team.run(5)
     assert team.members[0].shared.freshness.interval < 4  # 2 of 7 fragments are under way
-    assert team.members[0].runner.node.leadership.profile.speed.period == 0
+    assert team.members[0].runner.node.profile.speed.period == 0
 
 
 def test_an_expanded_gradient_gets_its_correction():

@@ -109,7 +109,7 @@ def test_rare_averages_of_adam_get_a_momentum(make_optimizer, interval, rule, pa
 def test_a_loop_that_only_watches_any_more_adds_no_momentum():
     team = OptimizerTeam(optim.Adam, [STEP_S] * 3, {"learner": {"local_steps": 30}})
     team.run(70)
-    team.watchers.add(2)
+    team.evaluators.add(2)
     team.run(30)
     assert [member.shared.share for member in team.members.values()] == [0.5, 0.5, 0]
 

@@ -40,17 +40,16 @@ class LinkAlerts:
         self._has_told_of_lag = False
         self._told_at: dict[str, int] = {}
 
+    def warn_of_cut(self, pair: tuple[int, int], now: int) -> None:
+        self._warn(CUT.format(*sorted(map(self._context.name_of, pair))), now)
+
     def review(self, node: RoundNode, now: int) -> None:
-        while node.leadership.cuts:
-            names = sorted(map(self._context.name_of, node.leadership.cuts.pop()))
-            self._warn(CUT.format(*names), now)
-        if node.is_alone or not node.leadership.profile.is_behind:
+        if node.is_alone or not node.profile.is_behind:
             self._has_told_of_lag = False
             self._checked_at = now
         elif now >= self._checked_at + BEHIND_TICKS and not self._has_told_of_lag:
             self._checked_at = now
-            is_rounded = any(map(node.client.is_rounded, range(len(node.fragments))))
-            lags = is_rounded and self._context.node in node.view.slow
+            lags = node.is_rounded and self._context.node in node.view.slow
             self._has_told_of_lag = lags
             self._warn((SLOW_LINK if lags else CATCHING_UP).format(self._megabytes), now)
 

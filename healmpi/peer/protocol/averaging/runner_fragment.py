@@ -38,6 +38,7 @@ class RunnerFragment:
 
     - opened_at, open_steps: when it has last become OPEN, and the steps of that update
     - kept: the values of its open update, if the peer is cut off
+    - has_new_head: the runner has not followed its head yet
     - is_called: another trainer has begun its next round
     - is_averaged: it has had its average in the present round
     """
@@ -46,12 +47,9 @@ class RunnerFragment:
     opened_at: int = 0
     open_steps: int = 0
     kept: np.ndarray | None = None
+    has_new_head: bool = False
     is_called: bool = False
     is_averaged: bool = False
-
-    @property
-    def is_open(self) -> bool:
-        return self.state is State.OPEN
 
     def advance(self, event: Event) -> None:
         """An event that the table lacks is a fault of healmpi."""

@@ -17,7 +17,7 @@ from healmpi.transport.clock import TICKS_IN_S
 
 PAUSE_TICKS = 10 * TICKS_IN_S
 PAUSE_STEPS = 10
-"""A peer whose model has not changed for this time, and that of so many steps, only watches."""
+"""A peer whose model has not changed for this time, and that of so many steps, only evaluates."""
 
 CONFIRMING_HOPS = 3
 """A new weight counts when the view has it and the loop has made a further step, in which other
@@ -177,7 +177,7 @@ class Share:
         It is at most the present one, so that the shares of one round add up to at most 1.
         """
         if self._owes_no_step and not self.weight:
-            return 1.0  # of nothing
+            return 1.0  # the change has no steps, so any share will do, and none must be awaited
         seal = self._sealed[fragment]
         elapsed = self._time - seal.time
         mean = (self._sum - seal.sum) / elapsed if elapsed > 0 else self.current

@@ -16,7 +16,7 @@ import numpy as np
 from healmpi.peer.protocol.averaging.own_data import OwnDataDetector
 from healmpi.peer.protocol.averaging.runner import RunnerContext, TeamPosition
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
-from healmpi.peer.round.node import RoundNode
+from healmpi.peer.round.events import Corrected, GradientWanted
 from healmpi.peer.round.planning import SLOW_STEP_FACTOR
 from healmpi.peer.round.views import UNIT, Profile, View
 from healmpi.peer.shared_state import Tuning, Update
@@ -26,7 +26,7 @@ LOG = logging.getLogger("healmpi.peer")
 GROWTH_STEPS = 50
 GROWTH_ROUNDS = 20
 """The factor grows quadratically until the team has had so many of the fastest peer's steps, and of
-rounds. A young model bears no high rate, and even less if its averages are rare."""
+rounds. Early in a training, a high rate makes the loss jump, and more so if averages are rare."""
 
 LARGEST_FACTOR = 4
 """That of 16 peers. With 64, a larger one learns less at the best rate of one machine."""
@@ -59,6 +59,8 @@ class StepTuning:
         self._detector = OwnDataDetector(context.layout, position.fragments, context.shared.steps)
         self._view = View()
         self._corrects = False
+        self._wanted: set[int] = set()  # the fragments whose hubs have asked for gradients
+        self._corrections: dict[int, np.ndarray] = {}
 
     @property
     def _can_correct(self) -> bool:
@@ -105,30 +107,31 @@ class StepTuning:
                 cause,
             )
 
-    def send_gradients(self, node: RoundNode) -> None:
-        while self._shared.gradients:
-            node.send_gradient(*self._shared.gradients.popitem())
+    def note_hub(self, event: GradientWanted | Corrected) -> None:
+        if isinstance(event, Corrected):
+            self._corrections[event.fragment] = event.correction
+        else:
+            self._wanted.add(event.fragment)
 
-    def follow(self, node: RoundNode, schedule: SyncSchedule, rounds: int) -> None:
+    def follow(self, view: View, step_time: int, schedule: SyncSchedule, rounds: int) -> None:
         """Pass on to the loop what the view and the hubs ask of it."""
         shared = self._shared
-        if (view := node.view) is not self._view:
+        if view is not self._view:
             self._view = view
             self._corrects = view.corrects
             if self._is_automatic:  # the corrections hide what the detector looks for
                 self._has_own_data |= any(member.has_own_data for member in view.members)
         # A correction holds only near the team's model. Without averages it drives the weights away.
         corrects = self._corrects and self._can_correct and not schedule.is_stalled(shared.steps)
-        step_time = node.leadership.profile.speed.step_time
         # Only a straggler does not know its speed yet when the fastest's is known.
         is_straggler = (step_time or math.inf) > SLOW_STEP_FACTOR * view.scaling.step_time > 0
         factor, momentum = self._lengthening(rounds, schedule.interval)
         shared.tuning = Tuning(factor, momentum, is_straggler, self._scales, corrects)
         if corrects:
-            shared.gradient_requests.update(node.gradient_requests)
-            shared.corrections.update(node.corrections)
-            node.gradient_requests.clear()
-        node.corrections.clear()
+            shared.gradient_requests.update(self._wanted)
+            shared.corrections.update(self._corrections)
+            self._wanted.clear()
+        self._corrections.clear()
 
     def _lengthening(self, rounds: int, interval: float) -> tuple[float, float]:
         """The factor of the loop's steps, and its momentum."""

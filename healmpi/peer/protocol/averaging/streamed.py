@@ -1,7 +1,7 @@
 """Connects a peer's loop to the streamed round, in which each step counts once, with its share.
 
-peer/round has the round. sync_schedule.py says when the loop submits a fragment, and
-share.py with which share.
+peer/round has the round. runner_fragment.py has the states of a fragment, sync_schedule.py says when
+the loop submits it, and share.py with which share.
 """
 
 from __future__ import annotations
@@ -29,18 +29,20 @@ from healmpi.peer.protocol.averaging.runner import (
     RunnerContext,
     TeamPosition,
 )
+from healmpi.peer.protocol.averaging.runner_fragment import Event, RunnerFragment, State
 from healmpi.peer.protocol.averaging.share import Share
 from healmpi.peer.protocol.averaging.step_tuning import StepTuning
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.round import events
 from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
 from healmpi.peer.round.heads import Head
 from healmpi.peer.round.leadership import pause_after
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import SLOW_STEP_FACTOR, Planner
-from healmpi.peer.round.views import Profile, Speed
+from healmpi.peer.round.views import Profile
 from healmpi.peer.shared_state import Freshness, Reset, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -95,12 +97,9 @@ class StreamedRunner(Runner):
         self._next_turn = NEVER
         self._heard_at = now
         self._cpu_ticks = context.cpu_ticks()
+        self._left_out: set[int] = set()  # the members whose steps were, in this tick
         self._digests: dict[int, int] = {}  # by the id of a head
-        # Fragments:
-        self._open: dict[int, tuple[int, int]] = {}  # -> time and steps of the unanswered update
-        self._kept: dict[int, np.ndarray] = {}  # -> values of such an update in an absence
-        self._unoffered: set[int] = set()
-        self._unaveraged = {*self._indices}  # in the present round
+        self._records = [RunnerFragment() for _ in self._indices]
 
     def _fragments(self, heads: Mapping[int, Head]) -> list[Fragment]:
         context = self._context
@@ -147,18 +146,19 @@ class StreamedRunner(Runner):
 
     @property
     def model(self) -> list[np.ndarray]:
-        return [self._kept.get(index, values) for index, values in enumerate(self.common)]
+        pairs = zip(self._records, self.common, strict=True)
+        return [values if record.kept is None else record.kept for record, values in pairs]
 
     def expect_newcomer(self, now: int) -> None:
         if self.node.is_absent:
-            self.node.absence.end()
+            self.node.end_absence()
             self.run(now, ())
 
     def has_member(self, member: int) -> bool:
         return member in self.node.view.authors
 
     def head_of(self, index: int) -> Head:
-        return self.node.fragments[index].head
+        return self.node.head_of(index)
 
     def set_view(self, view: Sequence[int]) -> None:
         self._neighbours = view or self._neighbours
@@ -169,8 +169,9 @@ class StreamedRunner(Runner):
 
     @property
     def patience(self) -> int:
-        oldest, _ = next(iter(self._open.values()), (self._next_cycle, 0))
-        longest = max(self._next_cycle - oldest, 2 * self.node.client.meter.lag)
+        opened = [record.opened_at for record in self._records if record.state is State.OPEN]
+        oldest = min(opened, default=self._next_cycle)
+        longest = max(self._next_cycle - oldest, 2 * self.node.link_speed.lag)
         return self._hop_ticks + min(longest, LONGEST_ROUND_TICKS)
 
     def work(self, now: int) -> int:
@@ -179,7 +180,7 @@ class StreamedRunner(Runner):
     def adapt(self, now: int, live: Sequence[Contact]) -> None:
         round_trips = {contact.id: contact.round_trip for contact in live if contact.round_trip}
         self._hop_ticks = self._hop([*round_trips.values()])
-        self.node.client.meter.note_round_trips(round_trips)
+        self.node.note_round_trips(round_trips)
         if self._election is not None:
             self._election.node.set_pace(pace_for(self._hop_ticks))
 
@@ -192,7 +193,7 @@ class StreamedRunner(Runner):
 
     def set_live(self, live: Sequence[Contact], now: int) -> None:
         super().set_live(live, now)
-        self.node.leadership.set_live([contact.id for contact in live], now)
+        self.node.set_live([contact.id for contact in live], now)
         self._next_turn = now
 
     def meet(self, known: Sequence[int], now: int) -> None:
@@ -205,7 +206,7 @@ class StreamedRunner(Runner):
     def part(self, now: int) -> None:
         self._neighbours = ()
         self._election = None
-        self.node.leadership.give_up_on_others(now)
+        self.node.give_up_on_others(now)
         self.run(now, ())
 
     # From the loop.
@@ -217,62 +218,69 @@ class StreamedRunner(Runner):
     def trained(self, update: Update, now: int) -> None:
         super().trained(update, now)
         index = update.fragment
+        record = self._records[index]
         is_empty = update.is_empty(self._context.layout.trained_in(index))
         self._is_closing |= update.is_last
         self._share.submitted(now, index, is_empty)
         self._schedule.submitted(now, update)
         self._tuning.note(update, self.common)
-        self.node.called.discard(index)
+        record.is_called = False
         if self.has_finished:
             self._share.finish()
         if index == 0:
             self._note_cost()
         self._withdraw_offer(update)
+        match self.node.take_steps(index, self._steps_in(update, is_empty), now):
+            case [events.TrainedAlone()]:
+                self.common[index], _ = self.node.vectors_of(index)
+                self._share.sealed(index)
+                self._log_alone(index, update.values)
+            case [events.Queued(are_kept=are_kept)]:
+                self._note_queued(update, are_kept, now)
+            case _:
+                self._waiting_since = None
+        if update.is_awaited:
+            record.advance(Event.OUTDATED)
 
+    def _steps_in(self, update: Update, is_empty: bool) -> Steps:
         training_ms = update.steps * max(1, self._share.step_time // TICKS_IN_MS)
-        if is_empty and not self._share.weight:  # a watcher has no weight in a merge
+        if is_empty and not self._share.weight:  # a loop that only evaluates has no part in a merge
             training_ms = LEAST_TRAINING_MS if update.is_awaited else 0
-        steps = Steps(
-            update.values, update.base, training_ms, update.is_last, update.steps, update.norm
-        )
         # Before it has a weight, a loop may wait for another fragment while hubs wait for this one.
         takes_part = bool(self._share.weight) or update.is_awaited
         is_expected = takes_part and bool(update.steps or update.is_last)
-        has_error = self.node.fragments[index].has_error
-        is_on_head = self.node.outboxes[index].is_empty and index not in self._unoffered
-        is_next_head = self.node.is_alone and is_on_head and not (has_error or self.node.is_absent)
-        if is_next_head and self.node.outliers.passes_alone(index, steps):
-            self._train_alone(index, steps, is_empty, now)
-        elif not is_empty or is_expected or (update.is_last and has_error):
-            self.node.outboxes[index].add(steps)
-            self._open.setdefault(index, (now, update.steps))
-            if self.node.is_absent:
-                self._log_alone(index, update.values)
-                if self.node.outliers.passes_alone(index, steps):
-                    self._kept[index] = update.values
-        else:
-            self._waiting_since = None
-        if update.is_awaited:
-            self._unoffered.add(index)
+        return Steps(
+            values=update.values,
+            base=update.base,
+            training_ms=training_ms,
+            is_last=update.is_last,
+            steps=update.steps,
+            norm=update.norm,
+            is_empty=is_empty,
+            is_needed=is_expected or not is_empty,
+            begin_at_head=self._records[update.fragment].state is State.OFFERED,
+        )
+
+    def _note_queued(self, update: Update, is_kept: bool, now: int) -> None:
+        record = self._records[update.fragment]
+        if record.state is not State.OPEN:
+            record.opened_at = now
+            record.open_steps = update.steps
+        record.advance(Event.QUEUED)
+        if is_kept:
+            record.kept = update.values
+        if self.node.is_absent:
+            self._log_alone(update.fragment, update.values)
 
     def _withdraw_offer(self, update: Update) -> None:
         """An update outdates its fragment's offer, which would keep an old head in memory."""
         shared = self._shared
         index = update.fragment
-        if shared.offers[index] is not shared.taken[index]:  # the two have crossed
-            self._unoffered.add(index)
+        if shared.offers[index] is not shared.taken[index]:  # the loop has not seen that offer
+            self._records[index].advance(Event.OUTDATED)
         outdated = shared.offers[index]._replace(model=update.values)
         shared.offers[index] = outdated
         shared.taken[index] = outdated
-
-    def _train_alone(self, index: int, steps: Steps, is_empty: bool, now: int) -> None:
-        trained = self._context.layout.trained_in(index)
-        has_same_buffers = np.array_equal(steps.values[trained:], steps.base[trained:])
-        if not (is_empty and has_same_buffers):
-            self.node.train_alone(index, steps, now)
-            self.common[index] = steps.values
-        self._share.sealed(index)
-        self._log_alone(index, steps.values)
 
     def _log_alone(self, index: int, values: np.ndarray) -> None:
         self._compare(values, index)
@@ -288,23 +296,21 @@ class StreamedRunner(Runner):
     # Each tick.
 
     def run(self, now: int, arrivals: Sequence[Arrival]) -> None:
-        node = self.node
         self._elect(now, [arrival for arrival in arrivals if isinstance(arrival, Message)])
         for arrival in arrivals:
             if isinstance(arrival, Delivery):
                 for message in arrival.messages:
-                    node.receive(arrival.sender, message, now)
+                    self._handle(self.node.receive(arrival.sender, message, now), now)
         self._review_profile(now)
-        self._tuning.follow(node, self._schedule, self.round)
+        self._tuning.follow(self.node.view, self._share.step_time, self._schedule, self.round)
         self._seal(now)
-        self._tuning.send_gradients(node)
-        while True:  # as a hub, it may answer its own changes and so make room for more
-            for receiver, batch in batches_of(node.run(now), self._context.layout.scale):
-                self._context.send_batch(receiver, batch)
-            if not self._seal(now):
-                break
+        while self._shared.gradients:
+            self.node.send_gradient(*self._shared.gradients.popitem())
+        self._handle(self.node.run(now), now)
+        while self._seal(now):  # as a hub, it may answer its own changes and so make room for more
+            self._handle(self.node.run(now), now)
         self._follow_heads(now)
-        if node.outliers.left_out:
+        if self._left_out:
             self._follow_outliers(now)
         if self._shared.waits:  # the loop goes on as soon as it has the offers
             self._request_turn(now)
@@ -312,6 +318,26 @@ class StreamedRunner(Runner):
         else:
             self._make_offers()
             self._request_turn(now)
+
+    def _handle(self, happened: Sequence[events.Event], now: int) -> None:
+        outgoing = []
+        for event in happened:
+            match event:
+                case events.Outgoing():
+                    outgoing.append(event)
+                case events.NewHead(index, is_average):
+                    self._records[index].has_new_head = True
+                    self._records[index].is_averaged |= is_average
+                case events.Called(index):
+                    self._records[index].is_called = True
+                case events.GradientWanted() | events.Corrected():
+                    self._tuning.note_hub(event)
+                case events.LeftOut(member):
+                    self._left_out.add(member)
+                case events.Cut(pair):
+                    self._alerts.warn_of_cut(pair, now)
+        for receiver, batch in batches_of(outgoing, self._context.layout.scale):
+            self._context.send_batch(receiver, batch)
 
     def _elect(self, now: int, arrived: Sequence[Message]) -> None:
         """Count the cycles, and run Elevator if it elects the hubs."""
@@ -328,19 +354,11 @@ class StreamedRunner(Runner):
         share = self._share
         is_flushing = self._shared.flushed is not None and not self._shared.flushed.is_set()
         is_leaving = self._is_closing or self.has_finished or is_flushing
-        owes = not all(box.is_empty for box in node.outboxes)
+        owes = any(map(node.owes, self._indices))
         share.review(now, owes, node.view.total_weight, self._hop_ticks + pause_after(node.view))
         self._shared.share = 1.0 if node.is_alone else share.current
-        meter = node.client.meter
-        speed = Speed(
-            share.step_time,
-            meter.round_trip,
-            meter.lag,
-            meter.rate,
-            self._schedule.period,
-            link=meter.link,
-        )
-        profile = node.leadership.profile._replace(
+        speed = node.link_speed._replace(step_time=share.step_time, period=self._schedule.period)
+        profile = node.profile._replace(
             is_elected=self._election.is_elected if self._election else self._streamed.all_are_hubs,
             is_current=node.is_current,
             weight=share.weight,
@@ -348,14 +366,13 @@ class StreamedRunner(Runner):
             is_leaving=is_leaving,
             speed=speed,
         )
-        node.leadership.set_profile(self._tuning.completed(profile))
-        node.follow_view(now)
+        node.set_profile(self._tuning.completed(profile), now)
 
     def _seal(self, now: int) -> bool:
         """Returns whether any change has left."""
         sealed = self.node.seal(self._share_of, now)
-        if not self.node.outliers.is_in_doubt:  # or the steps still need their share
-            for index in sealed:
+        for index, is_probe in sealed:
+            if not is_probe:
                 self._share.sealed(index)
         return bool(sealed)
 
@@ -363,38 +380,39 @@ class StreamedRunner(Runner):
         return 1.0 if self.node.is_alone else self._share.of_unsealed(index)
 
     def _follow_heads(self, now: int) -> None:
-        node = self.node
-        for index in sorted(node.renewed):
-            fragment = node.fragments[index]
-            self.common[index] = fragment.values
-            if self.momentum:
-                self.momentum[index] = fragment.momentum
-            self._heard_at = now
-            self._unoffered.add(index)
-            if index not in self._open:
-                self._schedule.missed(index, now)
-            elif node.outboxes[index].is_empty:
-                _, steps = self._open.pop(index)
-                self._kept.pop(index, None)
-                self._schedule.answered(index, now, self._shared.steps, steps)
-                if not self.has_finished:
-                    self._compare(fragment.values, index)
-        self._unaveraged -= node.averaged
-        node.renewed.clear()
-        node.averaged.clear()
-        if not self._unaveraged:
-            self._unaveraged = {*self._indices}
+        for index, record in enumerate(self._records):
+            if record.has_new_head:
+                self._follow_head(index, now)
+        if all(record.is_averaged for record in self._records):
+            for record in self._records:
+                record.is_averaged = False
             self._count_average(now)
             if not self.has_finished:
                 self._record(is_average=True)
 
+    def _follow_head(self, index: int, now: int) -> None:
+        record = self._records[index]
+        record.has_new_head = False
+        self.common[index], momentum = self.node.vectors_of(index)
+        if self.momentum:
+            self.momentum[index] = momentum
+        self._heard_at = now
+        if record.state is not State.OPEN:
+            record.advance(Event.OUTDATED)
+            self._schedule.missed(index, now)
+        elif not self.node.owes(index):
+            record.advance(Event.ANSWERED)
+            record.kept = None
+            self._schedule.answered(index, now, self._shared.steps, record.open_steps)
+            if not self.has_finished:
+                self._compare(self.common[index], index)
+
     def _follow_outliers(self, now: int) -> None:
         """Warn of the members whose steps are left out. If this is one, reset its loop."""
-        left_out = self.node.outliers.left_out
-        if self._context.node in left_out and not self._is_closing:
+        if self._context.node in self._left_out and not self._is_closing:
             self._shared.reset = Reset(self._epoch, tuple(self.common))
-        self._warn_of_outliers(left_out, now)
-        left_out.clear()
+        self._warn_of_outliers(self._left_out, now)
+        self._left_out.clear()
 
     def _freshness(self, now: int) -> Freshness:
         if self.node.is_alone or not (self._share.weight and self._schedule.interval):
@@ -404,8 +422,8 @@ class StreamedRunner(Runner):
         interval = self._schedule.interval
         waits = [
             self._schedule.steps_since_submission(index, self._shared.steps)
-            for index, (opened_at, _) in self._open.items()
-            if now >= opened_at + SUSPICION_TICKS
+            for index, record in enumerate(self._records)
+            if record.state is State.OPEN and now >= record.opened_at + SUSPICION_TICKS
         ]
         if (worst := max(waits, default=0)) > interval + age:
             return Freshness(worst, age, pace.codec, "link")
@@ -428,9 +446,10 @@ class StreamedRunner(Runner):
 
     def _make_offers(self) -> None:
         """Offer the heads that contain all updates. The loop has those that they lack."""
-        ready = [index for index in self._unoffered if self.node.outboxes[index].is_empty]
+        due = [index for index, record in enumerate(self._records) if record.state is State.DUE]
+        ready = [index for index in due if not self.node.owes(index)]
         for index in ready:
-            self._unoffered.remove(index)
+            self._records[index].advance(Event.OFFERED)
             self._offer(self.common[index], index)
         if ready:
             self._shared.has_offered.set()
@@ -451,19 +470,20 @@ class StreamedRunner(Runner):
         self._next_turn = NEVER
         window = node.window
         shared.portion = window
-        if self.has_finished or (self._is_closing and any(box.unsent for box in node.outboxes)):
+        if self.has_finished or (self._is_closing and node.has_unsent_steps):
             return
         is_idle = node.is_alone or bool(self._serial and not self._share.weight)
         pause = None if is_idle else node.view.pace.pause
         order = self._schedule.in_order(node.by_turn(), is_idle)
         waits = shared.waits and not is_idle
+        called = [index for index, record in enumerate(self._records) if record.is_called]
         if waits:
-            turn = self._schedule.turn(order, node.called, 0, now, shared.steps)
+            turn = self._schedule.turn(order, called, 0, now, shared.steps)
             turn = turn._replace(fragments=tuple(order))
         else:
-            free = [index for index in order if node.is_absent or node.outboxes[index].is_empty]
+            free = [index for index in order if node.is_absent or not node.owes(index)]
             room = max(0, window - (len(order) - len(free)))
-            turn = self._schedule.turn(free[:room], node.called, pause, now, shared.steps)
+            turn = self._schedule.turn(free[:room], called, pause, now, shared.steps)
         self._next_turn = turn.wake
         shared.sync_request = SyncRequest(
             self._epoch, self._serial, turn.step, turn.fragments, waits
@@ -489,25 +509,26 @@ class StreamedRunner(Runner):
 
     @property
     def versions(self) -> list[int]:
-        return [fragment.head.number for fragment in self.node.fragments]
+        return [self.node.head_of(index).number for index in self._indices]
 
     def conclude(self, now: int) -> str:
-        if not self.has_delivered or self.node.leadership.strangers:
+        if not self.has_delivered or self.node.has_strangers:
             return ""
         known = self._digests
+        ids = [self.node.head_of(index).id for index in self._indices]
         self._digests = {
-            fragment.head.id: known.get(fragment.head.id) or zlib.crc32(fragment.values.data)
-            for fragment in self.node.fragments
+            head_id: known.get(head_id) or zlib.crc32(values.data)
+            for head_id, values in zip(ids, self.common, strict=True)
         }
         return f"{zlib.crc32(repr(self._digests).encode()):08x}"
 
     def last_values(self) -> list[np.ndarray]:
-        return [box.expected() for box in self.node.outboxes]
+        return [*map(self.node.expected_values, self._indices)]
 
     def offer_last(self) -> None:
-        for index, box in enumerate(self.node.outboxes):
-            if self.has_company or index in self._unoffered or not box.is_empty:
-                self._offer(box.expected(), index)
+        for index, record in enumerate(self._records):
+            if self.has_company or record.state is not State.OFFERED or self.node.owes(index):
+                self._offer(self.node.expected_values(index), index)
             self._compare(self._shared.offers[index].model, index)
         self._record(self.has_delivered and not self.node.is_alone)
 

@@ -37,7 +37,7 @@ def test_after_a_short_outage_the_others_fetch_nothing(monkeypatch, victim):
     team.cut_off(victim, 5)
     team.run(20)
     assert max(team.intervals(15)) < 3.6
-    assert {*fetched} <= {*team.node(victim).fragments}
+    assert {*fetched} <= {*team.node(victim)._fragments}
     assert len(fetched) <= 8
     assert closed(team) == (1, set())
 

@@ -50,15 +50,15 @@ def weights_around_a_cut(family, seed):
         team.transports[peer].bytes_in_s = MODEL_BYTES / model_s
         team.until(lambda: all(loop.is_in_team for loop in team.loops.values()), "it has joined")
     if family == "watcher":
-        team.watchers = {rng.choice(peers)}
+        team.evaluators = {rng.choice(peers)}
     team.step_s.update(step_times)
     team.run(3)
     team.await_rounds(1, seconds=90)
     settled = team.now
 
     team.run(rng.uniform(2, 4))
-    team.apart = {rng.choice([*(team.watchers or peers)])}
-    team.run(15 if team.watchers else rng.choice((1, 2.5, 5, 12)))
+    team.apart = {rng.choice([*(team.evaluators or peers)])}
+    team.run(15 if team.evaluators else rng.choice((1, 2.5, 5, 12)))
     team.apart = set()
     team.run(1)
     team.await_rounds(1, seconds=40)
@@ -66,7 +66,7 @@ def weights_around_a_cut(family, seed):
     ending = team.now - ticks(1)
     team.close_all(linger_s=10)
     assert len({model.tobytes() for model in team.models.values()}) == 1
-    return team.weights(settled, ending), len(peers) - len(team.watchers)
+    return team.weights(settled, ending), len(peers) - len(team.evaluators)
 
 
 @pytest.mark.parametrize("seed", [2, 3, 4, 7, 12, 13, 14, 17, 18])

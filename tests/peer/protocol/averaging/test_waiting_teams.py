@@ -69,7 +69,7 @@ def test_peers_that_change_different_fragments_do_not_wait_for_each_other_in_vai
 @pytest.mark.parametrize("fragments", [1, 4])
 def test_a_waiting_peer_that_only_watches_holds_up_nobody_and_gets_no_share(fragments):
     team = WaitingTeam(fragments)
-    team.watchers.add(3)
+    team.evaluators.add(3)
     team.add(3, [0], waits=True)
     team.assert_synchronous(range(3))
     assert team.members[3].shared.steps >= 10

@@ -88,7 +88,7 @@ def test_a_newcomer_begins_at_the_count_also_after_the_death_of_all(has_hub):
 
 def test_a_loop_that_never_learns_moves_nobodys_count():
     team = team_of(0.1, 0.001)
-    team.watchers.add(1)
+    team.evaluators.add(1)
     team.run(10)
     assert team.loops[0].global_step == team.members[0].shared.steps
 

@@ -11,6 +11,7 @@ import numpy as np
 from support.peer.round.round_parts import PLANNER, floats, fragment_of, trainer, view_of
 
 from healmpi.peer.round.encoding import decode, encode
+from healmpi.peer.round.events import Outgoing
 from healmpi.peer.round.messages import Heartbeat, Message, State
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
@@ -76,7 +77,7 @@ def odd_messages(seed):
     rng = random.Random(seed)
     fragments = [fragment_of(0, 0, index=index, buffers=index) for index in range(2)]
     node = RoundNode(trainer(1), fragments, PLANNER, 0)
-    node.leadership.set_live([0, 2], 0)
+    node.set_live([0, 2], 0)
     node.receive(2, Heartbeat(trainer(2), 1, 0), 0)
     if rng.random() < 0.5:
         node.receive(0, view_of(0, 1, 2, number=2, hubs=(1, 0)), 0)
@@ -86,7 +87,7 @@ def odd_messages(seed):
         if isinstance(message, State):
             message = message._replace(momentum=fragment.state.momentum)
         node.receive(rng.choice((0, 2, 3)), message, now)
-        node.outboxes[fragment.index].add(Steps(floats(1, 1), floats(0, 0), 10))
+        node.take_steps(fragment.index, Steps(floats(1, 1), floats(0, 0), 10), now)
         node.seal(lambda index: 0.5, now)
-        decode(bytes_of([sent for _, sent in node.run(now)]))
+        decode(bytes_of([event.message for event in node.run(now) if isinstance(event, Outgoing)]))
         assert np.isfinite(fragment.values).all()

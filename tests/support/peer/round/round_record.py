@@ -13,7 +13,7 @@ its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.
    author has corrected it, it may have up to twice its share, but only after several merges.
 4. A member drops a change only when its own head contains it.
 5. A step has one weight throughout a fragment. Only sealed changes move a head, and a merge is a
-   mean of two heads that each have a change that the other lacks. So watchers move nothing.
+   mean of two heads that each have a change that the other lacks. So members without steps move nothing.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from support.peer.round import round_fuzz
 from support.peer.round.round_ordeals import ordeal
 from support.peer.round.round_team import MS, Team
 
-KINDS = (*["trainer"] * 6, "dials out", "dials out", "watcher", "hub")
+KINDS = (*["trainer"] * 6, "dials out", "dials out", "evaluator", "hub")
 SIZES = {(1, 5): 880, (6, 12): 105, (13, 40): 12, (41, 99): 2, (100, 100): 1}
 """Of a thousand teams, so many begin with a size in this range."""
 

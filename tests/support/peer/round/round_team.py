@@ -21,12 +21,13 @@ from support.peer.round.round_record import TOLERANCE, Record, RecordedFragment
 
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.codecs.changes import packed_bytes
+from healmpi.peer.round.events import Outgoing
 from healmpi.peer.round.fragment import NO_MOMENTUM, Rules
 from healmpi.peer.round.messages import Change, Control, Move, Shortcut, State
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import Planner
-from healmpi.peer.round.views import Profile, Speed
+from healmpi.peer.round.views import Profile
 from healmpi.transport.clock import TICKS_IN_S
 
 MS = TICKS_IN_S // 1000
@@ -54,7 +55,7 @@ class Member:
         self.team = team
         self.id = id
         self.dials_out = kind == "dials out"
-        self.weight = 0 if kind in ("watcher", "hub") else rng.choice((1, 1, 1, 3))
+        self.weight = 0 if kind in ("evaluator", "hub") else rng.choice((1, 1, 1, 3))
         self.step_time = rng.choice((600, 800, 800, 1500)) * MS * team.slowness
         self.delay = rng.choice((1, 1, 10, 60)) * MS
         self.transfer = rng.choice((0, 10, 100, 600)) * MS // (team.size * len(team.records))
@@ -97,7 +98,7 @@ class Member:
 
     @property
     def owes(self):
-        return not all(box.is_empty for box in self.node.outboxes)
+        return any(map(self.node.owes, range(len(self.fragments))))
 
     @property
     def has_delivered(self):
@@ -122,23 +123,18 @@ class Member:
         team = self.team
         places = slice(next(team.steps) % team.width, 2 * team.width, team.width)
         for index, fragment in enumerate(self.fragments):
-            box = self.node.outboxes[index]
-            base = fragment.values if box.is_empty else self.models[index]
+            base = self.models[index] if self.node.owes(index) else fragment.values
             values = self.models[index] = base.copy()
             values[places] += 1
             values[-1] = team.rng.random()
             fragment.unsealed[places] += 1
             steps = Steps(values, base, self.step_time // MS, self.has_stopped)
-            is_alone = self.node.is_alone and not self.node.is_absent
-            if is_alone and box.is_empty and not fragment.has_error:
-                self.node.train_alone(index, steps, team.now)
-            else:
-                box.add(steps)
+            self.node.take_steps(index, steps, team.now)
 
     def set_live(self, live):
         if live != self.live:
             self.live = live
-            self.node.leadership.set_live(live, self.team.now)
+            self.node.set_live(live, self.team.now)
 
     def hear(self, sender, messages=()):
         if sender.id not in self.live:
@@ -160,7 +156,7 @@ class Member:
             if self.id not in other.live:
                 team.after(self.delay, other, other.hear, self)
         if not self.live and team.rng.random() < 0.3:
-            self.node.leadership.give_up_on_others(team.now)
+            self.node.give_up_on_others(team.now)
 
     def run(self):
         """What follows each event, in the order of StreamedRunner."""
@@ -168,10 +164,10 @@ class Member:
         node = self.node
         self._review_profile()
         self._seal()
-        team.send(self, node.run(team.now))
+        self._run_node()
         while self._seal():
-            team.send(self, node.run(team.now))
-        for fragment, box in zip(self.fragments, node.outboxes, strict=True):
+            self._run_node()
+        for fragment, box in zip(self.fragments, node._outboxes, strict=True):
             is_kept = box.sealed or fragment.content.has(fragment.own)
             assert is_kept, "4: a change is dropped too early"
         if self.has_stopped:
@@ -183,19 +179,21 @@ class Member:
             self.wake = wake
             team.after(wake - team.now, self, None)
 
+    def _run_node(self):
+        happened = self.node.run(self.team.now)
+        self.team.send(self, [event for event in happened if isinstance(event, Outgoing)])
+
     def _review_profile(self):
         node = self.node
-        meter = node.client.meter
         is_stepping = bool(self.weight) and node.is_current and not self.has_stopped
-        profile = node.leadership.profile._replace(
+        profile = node.profile._replace(
             is_current=node.is_current,
             weight=self.weight if is_stepping or self.owes else 0,
             is_stepping=is_stepping,
             is_leaving=self.has_stopped,
-            speed=Speed(self.step_time, 2 * self.delay, meter.lag, meter.rate, link=meter.link),
+            speed=node.link_speed._replace(step_time=self.step_time, round_trip=2 * self.delay),
         )
-        node.leadership.set_profile(profile)
-        node.follow_view(self.team.now)
+        node.set_profile(profile, self.team.now)
 
     def _share(self, index):
         others = sum(other.weight for other in self.node.view.members if other.id != self.id)
@@ -393,7 +391,7 @@ class Team:
     def expect_recovery(self):
         self.await_detection()
         deadline = self.now + (ABSENCE if len(self.members) == 1 else 0) + 3 * SUSPICION
-        while any(member.node.absence.keeps_steps for member in self.members.values()):
+        while any(member.node._absence.keeps_steps for member in self.members.values()):
             assert self.now < deadline, "7: a member keeps its steps for too long"
             self.run(100 * MS)
         if len(self.members) > 1:
