@@ -8,8 +8,9 @@ session.py         one Peer: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
 idle_cores.py      how many cores may help it
 shared_state.py    what that thread and the training loop leave for each other
-options.py         reads a Peer's options; algorithms.py says which algorithms it can run
-step_options.py    the options of scaled moves and control variates
+declared_options.py  each option of a Peer: its values, its default and its meaning
+options.py         checks them and makes a plan; algorithms.py says which algorithms it can run
+step_options.py    what follows from the options of scaled moves and control variates
 failure_times.py   when a member counts as dead
 shutdown.py        delays SIGTERM and other signals until the last steps are saved
 event_log.py       writes the HDF5 log

@@ -4,31 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import fields
-from typing import Any, NamedTuple
+from typing import Any
 
-from healmpi.algorithms.allreduce.rule import AllReduce
-from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import TOPK
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.algorithms.outer_optimizers import ADAM, YOGI
-from healmpi.config.protocol.catalogue import ALGORITHMS, RULES, TOPOLOGIES
+from healmpi.config.protocol.catalogue import TOPOLOGIES
 from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.overlay.elevator.topology import Elevator
+from healmpi.peer.declared_options import (
+    ALGORITHM,
+    CODEC,
+    OPTIONS,
+    PUBLISHED,
+    STREAMED,
+    shared_options,
+)
 from healmpi.settings import UsageError
-
-AUTO = "auto"
-"""The value of `rule.codec` with which a team chooses its precision."""
-
-STREAMED = "streamed"
-"""The default algorithm, which only a Peer has. It takes the options of `heal-fast`.
-
-`heal-fast` is also its released name, which messages and checkpoints keep.
-"""
-
-ALL_REDUCE = AllReduce.name
-"""The name of all-reduce, which a Peer runs as the streamed round with all peers as equal hubs."""
 
 PLUGIN_OPTIONS = "name", "factory", "options"
 AVERAGES = "average", "hub_average", "client_average"
@@ -38,43 +32,12 @@ COMMON_OPTIONS = {
 }
 """The options that do not belong to one topology or rule."""
 
+FIXED_OPTIONS = {option.field: option.fixed for option in OPTIONS if option.fixed}
 
-class Fixed(NamedTuple):
-    value: Any
-    why: str
-
-
-FIXED_OPTIONS = {
-    "participation": Fixed(1.0, "all peers take part"),
-    "hubs_train": Fixed(True, "your loop trains whatever its role"),
-    "lift_cycle": Fixed(0, "Lift draws from a fixed list of nodes"),
-    "lift_every": Fixed(0, "Lift draws from a fixed list of nodes"),
-}
-"""Options of which a peer can follow only one value: that value, and why."""
-
-PUBLISHED_ROUND_OPTIONS = (
-    "fanout",
-    "delta_ticks",
-    "group_attempts",
-    "hub_exchange",
-    "confirm_commits",
-    "late",
-    "quorum",
-    "outer_memory",
-    "hub_average",
-    "client_average",
-)
+PUBLISHED_ROUND_OPTIONS = [option.field for option in OPTIONS if option.read_by == PUBLISHED]
 """Options of HEAL's rule that the streamed round cannot follow."""
 
-STREAMED_ROUND_OPTIONS = (
-    "codec",
-    "weighting",
-    "outer",
-    "outer_rate",
-    "outer_momentum",
-    "average",
-    "average_options",
-)
+STREAMED_ROUND_OPTIONS = [option.field for option in OPTIONS if option.read_by == STREAMED]
 """The options of a rule that the streamed round reads. It reads all of its topology."""
 
 WAITING_OPTIONS = "rule.longest_wait", "rule.trains_on"
@@ -106,7 +69,7 @@ def unread_options(config: ProtocolConfig, table: Mapping[str, Any]) -> list[str
     if not is_streamed(config, table):
         return []
     followed = {*STREAMED_ROUND_OPTIONS, *PLUGIN_OPTIONS, *FIXED_OPTIONS}
-    return [f"rule.{name}" for name in table.get("rule", {}) if name not in followed]
+    return [f"rule.{name}" for name, _ in shared_options(table, "rule") if name not in followed]
 
 
 def note_on_unread(option: str) -> str:
@@ -120,38 +83,16 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Raise UsageError if a peer cannot follow a configuration. table: what the user has set."""
     chosen = config.chosen
     if not (chosen.topology.open_membership and chosen.rule.open_membership):
-        raise algorithm_refusal(config.run.algorithm)
+        raise ALGORITHM.refusal(config.run.algorithm)
     own = _names("rule", chosen.rule_settings) | _names("topology", chosen.topology.settings)
     is_streamed_round = is_streamed(config, table)
     if is_streamed_round:
-        own.add("rule.codec")
-        if table.get("rule", {}).get("codec") == TOPK:
-            raise codec_refusal(TOPK)
+        own.add(CODEC.name)
+        if CODEC.value_in(table) == TOPK:
+            raise CODEC.refusal(TOPK)
     for title in table.keys() & {*COMMON_OPTIONS, *TOPOLOGIES}:
-        for name, value in table[title].items():
+        for name, value in shared_options(table, title):
             _check_option(title, name, value, own, is_streamed_round)
-
-
-def algorithm_refusal(algorithm: object) -> UsageError:
-    why = f"expected in a Peer one whose nodes can come and go: {', '.join(_open_algorithms())}"
-    return UsageError("run.algorithm", algorithm, why)
-
-
-def codec_refusal(codec: object) -> UsageError:
-    return UsageError(
-        "rule.codec", codec, f"expected one of {', '.join((AUTO, *CODECS))} in a Peer"
-    )
-
-
-def _open_algorithms() -> list[str]:
-    """The algorithms whose nodes can come and go."""
-    names = []
-    for name, algorithm in ALGORITHMS.items():
-        topology = TOPOLOGIES[algorithm.topology]
-        rule = RULES[algorithm.rule]
-        if name == ALL_REDUCE or (topology.open_membership and rule.open_membership):
-            names.append(name)
-    return [*names, STREAMED]
 
 
 def _check_option(

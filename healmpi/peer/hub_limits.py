@@ -10,6 +10,7 @@ from typing import Any
 from healmpi.config.protocol.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES
 from healmpi.machine import memory
 from healmpi.peer import algorithms, options
+from healmpi.peer.declared_options import STREAMED, has_effect
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import LARGEST_FRAGMENT
 from healmpi.peer.protocol.membership.download import WORD_BYTES
@@ -39,7 +40,7 @@ LOOP_SECTIONS = ("privacy", "model")
 """Sections that do not concern a hub."""
 
 BUILT_IN: dict[str, Any] = {
-    "run.algorithm": (*ALGORITHMS, algorithms.STREAMED),
+    "run.algorithm": (*ALGORITHMS, STREAMED),
     "rule.name": RULES,
     "rule.factory": (),
     "topology.name": TOPOLOGIES,
@@ -71,7 +72,7 @@ def plan_for(schema: Schema, most_values: int) -> Plan:
 
 def _check_option(title: str, name: str, value: Any) -> None:
     option = f"{title}.{name}"
-    if not options.has_effect(title, name):
+    if not has_effect(title, name):
         raise UsageError(option, value, "expected an option of a Peer")
     if option in BUILT_IN and value not in ("", *BUILT_IN[option]):
         raise UsageError(option, value, "expected a built-in one, since a hub runs no other code")

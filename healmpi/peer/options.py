@@ -1,29 +1,23 @@
-"""The options of a peer, and what all peers of a team must have in common."""
+"""Checks the options of a Peer (declared_options.py), and makes its plan from them."""
 
 from __future__ import annotations
 
 import contextlib
-import hashlib
-import json
 import logging
-import tomllib
 from collections.abc import Mapping
 from dataclasses import replace
-from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import option_tables
 from healmpi.algorithms import outer_optimizers
 from healmpi.algorithms.averages.mean import Mean
-from healmpi.algorithms.codecs.changes import CODECS
-from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
+from healmpi.algorithms.codecs.codec import INT2, INT4
 from healmpi.algorithms.heal_fast.rule import FastSettings, HealFast
 from healmpi.config.effects.table import notes_on_options
-from healmpi.config.protocol.catalogue import ALGORITHMS, CUSTOM, TOPOLOGIES
 from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.config.protocol.needs import PROTOCOL_NEEDS
-from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, sections_of
+from healmpi.config.protocol.sections import PROTOCOL_SECTIONS
 from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE, SEED
 from healmpi.messages import Kind
@@ -31,43 +25,28 @@ from healmpi.option_tables import CodeOffering, File
 from healmpi.overlay.roster.topology import RosterSettings
 from healmpi.overlay.topology import Topology
 from healmpi.peer import algorithms
-from healmpi.peer.algorithms import ALL_REDUCE, AUTO, STREAMED
+from healmpi.peer.declared_options import (
+    ALGORITHM,
+    ALL_REDUCE,
+    AUTO,
+    CODEC,
+    HUB_SHARE,
+    LOCAL_STEPS,
+    OPTIONS,
+    PERIOD,
+    WHOLE_SECTIONS,
+    check_choices,
+    has_effect,
+    protocol_table,
+    shared_options,
+    taken_names,
+)
 from healmpi.peer.round.views import Codec
-from healmpi.peer.step_options import StepOptions, split_step_options
-from healmpi.settings import UsageError, table_of
+from healmpi.peer.step_options import StepOptions
+from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
-
-KINDS_NAME = "the kinds of messages"
-PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "13"
-"""The version of the wire protocol. Peers that differ in it refuse each other."""
-
-OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
-
-PRECISION_NAME = "the precision of changes"
-TRIAL_NAME = "the number of the trial or fold"
-
-SECTIONS = ("topology", "rule", "privacy", *sorted(TOPOLOGIES.keys() & PROTOCOL_SECTIONS.keys()))
-SINGLE_OPTIONS = (
-    "run.algorithm",
-    "run.nodes",
-    "learner.local_steps",
-    "clock.period_s",
-    "clock.slack_ms",
-    "model.local",
-)
-"""The sections and the single options that have an effect in a peer."""
-
-MOST_NAMED = 5
-"""Number of differences that a refusal names."""
-
-LONGEST_TEXT = 2000
-"""Characters of another peer's text that are shown: about one screen."""
-
-Description = dict[str, str]
-"""What peers must agree on, as texts by name."""
 
 
 class Cadence(NamedTuple):
@@ -137,11 +116,9 @@ def read_plan(options: Mapping[str, Any] | File | None) -> Plan:
 
 def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     """The plan for the user's options. Raises UsageError."""
-    given = table
-    table, algorithm = _split_algorithm(table)
-    table, codec = _split_codec(table)
-    table, step = split_step_options(table)
     config = _config_of(table, folder)
+    codec = CODEC.value_in(table)
+    step = StepOptions.given_in(table)
     if obstacle := _own_arithmetic(config, table):
         step = step.beside(obstacle)
     _warn_of_unused(config, table)
@@ -149,21 +126,21 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     fixed = Cadence(config.learner.local_steps, period, is_fixed=True)
     if not algorithms.is_streamed(config, table):
         if codec in (INT4, INT2):
-            raise UsageError("rule.codec", codec, "it needs a streamed round, such as the default")
+            raise UsageError(CODEC.name, codec, "it needs a streamed round, such as the default")
         if published := algorithms.published_options(config, table):
             LOG.warning(
                 "with %s, peers run HEAL's round as published, in which the weight of a step "
                 "depends on the timing",
                 ", ".join(published),
             )
-        return Plan(config, fixed, None, config.chosen.kinds, given)
+        return Plan(config, fixed, None, config.chosen.kinds, table)
     is_private = config.privacy.unit != NONE
     streamed = _streamed_of(config, table, None if codec == AUTO else codec)._replace(
-        all_are_hubs=algorithm == ALL_REDUCE, step=step
+        all_are_hubs=ALGORITHM.value_in(table) == ALL_REDUCE, step=step
     )
     kinds = streamed.elevator.kinds if streamed.elevator else ()
     cadence = fixed if is_private else _free(fixed, config, table)
-    return Plan(config, cadence, streamed, kinds, given)
+    return Plan(config, cadence, streamed, kinds, table)
 
 
 def _own_arithmetic(config: ProtocolConfig, table: Mapping[str, Any]) -> str:
@@ -186,54 +163,24 @@ def require_streamed(plan: Plan, when: str) -> None:
 
 def _free(usual: Cadence, config: ProtocolConfig, table: Mapping[str, Any]) -> Cadence:
     """The cadence with as many rounds as a peer can afford, unless the user has set it."""
-    has_steps = "local_steps" in table.get("learner", {})
-    has_period = "period_s" in table.get("clock", {})
+    has_steps = LOCAL_STEPS.is_in(table)
+    has_period = PERIOD.is_in(table)
     # An outer optimizer needs rounds that are long beside the time in which they are answered.
     has_outer = config.rule.outer != outer_optimizers.NONE
     return Cadence(
-        steps=usual.steps if has_steps or has_outer else 1,
-        period=usual.period if has_period else 0,
+        steps=usual.steps if has_steps or has_outer else LOCAL_STEPS.streamed_default,
+        period=usual.period if has_period else PERIOD.streamed_default,
         is_fixed=False,
         pauses=not (has_steps or has_period),
     )
-
-
-def _split_algorithm(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
-    """The options with the algorithm of a run whose settings apply, and the Peer's own algorithm."""
-    run = table.get("run", {})
-    if not isinstance(run, Mapping):
-        return table, None
-    algorithm = run.get("algorithm", _defaults()["run"]["algorithm"])
-    if algorithm in (STREAMED, ALL_REDUCE):
-        return {**table, "run": {**run, "algorithm": HealFast.name}}, algorithm
-    if algorithm not in (*ALGORITHMS, CUSTOM):
-        raise algorithms.algorithm_refusal(algorithm)
-    return table, algorithm
-
-
-def _defaults() -> dict[str, Any]:
-    return tomllib.loads((resources.files(__package__) / "defaults.toml").read_text("utf-8"))
-
-
-def _split_codec(table: Mapping[str, Any]) -> tuple[Mapping[str, Any], Any]:
-    """The options without a codec that only peers have, and the value of `rule.codec`."""
-    rule = table.get("rule")
-    if not isinstance(rule, Mapping) or "codec" not in rule:
-        return table, AUTO
-    codec = rule["codec"]
-    if codec in (AUTO, INT4, INT2):
-        return {**table, "rule": {name: rule[name] for name in rule if name != "codec"}}, codec
-    if codec not in (*CODECS, TOPK):
-        raise algorithms.codec_refusal(codec)
-    return table, codec
 
 
 def _streamed_of(config: ProtocolConfig, table: Mapping[str, Any], codec: Codec | None) -> Streamed:
     chosen = config.chosen
     if chosen.rule is HealFast:
         hubs = chosen.topology.settings
-        if "hub_share" not in table.get("topology", {}):  # no peer need be kept in reserve
-            hubs = replace(hubs, hub_share=1.0)
+        if not HUB_SHARE.is_in(table):
+            hubs = replace(hubs, hub_share=HUB_SHARE.streamed_default)
         return Streamed(chosen.rule_settings, codec, hubs, None)
     settings = FastSettings(
         weighting=config.rule.weighting,
@@ -246,17 +193,15 @@ def _streamed_of(config: ProtocolConfig, table: Mapping[str, Any], codec: Codec 
 
 def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     """The resolved configuration for the user's options. Raises UsageError."""
-    _check_given(table)
-    completed = _defaults()
-    for title, section in table.items():
-        for name, value in section.items():
-            completed.setdefault(title, {})[name] = value
-    config = ProtocolConfig.resolved(completed, folder)
-    if not config.learner.local_steps:
-        raise config.learner.refusal("local_steps", "expected at least 1 in a Peer")
-    for name in ("period_s", "slack_ms"):
-        if not getattr(config.clock, name):
-            raise config.clock.refusal(name, "expected more than 0 in a Peer")
+    check_choices(table)
+    _check_names(table)
+    # A file may have a section of a run, as long as that is empty.
+    filled = {title: section for title, section in protocol_table(table).items() if section}
+    config = ProtocolConfig.resolved(filled, folder)
+    for option in OPTIONS:
+        section = config.sections[option.title]
+        if option.if_zero and not getattr(section, option.field):
+            raise section.refusal(option.field, option.if_zero)
     algorithms.check(config, table)
     if config.privacy.epsilon and not table["privacy"].get("trainings"):
         why = "it needs privacy.trainings in a Peer, which does not know how long your loop is"
@@ -269,16 +214,15 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     return config
 
 
-def _check_given(table: Mapping[str, Any]) -> None:
-    """Raise UsageError for the first option that is unknown, invalid or not for a Peer."""
+def _check_names(table: Mapping[str, Any]) -> None:
+    """Raise UsageError if a section or an option is not for a Peer."""
     if all(_is_for_peers(title, section) for title, section in table.items()):
-        sections_of(table, PROTOCOL_SECTIONS)
         return
     # Only the configuration of a run can tell a misspelt option from one that a Peer does not take.
     from healmpi.config.configuration import Config
 
-    Config.from_table(table)
-    known = ", ".join((*SINGLE_OPTIONS, *(f"{title}.*" for title in SECTIONS)))
+    Config.from_table(protocol_table(table))
+    known = ", ".join(taken_names())
     why = f"your own loop has the data and the optimizer, so a Peer takes only {known}"
     for title, section in table.items():
         for name, value in section.items():
@@ -287,13 +231,15 @@ def _check_given(table: Mapping[str, Any]) -> None:
 
 
 def _is_for_peers(title: str, section: Any) -> bool:
-    is_section = title in PROTOCOL_SECTIONS and isinstance(section, dict)
+    is_section = title in PROTOCOL_SECTIONS and isinstance(section, Mapping)
     return is_section and all(has_effect(title, name) for name in section)
 
 
 def _warn_of_unused(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     """Warn of the user's options that have no effect with this algorithm, as a run does."""
-    given = {f"{title}.{name}" for title in table if title in SECTIONS for name in table[title]}
+    given = {
+        f"{title}.{name}" for title in WHOLE_SECTIONS for name, _ in shared_options(table, title)
+    }
     given.discard("rule.newcomers_ask")  # Peers join without a plan of churn.
     for option in algorithms.unread_options(config, table):
         LOG.warning("%s", algorithms.note_on_unread(option))
@@ -303,75 +249,3 @@ def _warn_of_unused(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     }
     for text in notes_on_options(unmet):
         LOG.warning("%s", text)
-
-
-def has_effect(title: str, name: str) -> bool:
-    return title in SECTIONS or f"{title}.{name}" in SINGLE_OPTIONS
-
-
-def described(plan: Plan, trial: int = 0) -> Description:
-    """The options that have an effect, and the messages that they imply."""
-    config = plan.config
-    description = protocol()
-    for title, section in config.sections.items():
-        for name, value in table_of(section).items():
-            if has_effect(title, name):
-                description[f"{title}.{name}"] = json.dumps(value, sort_keys=True)
-    if plan.streamed and plan.streamed.all_are_hubs:
-        description["run.algorithm"] = json.dumps(ALL_REDUCE)
-    description["learner.local_steps"] = str(plan.cadence.steps)
-    description["clock.period_s"] = f"{plan.cadence.period / TICKS_IN_S:g}"
-    if plan.streamed:
-        description[PRECISION_NAME] = plan.streamed.codec or AUTO
-        _, given_step = split_step_options(plan.table)  # a hub's plan lacks the privacy options
-        description |= given_step.described()
-    description[TRIAL_NAME] = str(trial)
-    description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
-    return description
-
-
-def renewed(saved: Description, plan: Plan) -> Description:
-    """A description that any release has saved, with the entries and protocol of this release."""
-    present = described(plan)
-    kept = present.keys() - {PROTOCOL_NAME, KINDS_NAME}
-    return present | {name: text for name, text in saved.items() if name in kept}
-
-
-def protocol() -> Description:
-    return {PROTOCOL_NAME: PROTOCOL}
-
-
-def has_protocol(description: Mapping[str, str]) -> bool:
-    return description.get(PROTOCOL_NAME) == PROTOCOL
-
-
-def schema_hash_of(description: Description) -> str:
-    """A short hash of a description. The order of the entries counts."""
-    return hashlib.sha256(json.dumps(description).encode()).hexdigest()[:16]
-
-
-def differences(ours: Description, theirs: Description) -> str:
-    """How two descriptions differ, as part of a sentence."""
-    if ours.get(PROTOCOL_NAME) != theirs.get(PROTOCOL_NAME):
-        return OTHER_PROTOCOL
-    clauses = [
-        f"{name} is {_shown(ours, name)} here and {_shown(theirs, name)} there"
-        for name in ours | theirs
-        if ours.get(name) != theirs.get(name)
-    ]
-    named = clauses[:MOST_NAMED]
-    if len(clauses) > MOST_NAMED:
-        named.append(f"and {len(clauses) - MOST_NAMED} more")
-    return printable("; ".join(named) or "the order of the parameters differs")
-
-
-def _shown(description: Description, name: str) -> str:
-    text = description.get(name, "missing")
-    if name == "run.algorithm" and text == json.dumps(HealFast.name):
-        return json.dumps(STREAMED)
-    return text
-
-
-def printable(text: str) -> str:
-    """Another peer's text, fit for a terminal."""
-    return "".join(letter if letter.isprintable() else "?" for letter in text[:LONGEST_TEXT])

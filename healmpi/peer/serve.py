@@ -8,12 +8,12 @@ import time
 from collections.abc import Callable
 
 from healmpi.learning.privacy.options import NONE
-from healmpi.peer import options
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.hub_limits import check_memory, plan_for, room_for_carried
 from healmpi.peer.member_thread import NS_IN_TICK, MemberThread, real_environment
 from healmpi.peer.options import Plan
+from healmpi.peer.protocol.description import renewed
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.dedicated_hub import DedicatedHub
@@ -69,7 +69,7 @@ def _from_checkpoint(
         raise UsageError("--checkpoint", str(folder.path), str(error)) from None
     address = environment.transport.address
     LOG.info("the hub at %s has a checkpoint of %d steps", address, saved.progress)
-    description = options.renewed(saved.schema.description, plan) | saved.schema.of_model
+    description = renewed(saved.schema.description, plan) | saved.schema.of_model
     saved = _cut_as_by_peers(saved._replace(schema=saved.schema._replace(description=description)))
     return _new_hub(plan, saved.schema, saved, environment)
 

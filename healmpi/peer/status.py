@@ -6,8 +6,8 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from healmpi.peer import options
 from healmpi.peer.keys.certificates import date_of
+from healmpi.peer.protocol import description
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership import access_log, progress_table
 from healmpi.peer.protocol.membership.freshness_alert import INSTALL_KERNEL
@@ -276,19 +276,19 @@ class Inquiry:
         if self._transport.unknown:
             return "this host is not known"
         if self._state is State.UP:
-            return f"it is busy, or {options.OTHER_PROTOCOL}"
+            return f"it is busy, or {description.OTHER_PROTOCOL}"
         return self._state.value if self._state else "check the address and the firewalls"
 
     def _status_in(self, data: Any) -> TeamStatus:
         try:
             header, reply = deserialize(data)
-            if not isinstance(reply, StatusReply) or reply.protocol != options.PROTOCOL:
-                raise ValueError(options.OTHER_PROTOCOL)
+            if not isinstance(reply, StatusReply) or reply.protocol != description.PROTOCOL:
+                raise ValueError(description.OTHER_PROTOCOL)
             progress, rows = progress_table.parse(reply.progress_table)
             accesses = access_log.parse(reply.access_log)
         except (WireError, ValueError):
-            raise UsageError("ADDRESS", self._address, options.OTHER_PROTOCOL) from None
-        sender = options.printable(header.sender)
+            raise UsageError("ADDRESS", self._address, description.OTHER_PROTOCOL) from None
+        sender = description.printable(header.sender)
         return status_of(sender, progress, header.round, progress_table.present(rows), accesses)
 
     def close(self) -> None:

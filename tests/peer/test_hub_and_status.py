@@ -137,7 +137,7 @@ def test_a_hub_says_why_it_refuses_and_then_takes_another_team(team, monkeypatch
     with pytest.raises(healmpi.UsageError, match=r"hub that refuses: run.algorithm = 'gossip'"):
         team.add(1, [HUB], options={"run.algorithm": "gossip"})
     with monkeypatch.context() as patch, pytest.raises(healmpi.UsageError, match="same version"):
-        patch.setattr("healmpi.peer.options.PROTOCOL", "0")
+        patch.setattr("healmpi.peer.protocol.description.PROTOCOL", "0")
         team.add(2, [HUB], listen=None)
     private = QUICK | {"privacy.unit": "node", "privacy.noise": 0.1}
     team.add(3, [HUB], listen=None, options=private)

@@ -3,8 +3,19 @@
 import pytest
 
 from healmpi import UsageError
+from healmpi.config.protocol.sections import PROTOCOL_SECTIONS
 from healmpi.peer import options
-from healmpi.peer.options import Cadence, described, differences
+from healmpi.peer.declared_options import OPTIONS
+from healmpi.peer.options import Cadence
+from healmpi.peer.protocol.description import (
+    KINDS_NAME,
+    PROTOCOL_NAME,
+    described,
+    differences,
+    renewed,
+    schema_hash_of,
+)
+from healmpi.settings import field_names
 
 HEAL = {"run": {"algorithm": "heal"}}
 GOSSIP = {"run": {"algorithm": "gossip"}}
@@ -128,8 +139,8 @@ def test_a_difference_in_an_option_is_named_and_changes_the_hash():
     ours = described(plan())
     theirs = described(plan(clock={"period_s": 1.5}))
     assert differences(ours, theirs) == "clock.period_s is 0 here and 1.5 there"
-    assert options.schema_hash_of(ours) != options.schema_hash_of(theirs)
-    assert options.schema_hash_of({}) == "44136fa355b3678a"  # printf {} | sha256sum
+    assert schema_hash_of(ours) != schema_hash_of(theirs)
+    assert schema_hash_of({}) == "44136fa355b3678a"  # printf {} | sha256sum
 
 
 def test_five_differences_are_named_and_fit_for_a_terminal():
@@ -141,10 +152,10 @@ def test_five_differences_are_named_and_fit_for_a_terminal():
 
 
 def test_an_earlier_description_keeps_its_options_and_gets_the_present_protocol():
-    saved = {options.PROTOCOL_NAME: "1", options.KINDS_NAME: "", "run.nodes": "9", "gone": "1"}
+    saved = {PROTOCOL_NAME: "1", KINDS_NAME: "", "run.nodes": "9", "gone": "1"}
     present = described(plan())
     assert "another protocol" in differences(present, saved)
-    assert options.renewed(saved, plan()) == present | {"run.nodes": "9"}
+    assert renewed(saved, plan()) == present | {"run.nodes": "9"}
 
 
 @pytest.mark.parametrize("algorithm", ["heal-fast", "allreduce", "heal"])
@@ -153,7 +164,7 @@ def test_a_streamed_round_takes_each_codec_and_peers_must_agree_on_it(algorithm,
     run = {"algorithm": algorithm}
     plans = [plan(run=run, rule={"codec": name}) for name in ("auto", *names)]
     assert [one.streamed.codec for one in plans] == [None, *names]
-    assert len({options.schema_hash_of(described(one)) for one in plans}) == len(plans)
+    assert len({schema_hash_of(described(one)) for one in plans}) == len(plans)
     assert described(plan(run=run)) == described(plans[0])
     assert caplog.text == ""
 
@@ -173,3 +184,28 @@ def test_without_a_streamed_round_the_automatic_codec_is_the_default_too():
 def test_an_unknown_codec_is_refused_with_the_known_ones(codec):
     with pytest.raises(UsageError, match="one of auto, none, bf16, int8, int4, int2"):
         plan(rule={"codec": codec})
+
+
+def test_an_empty_section_of_a_run_is_no_error():
+    assert described(plan(data={})) == described(plan())
+
+
+def test_the_users_table_is_left_as_it_is():
+    table = {"rule": {"codec": "int4", "step": "mean", "control_variates": True}}
+    assert options.plan_of(table, None).table is table
+    assert table == {"rule": {"codec": "int4", "step": "mean", "control_variates": True}}
+
+
+def test_the_entries_that_only_peers_have_keep_their_texts_and_their_order():
+    entries = described(plan(rule={"codec": "int4", "control_variates": True}))
+    assert [*entries.items()][-5:-2] == [
+        ("the precision of changes", "int4"),
+        ("rule.step", '"auto"'),
+        ("the use of control variates", "true"),
+    ]
+
+
+def test_each_declared_option_is_one_of_a_run_or_has_only_values_of_its_own():
+    for option in OPTIONS:
+        is_of_a_run = option.field in ("*", *field_names(PROTOCOL_SECTIONS[option.title]))
+        assert is_of_a_run or (option.choices and {*option.choices} == {*option.own_values})

@@ -9,6 +9,7 @@ environment.py        what the protocol needs of the world
 messages.py           a class for each message; serializer.py and wire_format.py make their bytes
 snapshot.py           the state of a team
 schema.py             the shapes and options that all members must share
+description.py        those options as texts, the version of the protocol, and how two differ
 layout.py             how the model's vector is cut into fragments
 model_info.py         what the protocol may ask about the user's model
 records.py            the format of state that cannot be averaged

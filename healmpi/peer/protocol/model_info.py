@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from healmpi.peer import options
+from healmpi.peer.protocol.description import differences
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.schema import Schema
 from healmpi.transport.clock import TICKS_IN_S
@@ -48,4 +48,4 @@ def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
     ours = {name: own[name] for name in names}
     theirs = {name: other[name] for name in names}
     cure = "frozen values that are meant to differ belong in model.local"
-    return "" if ours == theirs else f"{options.differences(ours, theirs)}; {cure}"
+    return "" if ours == theirs else f"{differences(ours, theirs)}; {cure}"

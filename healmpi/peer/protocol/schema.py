@@ -35,7 +35,7 @@ class SchemaMismatch(UsageError):
 class Schema(NamedTuple):
     """The shapes of a team's model and its options, as plain data.
 
-    - description: what all peers must have in common (options.py)
+    - description: what all peers must have in common (description.py)
     - options: the tables of options, as the user has given them
     - shapes: of the tensors in the vector, by name and in its order
     - tied: further names of these tensors -> the name in `shapes`

@@ -7,8 +7,8 @@ from typing import Any, assert_never
 import numpy as np
 
 from healmpi.messages import Message
-from healmpi.peer.options import PROTOCOL_NAME
 from healmpi.peer.protocol import messages, wire_format
+from healmpi.peer.protocol.description import PROTOCOL_NAME
 from healmpi.peer.protocol.messages import NO_SCHEMA, Body, Envelope, Header
 from healmpi.peer.protocol.wire_format import Code, Frame
 from healmpi.peer.round.encoding import decode_head, encode_head

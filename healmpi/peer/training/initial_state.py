@@ -9,8 +9,9 @@ from typing import Any
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE
-from healmpi.peer.options import Plan, described, differences
+from healmpi.peer.options import Plan
 from healmpi.peer.protocol import records
+from healmpi.peer.protocol.description import described, differences
 from healmpi.peer.protocol.layout import LARGEST_FRAGMENT, Layout
 from healmpi.peer.protocol.model_info import ModelInfo, frozen_differences
 from healmpi.peer.protocol.origin import origin_of

@@ -8,7 +8,8 @@ from support.peer.protocol.peer_network import Network
 
 from healmpi.peer import serve
 from healmpi.peer.checkpoint.folder import Folder
-from healmpi.peer.options import KINDS_NAME, PRECISION_NAME, PROTOCOL_NAME
+from healmpi.peer.declared_options import CODEC
+from healmpi.peer.protocol.description import KINDS_NAME, PROTOCOL_NAME
 
 HUB = 9
 
@@ -24,7 +25,7 @@ def saved_by_protocol_5(options):
     team.run(1)
     saved = team.saved(0)
     description = saved.schema.description | {PROTOCOL_NAME: "5", KINDS_NAME: "slice note"}
-    description.pop(PRECISION_NAME, None)
+    description.pop(CODEC.entry, None)
     return saved._replace(
         schema=saved.schema._replace(description=description, fragments=1),
         fragments=[VALUES],

@@ -10,8 +10,8 @@ from support.peer.protocol.peer_network import Network
 from healmpi import UsageError
 from healmpi.peer import serve
 from healmpi.peer.checkpoint.folder import Folder
-from healmpi.peer.options import PROTOCOL_NAME, plan_of
-from healmpi.peer.step_options import StepOptions
+from healmpi.peer.options import plan_of
+from healmpi.peer.protocol.description import PROTOCOL_NAME
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
 HUB, OTHER_HUB = 8, 9
@@ -30,7 +30,7 @@ def saved_by_a_new_team():
 def saved_by_protocol_9():
     saved = saved_by_a_new_team()
     description = saved.schema.description | {PROTOCOL_NAME: "9"}
-    for name in StepOptions().described():
+    for name in ("rule.step", "the use of control variates"):
         del description[name]
     return saved._replace(schema=saved.schema._replace(description=description), keeps_mean=True)
 

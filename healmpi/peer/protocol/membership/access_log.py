@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from healmpi.config.waits import TICKS_IN_MS
 from healmpi.files.nesting import parse_json
-from healmpi.peer.options import printable
+from healmpi.peer.protocol.description import printable
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.transport.clock import TICKS_IN_S

@@ -12,8 +12,9 @@ from collections.abc import Mapping
 from typing import ClassVar
 
 from healmpi.peer.failure_times import HEARTBEAT_TICKS
-from healmpi.peer.options import Plan, schema_hash_of
+from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.runner import Arrival, Runner
+from healmpi.peer.protocol.description import schema_hash_of, with_other_steps
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.carried_refresh import CarriedRefresh
 from healmpi.peer.protocol.membership.final_agreement import MODEL_DIGEST, vouched
@@ -26,7 +27,6 @@ from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, Invitation,
 from healmpi.peer.protocol.model_info import FOUND_AFTER_TICKS, ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED
-from healmpi.peer.step_options import with_other_steps
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")

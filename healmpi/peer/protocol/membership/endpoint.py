@@ -7,7 +7,7 @@ from typing import Protocol
 
 import numpy as np
 
-from healmpi.peer import options
+from healmpi.peer.protocol import description
 from healmpi.peer.protocol.environment import LARGE, SMALL, Environment
 from healmpi.peer.protocol.membership.access_log import AccessLog
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
@@ -107,7 +107,7 @@ class Endpoint:
         node = self._transport.id_of(asker)
         if node is not None and not is_reachable(asker) and not self._peer_table.get(node):
             self.access_log.review(now)
-            reply = StatusReply(progress_table, options.PROTOCOL, self.access_log.as_json())
+            reply = StatusReply(progress_table, description.PROTOCOL, self.access_log.as_json())
             self._transport.send(asker, serialize(Envelope(header, reply)), SMALL)
             self._transport.forget(asker)
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from healmpi.peer import options
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol import messages
+from healmpi.peer.protocol.description import OTHER_PROTOCOL, described, printable, protocol
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.endpoint import Endpoint
 from healmpi.peer.protocol.membership.failure_detector import FailureDetector
@@ -41,7 +42,7 @@ class HubBootstrap:
         self._header = Header(transport.address, NO_SCHEMA)
         self._now = 0
         self._next_review = 0
-        self._defaults = options.described(options.plan_of({}, None))  # 0.2.0 names what differs
+        self._defaults = described(options.plan_of({}, None))  # 0.2.0 names what differs
         self._last_warning = ""
 
     def tick(self, now: int) -> tuple[Schema, Plan] | None:
@@ -57,7 +58,7 @@ class HubBootstrap:
             self._detector.review(now)
             self._endpoint.access_log.review(now)
             for seed in self._peer_table.seeds:
-                self._send(seed, messages.SchemaRequest(options.protocol()))
+                self._send(seed, messages.SchemaRequest(protocol()))
         return None
 
     def _handle(self, envelope: Envelope) -> tuple[Schema, Plan] | None:
@@ -75,7 +76,7 @@ class HubBootstrap:
             case messages.Hello():
                 self._send(sender, messages.Refusal(self._defaults), STAND_IN_TEAM)
             case messages.Refusal() | messages.SchemaRejection():
-                self._warn(sender, options.OTHER_PROTOCOL)
+                self._warn(sender, OTHER_PROTOCOL)
         return None
 
     def _judge(self, text: str, sender: Contact) -> tuple[Schema, Plan] | None:
@@ -83,7 +84,7 @@ class HubBootstrap:
             schema = Schema.from_json(text)
             return schema, self._accept(schema)
         except ValueError as error:
-            why = options.printable(str(error))
+            why = printable(str(error))
             self._warn(sender, why)
             self._send(sender, messages.SchemaRejection(why), STAND_IN_TEAM)
             return None

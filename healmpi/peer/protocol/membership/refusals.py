@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
-from healmpi.peer import options
+from healmpi.peer.protocol.description import differences, has_protocol, printable
 from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.precedence import is_older
@@ -58,10 +58,10 @@ class Refusals:
                 plain = ours._replace(progress=0, speed=0, training=0, source=0)
                 self._send(sender, Refusal(schema.description), plain)
             case SchemaRejection(reason):
-                why = f"is a hub that refuses: {options.printable(reason)}"
+                why = f"is a hub that refuses: {printable(reason)}"
                 self._refuse(sender, why, is_newcomer=not ours.team)
             case Refusal(description):
-                why = _differs_in(options.differences(schema.description, dict(description)))
+                why = _differs_in(differences(schema.description, dict(description)))
                 self._refuse(sender, why, is_older(theirs, ours), description)
 
     def refuses_frozen(self, digests: Mapping[str, str], sender: Contact) -> bool:
@@ -104,7 +104,7 @@ class Refusals:
 
 def _is_empty_hub(header: Header, description: Mapping[str, str]) -> bool:
     """Whether the sender speaks this protocol, and waits for a schema."""
-    return header.schema_hash == NO_SCHEMA and options.has_protocol(description)
+    return header.schema_hash == NO_SCHEMA and has_protocol(description)
 
 
 def _differs_in(differences: str) -> str:

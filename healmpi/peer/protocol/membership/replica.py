@@ -8,6 +8,7 @@ from typing import NamedTuple
 from healmpi.peer import options
 from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
 from healmpi.peer.protocol.averaging.streamed import StreamedRunner
+from healmpi.peer.protocol.description import schema_hash_of
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.progress_table import AgedRow
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
@@ -65,7 +66,7 @@ class Replica:
         self._new_runner = _runner_class(context.plan)
         self._address = environment.transport.address
         self._shared = environment.shared
-        self.schema_hash = options.schema_hash_of(model.schema.description)
+        self.schema_hash = schema_hash_of(model.schema.description)
         self.start = start
         self.team = 0
         self.epoch = 0

@@ -3,7 +3,8 @@
 import pytest
 from support.peer.protocol.peer_network import Network, backlog_s, ticks
 
-from healmpi.peer.options import described, plan_of
+from healmpi.peer.options import plan_of
+from healmpi.peer.protocol.description import described
 
 
 def settled(options=None, count=3):

@@ -11,8 +11,8 @@ from support.peer.protocol.peer_network import SIZE, Network
 from support.peer.protocol.scripted_peers import S, ScriptedPeer
 
 from healmpi import UsageError
-from healmpi.peer.options import PROTOCOL, protocol
 from healmpi.peer.protocol import messages
+from healmpi.peer.protocol.description import PROTOCOL, protocol
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.states import TRANSITIONS, Event, MemberState, next_state
 from healmpi.peer.protocol.schema import Schema

@@ -102,7 +102,7 @@ def test_a_peer_that_differs_is_refused_alone_and_told_why(team, arguments, told
 
 def test_a_peer_of_another_version_is_told_to_install_the_same_one(team, monkeypatch):
     team.add(0)
-    monkeypatch.setattr("healmpi.peer.options.PROTOCOL", "0")
+    monkeypatch.setattr("healmpi.peer.protocol.description.PROTOCOL", "0")
     with pytest.raises(healmpi.UsageError, match=r"another protocol; install the same version"):
         team.add(1, [0])
 
