@@ -46,7 +46,19 @@ datasets.tables splits
 
 BENCH_RUNS = "bench_run pattern_export pattern_record pattern_replay"
 
-PEER_MODEL = "blocks borrowed plain_names saved_tensors staging step_hook"
+MODEL_FOLDERS = {
+    "vector": "array_views blocks local_shards plain_names staging",
+    "carried": "adapters buffer_roles captured_state carried_state dynamic_state "
+    "pretrained saved_tensors serialization",
+    "optimizers": "master_weights optimizer_state optimizers overwrite_detector "
+    "pending_change step_hook weight_copies",
+    "steps": "gradient_corrections optimizer_probe schedulers step_adjuster warmup",
+}
+"""The folders of peer.training.model, and their modules that once lay beside them."""
+
+PEER_MODEL = (
+    "vector.blocks vector.plain_names vector.staging carried.saved_tensors optimizers.step_hook"
+)
 
 PEER_SITES = "replicas shards"
 
@@ -282,14 +294,24 @@ MODULES = {
     "peer.round.views": "peer.round.views peer.failure_times",
     "peer.simulation.sharing": "peer.simulation.network",
     "peer.model": "",
-    "peer.model.ramp": "peer.training.model.warmup",
-    "peer.model.own_weights": "peer.training.model.weight_copies",
-    "peer.model.masters": "peer.training.model.master_weights",
-    "peer.model.missed": "peer.training.model.pending_change",
-    "peer.model.state_weights": "peer.training.model.optimizer_state",
-    "peer.model.shard_parts": "peer.training.model.local_shards",
-    "peer.model.carried": "peer.training.model.carried_state",
-    **{f"peer.model.{name}": f"peer.training.model.{name}" for name in PEER_MODEL.split()},
+    "peer.model.ramp": "peer.training.model.steps.warmup",
+    "peer.model.own_weights": "peer.training.model.optimizers.weight_copies",
+    "peer.model.masters": "peer.training.model.optimizers.master_weights",
+    "peer.model.missed": "peer.training.model.optimizers.pending_change",
+    "peer.model.state_weights": "peer.training.model.optimizers.optimizer_state",
+    "peer.model.shard_parts": "peer.training.model.vector.local_shards",
+    "peer.model.carried": "peer.training.model.carried.carried_state",
+    "peer.model.borrowed": "peer.training.model.borrowed peer.privacy.change_detector",
+    **{
+        f"peer.model.{name.partition('.')[2]}": f"peer.training.model.{name}"
+        for name in PEER_MODEL.split()
+    },
+    "peer.training.model.borrowed": "peer.training.model.borrowed peer.privacy.change_detector",
+    **{
+        f"peer.training.model.{name}": f"peer.training.model.{folder}.{name}"
+        for folder, names in MODEL_FOLDERS.items()
+        for name in names.split()
+    },
     "peer.sites": "",
     "peer.sites.orders": "peer.integrations.sites.commands",
     "peer.sites.ranks": "peer.integrations.sites.process_group",

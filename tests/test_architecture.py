@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import itertools
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -60,7 +61,7 @@ ALLOWED_IMPORTERS = {
     "torch": (
         "learning/", "datasets/", "peer/demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
         "peer/simulation/team.py", "api/result.py", "peer/peer.py", "bench/buffers.py", "peer/integrations/trainers/",
-        "peer/training/sampler.py",
+        "peer/training/sampler.py", "peer/privacy/change_detector.py",
     ),
     "cryptography": ("ledger/", "peer/keys/certificates.py"),
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),
@@ -166,6 +167,24 @@ def test_the_library_needs_nothing_that_runs_a_benchmark():
         " imports ".join(chain)
         for name, chain in chains.items()
         if package_of(name) in ("api", "runs", "clocks", "engine")
+    )
+
+
+@pytest.mark.parametrize(
+    "folders",
+    [
+        ["training", "privacy"],
+        [f"training.model.{name}" for name in ("vector", "carried", "optimizers", "steps")],
+    ],
+    ids=["privacy", "model"],
+)
+def test_these_folders_of_the_library_import_only_those_before_them(folders):
+    prefixes = [f"healmpi.peer.{folder}." for folder in folders]
+    assert_none(
+        f"{one} imports {other}"
+        for lower, higher in itertools.combinations(prefixes, 2)
+        for one, other in module_graph().edges
+        if one.startswith(lower) and f"{other}.".startswith(higher)
     )
 
 

@@ -52,9 +52,9 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
     from healmpi.learning.models import files
     from healmpi.peer.checkpoint.folder import read_latest
-    from healmpi.peer.training.model import pretrained
-    from healmpi.peer.training.model.plain_names import listed
-    from healmpi.peer.training.model.saved_tensors import SavedTensors
+    from healmpi.peer.training.model.carried import pretrained
+    from healmpi.peer.training.model.carried.saved_tensors import SavedTensors
+    from healmpi.peer.training.model.vector.plain_names import listed
 
     if node is not None:
         raise UsageError("--node", node, "the checkpoint of a team has only one model")
@@ -100,7 +100,7 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
 
 def _check_folder(out: Path, configs: Mapping[str, str], lacking: str) -> None:
     """Raise UsageError unless `from_pretrained` would get the team's whole model from the folder."""
-    from healmpi.peer.training.model.pretrained import WEIGHTS_OF
+    from healmpi.peer.training.model.carried.pretrained import WEIGHTS_OF
 
     expected = "expected a file that ends in .safetensors or .pt"
     if not configs.keys() & WEIGHTS_OF.keys():

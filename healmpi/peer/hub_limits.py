@@ -95,7 +95,7 @@ def check_memory(schema: Schema, plan: Plan, loaded: Snapshot | None = None) -> 
 
 
 def room_for_carried(schema: Schema, plan: Plan, loaded: Snapshot | None) -> float:
-    """The most bytes that a hub fetches beside the model (model/carried_state.py)."""
+    """The most bytes that a hub fetches beside the model (model/carried/carried_state.py)."""
     spare = _available_bytes(loaded) - _working_bytes(schema, plan) - _reserve_bytes(schema)
     return max(LEAST_CARRIED_BYTES, spare / COPIES_OF_CARRIED)
 

@@ -22,8 +22,8 @@ from healmpi.peer.status import TeamStatus
 from healmpi.peer.training import counted_loops
 from healmpi.peer.training.initial_state import count_in
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.buffer_roles import can_follow
-from healmpi.peer.training.model.schedulers import Schedulers
+from healmpi.peer.training.model.carried.buffer_roles import can_follow
+from healmpi.peer.training.model.steps.schedulers import Schedulers
 from healmpi.peer.training.sampler import TeamSampler
 from healmpi.settings import UsageError
 

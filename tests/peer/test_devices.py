@@ -113,7 +113,7 @@ def sum_of_weights(net):
     "kind", [own_loops.Loop, own_loops.Masters, own_loops.FlatMasters, own_loops.Lookahead]
 )
 def test_a_newcomer_takes_less_than_half_a_model_on_its_device(team, device, kind, monkeypatch):
-    monkeypatch.setattr("healmpi.peer.training.model.blocks.MOST_VALUES", 2**16)  # to scale
+    monkeypatch.setattr("healmpi.peer.training.model.vector.blocks.MOST_VALUES", 2**16)  # to scale
     team.add(0, model=deep_network(seed=1), progress=500)
     loop = kind(deep_network(seed=2).to(device), sum_of_weights)
     with allocating_at_most(DEEP_BYTES / 2, device):

@@ -22,7 +22,7 @@ from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.shared_state import NO_POSITION
 from healmpi.peer.training.initial_state import adapted, misfit, state_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.buffer_roles import can_follow
+from healmpi.peer.training.model.carried.buffer_roles import can_follow
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

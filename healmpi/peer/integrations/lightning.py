@@ -30,7 +30,7 @@ from healmpi.peer.integrations.trainers.schedule import (
 )
 from healmpi.peer.integrations.trainers.trainings import Trainings
 from healmpi.peer.peer import Peer
-from healmpi.peer.training.model.schedulers import before_first_step
+from healmpi.peer.training.model.steps.schedulers import before_first_step
 
 
 class PeerCallback(Callback):

@@ -29,7 +29,7 @@ from healmpi.peer.integrations.trainers.transformers_schedule import (
     skip_to,
 )
 from healmpi.peer.peer import Peer
-from healmpi.peer.training.model.schedulers import before_first_step
+from healmpi.peer.training.model.steps.schedulers import before_first_step
 
 LOG = logging.getLogger("healmpi.peer")
 

@@ -20,7 +20,8 @@ import numpy as np
 from healmpi.learning.privacy.options import NODE, PrivacySettings
 from healmpi.learning.privacy.updates import private_update
 from healmpi.peer.privacy.budget import Budget
-from healmpi.peer.training.model.borrowed import BorrowedModel, ChangeDetector
+from healmpi.peer.privacy.change_detector import ChangeDetector
+from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 MARKER = b"\xff\xff\xff\xff"
-"""It stands where a numbered record (model/carried_state.py) has its number."""
+"""It stands where a numbered record (model/carried/carried_state.py) has its number."""
 
 HEAD = struct.Struct("<4sBII")
 """The marker, the kind, and the bytes of the name and of the data."""
@@ -23,7 +23,7 @@ DIGEST, INITIAL, INHERITED, CHANGED = range(4)
 
 
 class Record(NamedTuple):
-    """One named record. data: a value of model/serialization.py, or its digest."""
+    """One named record. data: a value of model/carried/serialization.py, or its digest."""
 
     kind: int
     data: bytes

@@ -21,7 +21,10 @@ LARGEST = 2**48
 
 
 class SchemaMismatch(UsageError):
-    """A team or a checkpoint has another description. A peer may follow it (model/buffer_roles.py)."""
+    """A team or a checkpoint has another description.
+
+    A peer may follow it (training/model/carried/buffer_roles.py).
+    """
 
     ours: Mapping[str, str] = {}
     theirs: Mapping[str, str] = {}

@@ -26,7 +26,7 @@ class Snapshot(NamedTuple):
     - position: that of the saving peer in its data, as JSON; None up to healmpi 0.4.0
     - keeps_mean: the training has begun with healmpi 0.4.0 or before, whose moves were plain means
     - global_step: the steps of the fastest peer, as in `Peer.global_step`
-    - configs: those of the saving peer's model (training/model/pretrained.py)
+    - configs: those of the saving peer's model (training/model/carried/pretrained.py)
     """
 
     schema: Schema

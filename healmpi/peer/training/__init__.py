@@ -3,6 +3,7 @@
 loop.py            submits the model's changes to the background thread, and loads averages
 loop_fragment.py   its record of one fragment, with the states of that
 watching_loop.py   the same for a peer that may only download
+update_guard.py    what the loop of a private peer needs of privacy/
 team_step.py       fits the steps of the loop's optimizers to the team
 last_steps.py      submits and saves the last steps after an exception or a signal
 team_statistics.py keeps BatchNorm's statistics those of the whole team when peers have stopped

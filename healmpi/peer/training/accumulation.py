@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from healmpi.peer.training.model.optimizers import unwrapped
+from healmpi.peer.training.model.optimizers.optimizers import unwrapped
 
 
 class Accumulation:

@@ -16,7 +16,8 @@ import numpy as np
 
 from healmpi.peer.shared_state import FINGERPRINT_BITS, FINGERPRINT_STEPS, SharedState
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.carried_state import SAMPLED_VALUES, is_dense, sample_of
+from healmpi.peer.training.model.carried.carried_state import SAMPLED_VALUES, sample_of
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense
 
 MOST_CALLS = 32 * FINGERPRINT_STEPS
 """Calls of `peer.step()` without a change add no digit. After so many calls it gives up."""

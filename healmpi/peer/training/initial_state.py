@@ -18,8 +18,8 @@ from healmpi.peer.protocol.origin import origin_of
 from healmpi.peer.protocol.schema import LARGEST, Schema
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.plain_names import listed
-from healmpi.peer.training.model.pretrained import configs_of
+from healmpi.peer.training.model.carried.pretrained import configs_of
+from healmpi.peer.training.model.vector.plain_names import listed
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

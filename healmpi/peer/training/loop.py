@@ -19,13 +19,13 @@ import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.changes import HALVES, norm_of_halves, widened
-from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, Rate, SharedState, SyncRequest, Update
 from healmpi.peer.training.loop_fragment import Event, LoopFragment
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.peer.training.team_step import TeamStep
+from healmpi.peer.training.update_guard import UpdateGuard
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -43,7 +43,7 @@ FIRST_CAPTURED_STEPS = 2
 A newcomer that differs in those must not be refused, even if no round has begun."""
 
 WARMUP_AFTER_STEPS = 100
-"""A loop that joins a team with at least so many steps gets a warm-up (model/warmup.py)."""
+"""A loop that joins a team with at least so many steps gets a warm-up (model/steps/warmup.py)."""
 
 
 class Loop:
@@ -64,7 +64,7 @@ class Loop:
         layout: Layout,
         shared: SharedState,
         wake: Callable[[], None],
-        guard: Guard | None,
+        guard: UpdateGuard | None,
         clock_ns: Callable[[], int] = time.monotonic_ns,
     ):
         self._model = model

@@ -6,7 +6,7 @@ import logging
 
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import SharedState, Tuning
-from healmpi.peer.training.model.step_adjuster import StepAdjuster
+from healmpi.peer.training.model.steps.step_adjuster import StepAdjuster
 
 LOG = logging.getLogger("healmpi.peer")
 

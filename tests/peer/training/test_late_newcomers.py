@@ -1,4 +1,4 @@
-"""A peer that begins with a trained model eases its fresh Adam in (peer/training/model/warmup.py)."""
+"""A peer that begins with a trained model eases its fresh Adam in (peer/training/model/steps/warmup.py)."""
 
 import pytest
 import torch

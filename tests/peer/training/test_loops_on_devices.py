@@ -6,7 +6,7 @@ from support.learning import gpu_stand_in
 from support.peer.protocol.peer_network import SIZE, Network
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.gradient_corrections import GradientCorrections
+from healmpi.peer.training.model.steps.gradient_corrections import GradientCorrections
 
 
 class Team(Network):

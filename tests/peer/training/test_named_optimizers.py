@@ -14,7 +14,7 @@ from torch.optim import optimizer as optimizers
 from torch.utils.data import DataLoader, TensorDataset
 
 from healmpi import Peer, UsageError
-from healmpi.peer.training.model.step_hook import STEP_HOOK
+from healmpi.peer.training.model.optimizers.step_hook import STEP_HOOK
 from healmpi.transport.tcp.key import write_key
 
 

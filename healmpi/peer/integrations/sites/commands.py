@@ -23,7 +23,7 @@ from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.shared_state import OptimizerKind, Tuning
-from healmpi.peer.training.model.plain_names import PlainNames
+from healmpi.peer.training.model.vector.plain_names import PlainNames
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

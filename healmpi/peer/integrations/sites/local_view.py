@@ -10,7 +10,7 @@ from typing import Any
 from torch import nn
 from torch.distributed.fsdp import FSDPModule
 
-from healmpi.peer.training.model.local_shards import part_of
+from healmpi.peer.training.model.vector.local_shards import part_of
 
 
 class LocalView:

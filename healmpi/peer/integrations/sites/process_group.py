@@ -14,7 +14,7 @@ import numpy as np
 import torch
 from torch import distributed, nn
 
-from healmpi.peer.training.model.local_shards import is_dtensor
+from healmpi.peer.training.model.vector.local_shards import is_dtensor
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

@@ -18,10 +18,10 @@ from healmpi.peer.integrations.sites.local_view import LocalView
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.shard_layout import ShardLayout, Span, Stripe
 from healmpi.peer.protocol.records import split
-from healmpi.peer.training.model.adapters import replaced_by
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.carried_state import CarriedTensors
-from healmpi.peer.training.model.plain_names import PlainNames, distinct
+from healmpi.peer.training.model.carried.adapters import replaced_by
+from healmpi.peer.training.model.carried.carried_state import CarriedTensors
+from healmpi.peer.training.model.vector.plain_names import PlainNames, distinct
 from healmpi.settings import UsageError
 
 

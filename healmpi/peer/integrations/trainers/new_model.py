@@ -5,8 +5,9 @@ from __future__ import annotations
 import torch
 from torch import nn
 
-from healmpi.peer.training.model.carried_state import is_dense, sample_of
-from healmpi.peer.training.model.local_shards import is_dtensor
+from healmpi.peer.training.model.carried.carried_state import sample_of
+from healmpi.peer.training.model.vector.local_shards import is_dtensor
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense
 
 SAMPLED_TENSORS = 64
 

@@ -25,7 +25,7 @@ from healmpi.peer.integrations.trainers.position import (
 from healmpi.peer.integrations.trainers.reseeding import reseed
 from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP
 from healmpi.peer.peer import Peer
-from healmpi.peer.training.model.optimizers import unwrapped
+from healmpi.peer.training.model.optimizers.optimizers import unwrapped
 from healmpi.settings import plural
 
 LOG = logging.getLogger("healmpi.peer")

@@ -1,9 +1,11 @@
 """A network that the user's own loop trains, seen as one vector.
 
-The vector has the trainable parameters, then the averaged buffers (buffer_roles.py), as float32.
+The vector has the trainable parameters, then the averaged buffers (carried/buffer_roles.py), as
+float32.
+
 Unlike learning/models/flat.py, this leaves the tensors where they are, on any device and with any
 precision. A span of it is read or loaded block by block, at a cost that follows the span and not
-the model. Names lack the prefixes of wrappers such as DDP (plain_names.py).
+the model. Names lack the prefixes of wrappers such as DDP (vector/plain_names.py).
 
 The carried state is what newcomers and checkpoints get beside the vector, and is never averaged:
 integer buffers, frozen parameters that have changed, and the extra states of layers.
@@ -27,19 +29,19 @@ from torch.overrides import TorchFunctionMode
 
 from healmpi.algorithms.codecs.changes import HALVES, rebase
 from healmpi.peer.protocol import records
-from healmpi.peer.training.model.adapters import replaced_by
-from healmpi.peer.training.model.array_views import ArrayViews
-from healmpi.peer.training.model.blocks import Block, blocks
-from healmpi.peer.training.model.buffer_roles import roles_of
-from healmpi.peer.training.model.captured_state import CapturedState
-from healmpi.peer.training.model.carried_state import CarriedTensors
-from healmpi.peer.training.model.dynamic_state import DynamicState
-from healmpi.peer.training.model.master_weights import is_ordinary
-from healmpi.peer.training.model.optimizers import Optimizers
-from healmpi.peer.training.model.plain_names import PlainNames, distinct, listed
-from healmpi.peer.training.model.staging import Staging
-from healmpi.peer.training.model.step_adjuster import StepAdjuster
-from healmpi.peer.training.model.weight_copies import WeightCopies
+from healmpi.peer.training.model.carried.adapters import replaced_by
+from healmpi.peer.training.model.carried.buffer_roles import roles_of
+from healmpi.peer.training.model.carried.captured_state import CapturedState
+from healmpi.peer.training.model.carried.carried_state import CarriedTensors
+from healmpi.peer.training.model.carried.dynamic_state import DynamicState
+from healmpi.peer.training.model.optimizers.optimizers import Optimizers
+from healmpi.peer.training.model.optimizers.weight_copies import WeightCopies
+from healmpi.peer.training.model.steps.step_adjuster import StepAdjuster
+from healmpi.peer.training.model.vector.array_views import ArrayViews
+from healmpi.peer.training.model.vector.blocks import Block, blocks
+from healmpi.peer.training.model.vector.plain_names import PlainNames, distinct, listed
+from healmpi.peer.training.model.vector.staging import Staging
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -465,83 +467,6 @@ def _is_rounding(present: np.ndarray, new: np.ndarray) -> bool:
         return False  # as for most statistics, at a tenth of the cost
     return bool(
         np.isfinite(present).all() and (abs(new - present) <= BUFFER_RTOL * abs(present)).all()
-    )
-
-
-class ChangeDetector:
-    """Notices changes of a private model that have no noise. Raises UsageError.
-
-    - everything: watch all trained parameters and all buffers, not only the buffers of the vector
-    """
-
-    def __init__(self, model: BorrowedModel, everything: bool):
-        self._model = model
-        self._everything = everything
-        self._failure: UsageError | None = None
-        names = model.names()
-        shared_ids = {id(names.tensors[name]) for name in model.places}
-        for name, layer in names.layers.items():
-            keeps = getattr(layer, "track_running_stats", False)
-            if everything and (keeps or isinstance(layer, nn.modules.batchnorm._BatchNorm)):
-                raise self._refusal(f"{name} mixes samples; expected GroupNorm or LayerNorm")
-            if keeps and any(id(own) in shared_ids for own in layer.buffers(recurse=False)):
-                why = f"{name} keeps statistics of your data; add '{name}.*' to model.local"
-                raise self._refusal(f"{why}, or use GroupNorm")
-        self.note()
-
-    def _refusal(self, why: str) -> UsageError:
-        return UsageError("model", type(self._model.module).__name__, why)
-
-    def _tensors(self) -> dict[str, torch.Tensor]:
-        names = self._model.names()
-        if not self._everything:
-            return {
-                name: buffer for name, buffer in names.buffers.items() if name in self._model.places
-            }
-        trained = {
-            name: tensor for name, tensor in names.parameters.items() if tensor.requires_grad
-        }
-        return distinct(trained | names.buffers, but=set())
-
-    def note(self) -> None:
-        """Accept the present values. Their copy is in host memory."""
-        self._seen = {
-            name: tensor.detach().to("cpu", copy=True) for name, tensor in self._tensors().items()
-        }
-
-    def check(self) -> None:
-        """Raise if a value has changed since `note`, and ever after."""
-        for name, tensor in self._tensors().items():
-            present = tensor.detach().cpu()
-            if name not in self._seen or not _is_same(present, self._seen[name].to(present)):
-                allowed = (
-                    "only the optimizer that make_private returns may change the model"
-                    if self._everything
-                    else "a buffer that changes must be in model.local"
-                )
-                self._failure = self._refusal(f"{name} has changed without noise; {allowed}")
-        self.raise_failure()
-
-    def raise_failure(self) -> None:
-        if self._failure is not None:
-            raise self._failure
-
-    def accepted(self, base: np.ndarray) -> np.ndarray:
-        """A copy of this vector with the values of the last `note`. Any thread may call it."""
-        vector = base.copy()
-        for name, tensor in self._seen.items():
-            if name in self._model.places:
-                start, stop, _ = self._model.places[name]
-                vector[start:stop] = tensor.float().flatten().numpy()
-        vector.flags.writeable = False
-        return vector
-
-
-def _is_same(tensor: torch.Tensor, other: torch.Tensor) -> bool:
-    if torch.equal(tensor, other):
-        return True
-    return tensor.shape == other.shape and torch.allclose(
-        tensor, other, rtol=0, atol=0, equal_nan=True
     )
 
 

@@ -18,9 +18,9 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
-from healmpi.peer.training.model.array_views import ArrayViews
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.master_weights import is_ordinary
+from healmpi.peer.training.model.vector.array_views import ArrayViews
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 
 SAMPLED_VALUES = 2048
 SAMPLED_TENSORS = 32

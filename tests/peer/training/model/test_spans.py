@@ -13,8 +13,9 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from healmpi.peer.training.model import blocks, optimizers, pending_change, weight_copies
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.optimizers import optimizers, pending_change, weight_copies
+from healmpi.peer.training.model.vector import blocks
 
 
 def borrowed(net):

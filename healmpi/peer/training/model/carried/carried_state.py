@@ -17,6 +17,7 @@ import numpy as np
 import torch
 
 from healmpi.peer.protocol.records import split
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense
 
 TENSOR_NUMBER = struct.Struct("<I")
 
@@ -159,10 +160,6 @@ class CarriedTensors:
 def can_be_carried(buffer: torch.Tensor) -> bool:
     """Whether a buffer is a dense tensor of integers or booleans."""
     return is_dense(buffer) and not (buffer.is_floating_point() or buffer.is_complex())
-
-
-def is_dense(tensor: torch.Tensor) -> bool:
-    return tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_meta)
 
 
 def tensor_of(data: memoryview, spec: TensorSpec, name: str) -> torch.Tensor:

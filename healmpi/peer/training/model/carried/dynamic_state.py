@@ -18,10 +18,11 @@ from torch import nn
 
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.records import CHANGED, DIGEST, INHERITED, INITIAL, Record
-from healmpi.peer.training.model import serialization
-from healmpi.peer.training.model.buffer_roles import BufferRoles
-from healmpi.peer.training.model.carried_state import bytes_of, is_dense, sample_of
-from healmpi.peer.training.model.plain_names import PlainNames, listed
+from healmpi.peer.training.model.carried import serialization
+from healmpi.peer.training.model.carried.buffer_roles import BufferRoles
+from healmpi.peer.training.model.carried.carried_state import bytes_of, sample_of
+from healmpi.peer.training.model.vector.plain_names import PlainNames, listed
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense
 
 LOG = logging.getLogger("healmpi.peer")
 

@@ -15,8 +15,9 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector
 from torch.optim import optimizer as optimizers
 
-from healmpi.peer.training.model import blocks, pending_change, step_hook
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.optimizers import pending_change, step_hook
+from healmpi.peer.training.model.vector import blocks
 
 BFLOAT16, FLOAT16, FLOAT32 = torch.bfloat16, torch.float16, torch.float32
 
@@ -443,7 +444,9 @@ def test_the_last_model_that_closes_removes_the_hook(monkeypatch):
     """It has hooks of its own, since other tests leave models open until they are collected."""
     hooks = collections.OrderedDict()
     monkeypatch.setattr(optimizers, "_global_optimizer_pre_hooks", hooks)
-    monkeypatch.setattr("healmpi.peer.training.model.optimizers.STEP_HOOK", step_hook.StepHook())
+    monkeypatch.setattr(
+        "healmpi.peer.training.model.optimizers.optimizers.STEP_HOOK", step_hook.StepHook()
+    )
     with borrowed(nn.Linear(1, 1)) as first:
         first.load(first.read())
         with borrowed(nn.Linear(1, 1)) as second:

@@ -9,9 +9,9 @@ from torch import nn
 
 from healmpi.peer.protocol import records
 from healmpi.peer.protocol.membership import proposals
-from healmpi.peer.training.model import serialization
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.peer.training.model.buffer_roles import can_follow
+from healmpi.peer.training.model.carried import serialization
+from healmpi.peer.training.model.carried.buffer_roles import can_follow
 
 
 def carried_after(seen, *local):

@@ -7,7 +7,8 @@ from torch import distributed, nn
 from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
 from torch.nn.parallel import DistributedDataParallel
 
-from healmpi.peer.training.model.borrowed import BorrowedModel, ChangeDetector
+from healmpi.peer.privacy.change_detector import ChangeDetector
+from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")

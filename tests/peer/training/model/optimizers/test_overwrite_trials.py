@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from healmpi.peer.training.model.overwrite_detector import OverwriteDetector
+from healmpi.peer.training.model.optimizers.overwrite_detector import OverwriteDetector
 
 LOAD = torch.tensor([3.0, -4.0, 0.0])
 SIDEWAYS = torch.tensor([0.0, 0.0, 1.0])

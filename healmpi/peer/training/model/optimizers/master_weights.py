@@ -12,7 +12,8 @@ from dataclasses import dataclass
 import torch
 from torch import nn
 
-from healmpi.peer.training.model import blocks
+from healmpi.peer.training.model.vector import blocks
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 
 PROBED_VALUES = 32
 """So many values narrow down the places in a flat buffer before any is compared in full."""
@@ -114,16 +115,6 @@ def _probed(starts: torch.Tensor, values: torch.Tensor, candidate: torch.Tensor)
         if len(starts):
             starts = starts[candidate[starts + index].to(values.dtype) == values[index]]
     return starts[:MOST_PLACES].tolist()
-
-
-def is_ordinary(value: object) -> bool:
-    """Whether a value is a dense floating-point leaf tensor, with storage that may be written."""
-    if type(value) not in (torch.Tensor, nn.Parameter):
-        return False
-    assert isinstance(value, torch.Tensor)
-    is_dense = value.layout == torch.strided and not (value.is_meta or value.is_nested)
-    is_real = value.is_floating_point() and value.is_leaf and not value.is_inference()
-    return is_dense and is_real and torch._C._has_storage(value)
 
 
 def memory_of(tensor: torch.Tensor) -> int:

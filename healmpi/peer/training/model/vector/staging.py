@@ -13,8 +13,8 @@ import torch
 from torch.autograd.graph import increment_version
 
 from healmpi.algorithms.codecs.changes import HALVES, rebase
-from healmpi.peer.training.model import blocks
-from healmpi.peer.training.model.array_views import array_on
+from healmpi.peer.training.model.vector import blocks
+from healmpi.peer.training.model.vector.array_views import array_on
 
 
 class Staging:

@@ -6,7 +6,7 @@ import pytest
 from support.peer.training.lone_loop import LoneLoop
 
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
-from healmpi.peer.training.model import captured_state
+from healmpi.peer.training.model.carried import captured_state
 
 
 @pytest.fixture

@@ -16,8 +16,9 @@ from torch import nn
 
 from healmpi.learning.models.constants import LARGEST
 from healmpi.peer.protocol.schema import SHAPE
-from healmpi.peer.training.model.carried_state import Tensors, can_be_carried, is_dense
-from healmpi.peer.training.model.plain_names import PlainNames
+from healmpi.peer.training.model.carried.carried_state import Tensors, can_be_carried
+from healmpi.peer.training.model.vector.plain_names import PlainNames
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense
 
 SPEC_PATTERN = re.compile(r"\[((?:\d{1,15}(?:, \d{1,15})*)?)\](?: of \w+)?")
 """A tensor's entry in a model's description, such as "[2, 3]" or "[] of int64"."""

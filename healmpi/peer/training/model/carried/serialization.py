@@ -13,8 +13,9 @@ from typing import Any
 import torch
 
 from healmpi.files.nesting import parse_json
-from healmpi.peer.training.model.carried_state import TensorSpec, bytes_of, is_dense, tensor_of
-from healmpi.peer.training.model.local_shards import is_dtensor
+from healmpi.peer.training.model.carried.carried_state import TensorSpec, bytes_of, tensor_of
+from healmpi.peer.training.model.vector.local_shards import is_dtensor
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense
 
 SCALARS = (type(None), bool, int, float, str)
 CONTAINERS = {kind.__name__: kind for kind in (list, tuple, dict, OrderedDict)}

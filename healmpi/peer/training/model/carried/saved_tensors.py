@@ -12,8 +12,8 @@ from torch import nn
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol import records
-from healmpi.peer.training.model import serialization
-from healmpi.peer.training.model.carried_state import CarriedTensors
+from healmpi.peer.training.model.carried import serialization
+from healmpi.peer.training.model.carried.carried_state import CarriedTensors
 
 SHAPE_OF = "the shape of "
 SPEC_PATTERN = re.compile(r"(?P<shape>\[[0-9, ]*\]) of (?P<dtype>\w+)")

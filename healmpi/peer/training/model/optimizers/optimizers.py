@@ -11,11 +11,12 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from healmpi.peer.training.model.carried_state import sample_of
-from healmpi.peer.training.model.local_shards import part_of
-from healmpi.peer.training.model.master_weights import is_ordinary, living_tensors, memory_of
-from healmpi.peer.training.model.optimizer_state import WEIGHT_RTOL, distance, states_of
-from healmpi.peer.training.model.step_hook import STEP_HOOK, StepHook
+from healmpi.peer.training.model.carried.carried_state import sample_of
+from healmpi.peer.training.model.optimizers.master_weights import living_tensors, memory_of
+from healmpi.peer.training.model.optimizers.optimizer_state import WEIGHT_RTOL, distance, states_of
+from healmpi.peer.training.model.optimizers.step_hook import STEP_HOOK, StepHook
+from healmpi.peer.training.model.vector.local_shards import part_of
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 from healmpi.settings import UsageError
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from healmpi.peer.protocol import records
-from healmpi.peer.training.model.dynamic_state import DynamicState
+from healmpi.peer.training.model.carried.dynamic_state import DynamicState
 
 SMALL_BYTES = 2**20
 """A state up to this size is captured in each round."""

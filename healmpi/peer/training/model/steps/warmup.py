@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from healmpi.peer.training.model.optimizer_state import states_of
+from healmpi.peer.training.model.optimizers.optimizer_state import states_of
 
 WARMUP_STEPS = 20
 """Step n has n / WARMUP_STEPS of the rate. With 10 the loss still rises; 50 delay the learning."""

@@ -18,12 +18,12 @@ from torch.utils.hooks import RemovableHandle
 
 from healmpi.peer.protocol.layout import Span
 from healmpi.peer.shared_state import OptimizerKind, Tuning
-from healmpi.peer.training.model import optimizer_probe as probe
-from healmpi.peer.training.model.gradient_corrections import GradientCorrections
-from healmpi.peer.training.model.local_shards import whole_of
-from healmpi.peer.training.model.optimizers import Optimizers, parameters_of, unwrapped
-from healmpi.peer.training.model.step_hook import has_hooks
-from healmpi.peer.training.model.warmup import Warmup, has_fixed_rate
+from healmpi.peer.training.model.optimizers.optimizers import Optimizers, parameters_of, unwrapped
+from healmpi.peer.training.model.optimizers.step_hook import has_hooks
+from healmpi.peer.training.model.steps import optimizer_probe as probe
+from healmpi.peer.training.model.steps.gradient_corrections import GradientCorrections
+from healmpi.peer.training.model.steps.warmup import Warmup, has_fixed_rate
+from healmpi.peer.training.model.vector.local_shards import whole_of
 
 LARGEST_MOMENTUM = 0.999
 

@@ -12,8 +12,8 @@ import mmap
 import numpy as np
 import torch
 
-from healmpi.peer.training.model.blocks import Block, blocks
-from healmpi.peer.training.model.staging import Staging
+from healmpi.peer.training.model.vector.blocks import Block, blocks
+from healmpi.peer.training.model.vector.staging import Staging
 
 SAMPLED_VALUES = 4096
 """Limit of the values in the sample of a parameter."""

@@ -12,8 +12,8 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from healmpi.peer.training.model.local_shards import part_of, whole_of
-from healmpi.peer.training.model.master_weights import is_ordinary
+from healmpi.peer.training.model.vector.local_shards import part_of, whole_of
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 
 WEIGHT_KEYS = frozenset(
     (

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
-from healmpi.peer.training.model.master_weights import is_ordinary
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 
 
 class _View(NamedTuple):

@@ -6,7 +6,7 @@ from support.learning.tiny_models import CLASSIFIER, make, packages, texts
 from support.peer.peers import Team
 
 from healmpi import UsageError
-from healmpi.peer.training.model.adapters import replaced_by
+from healmpi.peer.training.model.carried.adapters import replaced_by
 
 
 def classifier(folder, seed):

@@ -19,7 +19,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.hooks import RemovableHandle
 
-from healmpi.peer.training.model.local_shards import whole_of
+from healmpi.peer.training.model.vector.local_shards import whole_of
 
 SAMPLED_VALUES = 256
 """Limit of the values that a trial follows."""

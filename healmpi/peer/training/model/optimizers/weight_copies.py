@@ -28,20 +28,16 @@ from dataclasses import dataclass, field
 import torch
 from torch.optim import Optimizer
 
-from healmpi.peer.training.model.blocks import Block, blocks
-from healmpi.peer.training.model.carried_state import Tensors
-from healmpi.peer.training.model.master_weights import (
-    MasterSearch,
-    Place,
-    is_ordinary,
-    memory_of,
-)
-from healmpi.peer.training.model.optimizer_state import StateWeights, distance
-from healmpi.peer.training.model.optimizers import Optimizers, parameters_of
-from healmpi.peer.training.model.overwrite_detector import OverwriteDetector
-from healmpi.peer.training.model.pending_change import PendingChange
-from healmpi.peer.training.model.staging import Staging
-from healmpi.peer.training.model.step_hook import stepping_optimizers
+from healmpi.peer.training.model.carried.carried_state import Tensors
+from healmpi.peer.training.model.optimizers.master_weights import MasterSearch, Place, memory_of
+from healmpi.peer.training.model.optimizers.optimizer_state import StateWeights, distance
+from healmpi.peer.training.model.optimizers.optimizers import Optimizers, parameters_of
+from healmpi.peer.training.model.optimizers.overwrite_detector import OverwriteDetector
+from healmpi.peer.training.model.optimizers.pending_change import PendingChange
+from healmpi.peer.training.model.optimizers.step_hook import stepping_optimizers
+from healmpi.peer.training.model.vector.blocks import Block, blocks
+from healmpi.peer.training.model.vector.staging import Staging
+from healmpi.peer.training.model.vector.tensor_kinds import is_ordinary
 
 LOG = logging.getLogger("healmpi.peer")
 
