@@ -28,4 +28,13 @@ integrations/      DDP, FSDP, Lightning and the Hugging Face Trainer
 launch/            `healmpi launch`, which runs a script as a peer
 simulation/        a whole team in one thread, on a simulated network
 demo/              `healmpi demo`, which uses Peer as a user's loop would
+
+Control variates, which help peers with their own data, have a part in several of these folders:
+
+protocol/averaging/own_data.py                 finds out whether a peer's data differ
+protocol/averaging/guidance.py                 decides whether to use them, and passes them on
+round/control_variates.py                      a hub asks for gradients, and computes corrections
+training/team_step.py                          takes requests and corrections to the optimizers
+training/model/steps/step_adjuster.py          calls the next file inside each step
+training/model/steps/gradient_corrections.py   measures the gradients, and corrects them
 """

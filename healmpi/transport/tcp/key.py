@@ -47,7 +47,7 @@ def check_private(path: Path, mode: int, forbidden: int, argument: str) -> None:
 
 
 def is_member_key(path: Path) -> bool:
-    """Whether a file seems to be one of `healmpi team` (members/key_file.py), even if damaged."""
+    """Whether a file seems to be of `healmpi team` (peer/keys/key_file.py), even if damaged."""
     with contextlib.suppress(OSError):
         if path.is_file():
             with path.open("rb") as file:

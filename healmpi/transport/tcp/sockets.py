@@ -1,4 +1,4 @@
-"""The sockets of one process, on which links.py and members/links.py carry messages.
+"""The sockets of one process, on which links.py and peer/keys/links.py carry messages.
 
 A process listens on one address, and connects to another process when it first sends to it.
 ZeroMQ's own thread writes, reads, reconnects and sends heartbeats, so a process that is busy keeps
