@@ -119,7 +119,7 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     config = _config_of(table, folder)
     codec = CODEC.value_in(table)
     step = StepOptions.given_in(table)
-    if obstacle := _own_arithmetic(config, table):
+    if obstacle := _obstacle_to_step_options(config, table):
         step = step.beside(obstacle)
     _warn_of_unused(config, table)
     period = max(1, round(TICKS_IN_S * config.clock.period_s))
@@ -143,7 +143,7 @@ def plan_of(table: Mapping[str, Any], folder: Path | None) -> Plan:
     return Plan(config, cadence, streamed, kinds, table)
 
 
-def _own_arithmetic(config: ProtocolConfig, table: Mapping[str, Any]) -> str:
+def _obstacle_to_step_options(config: ProtocolConfig, table: Mapping[str, Any]) -> str:
     """When these options allow neither scaled moves nor control variates, or ''."""
     obstacles = {
         "in a Peer without a streamed round": not algorithms.is_streamed(config, table),

@@ -136,7 +136,7 @@ class Peer:
             options = launch.options if options is None else options
             process_group = default_group(model) if process_group is None else process_group
         try:
-            self._part = _joined(model, options, process_group, given)
+            self._session = _joined(model, options, process_group, given)
         except UsageError as error:
             if launch is not None:
                 launch.tell(REFUSED, str(error))
@@ -147,11 +147,11 @@ class Peer:
 
     @property
     def _restart(self) -> Restart:
-        return self._part.status.restart
+        return self._session.status.restart
 
     @property
     def _is_open(self) -> bool:
-        return self._part.is_open
+        return self._session.is_open
 
     def make_private(
         self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
@@ -170,11 +170,13 @@ class Peer:
         changes of `grad` are ignored, with a warning. The sum and its noise have 32 bits, also for
         a model in 16.
         """
-        if not self._part.is_open:
+        if not self._session.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        if not isinstance(self._part, Session) or self._part.unit != SAMPLE:
-            raise UsageError("privacy.unit", self._part.unit, "expected 'sample' for make_private")
-        return self._part.make_private(optimizer, loader, loss_reduction)
+        if not isinstance(self._session, Session) or self._session.unit != SAMPLE:
+            raise UsageError(
+                "privacy.unit", self._session.unit, "expected 'sample' for make_private"
+            )
+        return self._session.make_private(optimizer, loader, loss_reduction)
 
     @property
     def epsilon(self) -> float:
@@ -183,17 +185,17 @@ class Peer:
         It is infinite without `privacy`. With the unit "node", rounds without steps are free, and
         `close` may spend the last training.
         """
-        return self._part.status.epsilon
+        return self._session.status.epsilon
 
     @property
     def has_budget(self) -> bool:
         """Whether `privacy.epsilon` allows another step. Without that option it is always true."""
-        return self._part.status.has_budget
+        return self._session.status.has_budget
 
     @property
     def needs_samples(self) -> bool:
         """Whether `step` must be told the number of samples."""
-        return self._part.needs_samples
+        return self._session.needs_samples
 
     def step(self, samples: int | None = None) -> None:
         """Call this after each step of your optimizer. By default it does not wait for the network.
@@ -212,14 +214,14 @@ class Peer:
         - samples: how many the step has used; needed with `rule.weighting = "samples"`. With
           `process_group`, each rank gives its own number, and they are added
         """
-        if not self._part.is_open:
+        if not self._session.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
         SHUTDOWN.stay_first()
-        shutdowns = self._part.shutdowns
+        shutdowns = self._session.shutdowns
         self._step_before = self.global_step
-        self._part.step(samples)
+        self._session.step(samples)
         self._schedulers.after_step(self._step_before, self.global_step)
-        if self._part.shutdowns > shutdowns:
+        if self._session.shutdowns > shutdowns:
             SHUTDOWN.hold()  # further steps would be lost
 
     def record(self, /, **figures: Any) -> None:
@@ -228,7 +230,7 @@ class Peer:
         It does not wait for the disk. Without a log, it only checks them. Raises UsageError.
         After `close` it still takes the last model's figures, and writes them at once.
         """
-        self._part.record(figures_of(figures))
+        self._session.record(figures_of(figures))
 
     @property
     def global_step(self) -> int:
@@ -240,7 +242,7 @@ class Peer:
         It changes only in `step` and `close`. A slower peer skips numbers, so loop with `steps` or
         `batches`, and test `every(k)` in place of `step % k == 0`.
         """
-        return self._part.global_step
+        return self._session.global_step
 
     def steps(self, end: int) -> Iterator[int]:
         """In place of `range(end)`: it yields `global_step` until that has reached `end`.
@@ -275,7 +277,7 @@ class Peer:
         It jumps over the steps of the others, about a second after they are submitted, so compare
         it with >= and never with ==. A step of a `process_group` counts once.
         """
-        return self._part.status.progress
+        return self._session.status.progress
 
     @property
     def rank(self) -> int:
@@ -293,7 +295,7 @@ class Peer:
 
     @property
     def _place(self) -> Place:
-        return self._part.place.divided(self._part.in_site)
+        return self._session.place.divided(self._session.in_site)
 
     @property
     def position(self) -> Any:
@@ -307,7 +309,7 @@ class Peer:
     @position.setter
     def position(self, position: Any) -> None:
         self._position = position_as_json(position)
-        self._part.note_position(self._position)
+        self._session.note_position(self._position)
 
     @property
     def seed(self) -> int:
@@ -315,7 +317,7 @@ class Peer:
 
         Use it to shuffle your data. The ranks of a `process_group` have the same.
         """
-        return self._part.status.seed
+        return self._session.status.seed
 
     def sampler(self, dataset: Sized) -> Sampler[int]:
         """A sampler for a data set that all peers have: `DataLoader(data, sampler=...)`.
@@ -324,30 +326,30 @@ class Peer:
         that come and go, also within an epoch. With `process_group`, all ranks need loaders with
         the same settings. Raises UsageError.
         """
-        part = self._part
-        return TeamSampler(dataset, self.seed, lambda: part.place, part.in_site)
+        session = self._session
+        return TeamSampler(dataset, self.seed, lambda: session.place, session.in_site)
 
     def status(self) -> TeamStatus:
         """The team's members and figures, as a dictionary. `print` shows it as a table.
 
         It sends nothing. With `process_group`, only the first rank has it.
         """
-        return self._part.team_status()
+        return self._session.team_status()
 
     @property
     def round(self) -> int:
         """The number of rounds in which the team has averaged. A peer that is alone adds none."""
-        return self._part.status.round
+        return self._session.status.round
 
     @property
     def is_hub(self) -> bool:
         """Whether this peer is a hub at present."""
-        return self._part.is_open and self._part.status.is_hub
+        return self._session.is_open and self._session.status.is_hub
 
     @property
     def members(self) -> tuple[str, ...]:
         """The addresses of this peer and of the live ones to which it is connected."""
-        return self._part.status.members
+        return self._session.status.members
 
     def global_model(self) -> nn.Module:
         """A copy of the model with the values of the last average. It shares frozen parameters.
@@ -355,7 +357,7 @@ class Peer:
         The tensors of `model.local` have this peer's own values. With `process_group`, all ranks
         call it, unless the peer is closed; a sharded model cannot be copied.
         """
-        return self._part.global_model()
+        return self._session.global_model()
 
     def close(self) -> None:
         """Leave the team. `with` does this at its end; after an exception it waits for no other loop.
@@ -364,7 +366,7 @@ class Peer:
         for the last average. So they end with the same model. Otherwise it logs a warning that says
         what is missing. If the last save fails, it logs an error that counts the unsaved steps.
         """
-        self._part.close()
+        self._session.close()
 
     def __deepcopy__(self, _: object) -> Peer:
         return self  # the module that `global_model` copies may refer to its peer
@@ -376,7 +378,7 @@ class Peer:
         if kind is None:
             self.close()
         else:
-            self._part.leave()
+            self._session.leave()
             SHUTDOWN.hold()  # a signal may have caused the exception
 
 

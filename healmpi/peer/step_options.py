@@ -24,7 +24,7 @@ class StepOptions(NamedTuple):
         return self.step == SCALED or (self.step == AUTO and not keeps_mean)
 
     def beside(self, obstacle: str) -> StepOptions:
-        """Those of a team that keeps its arithmetic, such as a private one. Raises UsageError."""
+        """Those of a team that allows neither option, such as a private one. Raises UsageError."""
         if self.step == SCALED:
             raise UsageError(STEP.name, SCALED, f"expected '{AUTO}' or '{MEAN}' {obstacle}")
         if self.control_variates:

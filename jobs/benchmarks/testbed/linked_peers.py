@@ -41,7 +41,7 @@ def train(place: int, addresses: list[str]) -> None:
             peer.step()
             row["steps"] += 1
             # In a team it submits a fragment again only when that has been averaged.
-            row["changes"] = peer._part._member.shared.sync_request.serial
+            row["changes"] = peer._session._member.shared.sync_request.serial
 
 
 def intervals(board: np.ndarray, before: np.ndarray, seconds: float) -> list[float]:

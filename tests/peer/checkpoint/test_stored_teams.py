@@ -31,8 +31,8 @@ def test_a_peer_begins_with_the_stored_weights_and_momentum(version, algorithm, 
         peer = team.add(0, model=model, checkpoint=folder)
         tensors = model.state_dict()
         weights = torch.cat([tensors[name].flatten() for name in head["terms"]["shapes"]])
-        momentum = np.concatenate(peer._part._member.replica.snapshot().momentum)
-        assert peer._part._member.replica.snapshot().keeps_mean
+        momentum = np.concatenate(peer._session._member.replica.snapshot().momentum)
+        assert peer._session._member.replica.snapshot().keeps_mean
         assert peer.progress == head["progress"]
     assert weights.numpy().tobytes() == stored["model"].tobytes()
     assert momentum.tobytes() == stored["momentum"].tobytes()

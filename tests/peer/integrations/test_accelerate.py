@@ -49,7 +49,7 @@ def test_progress_counts_updates_and_samples_add_up(accelerator, team, calls_alw
                     peer.step(len(x))
             assert peer.progress == updates_of(adam)
     assert peer.progress == 6
-    assert peer._part._member.shared.samples == (58 if calls_always else 16)
+    assert peer._session._member.shared.samples == (58 if calls_always else 16)
 
 
 def test_a_loop_whose_calls_miss_each_update_still_makes_steps(accelerator, team):

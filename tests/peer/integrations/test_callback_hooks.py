@@ -35,7 +35,7 @@ def reported(monkeypatch):
 
 
 def is_open(peer):
-    return peer._part.is_open
+    return peer._session.is_open
 
 
 def test_lightning_steps_with_its_optimizer_and_closes_before_the_epoch_of_swa(arguments, reported):

@@ -395,8 +395,8 @@ def test_a_shutdown_saves_in_the_same_step_on_all_ranks(site, tmp_path, monkeypa
     def work(rank):
         net = Net(Shard(0))
         with site(net, linger=0) as peer, ThreadPoolExecutor() as pool:
-            shutdown = pool.submit(peer._part.shut_down, ends=False)
-            while not peer._part.shutdowns:
+            shutdown = pool.submit(peer._session.shut_down, ends=False)
+            while not peer._session.shutdowns:
                 net.shift(1)
                 peer.step()
             shutdown.result()

@@ -77,7 +77,7 @@ def test_a_private_peer_has_none(tmp_path, monkeypatch):
     with Team(tmp_path, QUICK | {"privacy.unit": "node", "privacy.noise": 1.0}) as team:
         peer = team.add(0)
         team.until(lambda: peer.progress > 5)
-        assert not peer._part._member.shared.fingerprint
+        assert not peer._session._member.shared.fingerprint
 
 
 def test_of_three_peers_the_two_with_one_seed_are_told_the_cure_once(tmp_path, caplog):

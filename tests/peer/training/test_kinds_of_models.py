@@ -96,7 +96,7 @@ def test_only_adapters_travel_and_another_base_is_named(tmp_path):
     with Team(tmp_path) as team:
         peer = team.add(0, model=lora())
         adapters, own, statistics = 2 * 4 + 8 * 2, 2, 2 * 4
-        assert len(peer._part.common) == adapters + own + statistics
+        assert len(peer._session.common) == adapters + own + statistics
         with pytest.raises(
             UsageError, match=r"frozen base_model\.model\.words\.weight is \w+ here"
         ):

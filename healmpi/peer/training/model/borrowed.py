@@ -377,7 +377,7 @@ class BorrowedModel:
         return self._copies.detector.wants_pause
 
     def needs_pause(self) -> bool:
-        """Whether that is worth a late average for a loop that waits."""
+        """Whether loads should wait for a step even if that delays the average of a waiting loop."""
         return self.wants_pause() and self._copies.detector.is_persistent
 
     def after_step(self) -> None:

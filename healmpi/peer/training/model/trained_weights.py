@@ -93,7 +93,7 @@ class TrainedWeights:
         return False
 
     def _has_leapt(self, trained: Sample, rewritten: Sample) -> bool:
-        """Loops such as Lookahead go back a part of their recent way, and others clamp weights."""
+        """Allows for loops that undo a part of their last steps, as Lookahead does, or clamp weights."""
         step = _distance(rewritten, self._last)
         if not step < _distance(trained, self._last):  # master weights have undone the load
             return False
@@ -111,7 +111,7 @@ class TrainedWeights:
     def are_present(self) -> bool:
         lengths = [_distance(*step) for step in [*self._steps]]
         longest = max(filter(math.isfinite, lengths), default=0.0)
-        # Values that are not finite pass, since the peer has its own cure for those.
+        # Values that are not finite pass, since the peer recovers from those by itself.
         distance = _distance(self._last, self._sample())
         return distance <= STEP_LENGTH_FACTOR * longest or not math.isfinite(distance)
 

@@ -157,7 +157,7 @@ def test_a_trainer_that_runs_out_of_memory_keeps_its_peer_and_its_schedule(
     assert run.each("rate") == rates[first:]
     assert {*peers} == {callback.peer}
     assert {*map(len, run.each("samples"))} == {4, 3}
-    assert callback.peer._part._member.shared.samples == 7 * 4 + (13 - first) * 3
+    assert callback.peer._session._member.shared.samples == 7 * 4 + (13 - first) * 3
 
 
 def test_a_wrong_count_is_refused(callback_of):

@@ -144,7 +144,7 @@ def test_only_a_trainer_changes_a_running_team_and_a_status_key_gets_no_model(
 ):
     peer = team.add(0)
     caller = Caller(team, role)
-    replica = peer._part._member.replica
+    replica = peer._session._member.replica
     header = Header(caller.address, replica.schema_hash, replica.team)
     head = replica.runner.head_of(0)
     move = round_messages.Move(

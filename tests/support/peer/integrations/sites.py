@@ -439,7 +439,7 @@ def fail(place, how):
     with place.peer(Tally()) as peer:
         peer.step()
         if how == "thread" and place.rank == 0:
-            peer._part._first._member.shared.failure = OSError("no buffers")
+            peer._session._first._member.shared.failure = OSError("no buffers")
         if how == f"rank {place.rank}" or how == "all":
             raise ZeroDivisionError
         if how == "one step more" and place.rank == 0:

@@ -65,7 +65,7 @@ class Staging:
     def _buffer_for(self, block: torch.Tensor, dtype: torch.dtype = torch.float32) -> torch.Tensor:
         self._devices.add(block.device)
         if self._pinned is None:
-            # As bytes, so that no search takes it for a master, and writable in any mode.
+            # As bytes, so that no search takes it for master weights, and writable in any mode.
             with torch.inference_mode(False):
                 size = torch.float32.itemsize * blocks.MOST_VALUES
                 self._pinned = torch.empty(size, dtype=torch.uint8, device="cpu", pin_memory=True)
