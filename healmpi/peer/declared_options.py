@@ -305,7 +305,7 @@ def protocol_table(table: Table) -> dict[str, Any]:
         title: dict(shared_options(table, title)) if isinstance(section, Mapping) else section
         for title, section in table.items()
     }
-    implied = {("clock", "kind"): REALTIME}
+    implied: dict[tuple[str, str], Any] = {("clock", "kind"): REALTIME}
     for option in OPTIONS:
         value = option.value_in(table)
         stated = option.own_values.get(value) if option.own_values else option.default
