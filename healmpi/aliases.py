@@ -371,6 +371,8 @@ ATTRIBUTES: dict[str, Callable[[], Any]] = {
 """Earlier functions and classes that have another name today, and how to get them."""
 
 RENAMED = {
+    "algorithms.codecs.changes.HALVES": "BFLOAT16",
+    "algorithms.codecs.changes.norm_of_halves": "norm_of_bfloat16",
     "peer.admission.Belongings": "ModelInfo",
     "peer.attendance.Attendance": "FailureDetector",
     "peer.courier.Courier": "Endpoint",

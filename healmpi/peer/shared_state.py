@@ -34,7 +34,7 @@ SAMPLE_STRIDE = 1024
 
 
 class Update(NamedTuple):
-    """What the loop has learnt in one fragment. Vectors are float32, or halves (codecs/changes.py).
+    """What the loop has learnt in one fragment. Vectors are float32, or bfloat16 (codecs/changes.py).
 
     - values, base: with and without its own steps since the fragment's last update
     - step, steps: all steps of the loop, and those since that update

@@ -87,22 +87,22 @@ def allow_threads(count: int) -> None:
     _kernel.allow_threads(count)
 
 
-# Models in bfloat16. numpy lacks that type, so *halves* are its bits as uint16. If `values`
-# are halves, here or in `pack`, `base` is either halves, or float32 that counts as rounded to them.
+# Models in bfloat16. numpy lacks that type, so an array has its bits as uint16. If `values`
+# are bfloat16, here or in `pack`, `base` is either that, or float32 that counts as rounded to it.
 
-HALVES = np.dtype(np.uint16)
+BFLOAT16 = np.dtype(np.uint16)
 
 
 def rebase(values: np.ndarray, base: np.ndarray, offer: np.ndarray) -> None:
-    """`rebased` in place. For halves, `offer` counts as rounded too."""
-    if values.dtype == HALVES:
+    """`rebased` in place. For bfloat16, `offer` counts as rounded too."""
+    if values.dtype == BFLOAT16:
         _kernel.rebase_halves(values, base, offer)
     else:
         rebased(values, base, offer, values)
 
 
 def widened(values: np.ndarray) -> np.ndarray:
-    """Halves as read-only float32. Values that are float32 already are rounded to bfloat16."""
+    """bfloat16 as read-only float32. Values that are float32 already are rounded to bfloat16."""
     out = np.empty(len(values), np.float32)
     _kernel.widen(np.ascontiguousarray(values), out)
     out.setflags(write=False)
@@ -110,12 +110,12 @@ def widened(values: np.ndarray) -> np.ndarray:
 
 
 def as_float32(values: np.ndarray, base: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    return (widened(values), widened(base)) if values.dtype == HALVES else (values, base)
+    return (widened(values), widened(base)) if values.dtype == BFLOAT16 else (values, base)
 
 
 def difference(values: np.ndarray, base: np.ndarray) -> np.ndarray:
     return np.subtract(*as_float32(values, base))
 
 
-def norm_of_halves(halves: np.ndarray) -> float:
-    return math.sqrt(_kernel.squares_of_halves(halves))
+def norm_of_bfloat16(bits: np.ndarray) -> float:
+    return math.sqrt(_kernel.squares_of_halves(bits))

@@ -42,7 +42,7 @@ LEAST_CORRECTION = 1e-6
 class Steps(NamedTuple):
     """The training that has led from `base` to `values`, in so many milliseconds and steps.
 
-    - values, base: float32, or halves (codecs/changes.py) in a fragment without buffers
+    - values, base: float32, or bfloat16 (codecs/changes.py) in a fragment without buffers
     - norm: at least the Euclidean norm of `values`
     - is_empty, is_needed: no trained value has changed; it has, or hubs wait for them all the same
     - begin_at_head: `base` is the present head, and not an earlier one

@@ -44,18 +44,18 @@ class RoundCosts(NamedTuple):
 class _Fragment:
     """The arrays that a peer has of one fragment, and its passes over them."""
 
-    def __init__(self, head: np.ndarray, codec: str, is_narrow: bool):
+    def __init__(self, head: np.ndarray, codec: str, is_bfloat16: bool):
         self._codec = codec
         self._head = head.copy()
         self._error = np.zeros_like(head)
         self._model = np.roll(head, 1)
-        if is_narrow:
-            self._model = (self._model.view(np.uint32) >> 16).astype(changes.HALVES)
+        if is_bfloat16:
+            self._model = (self._model.view(np.uint32) >> 16).astype(changes.BFLOAT16)
 
     def read(self) -> None:
         self._values = self._model.copy()
-        if self._values.dtype == changes.HALVES:
-            changes.norm_of_halves(self._values)
+        if self._values.dtype == changes.BFLOAT16:
+            changes.norm_of_bfloat16(self._values)
         else:
             np.vdot(self._values, self._values)
 
@@ -77,13 +77,13 @@ class _Fragment:
         changes.rebase(self._model, self._values, self._head)
 
 
-def measured_costs(parameters: int, peers: int, codec: str, is_narrow: bool) -> RoundCosts:
-    """is_narrow: the model is in bfloat16."""
+def measured_costs(parameters: int, peers: int, codec: str, is_bfloat16: bool) -> RoundCosts:
+    """is_bfloat16: the model is in bfloat16."""
     layout = Layout.of(parameters, 0, {})
     count = len(layout.fragments)
     head = np.random.default_rng(0).standard_normal(layout.longest, np.float32)
     timed = min(count, TIMED_VALUES // layout.longest)
-    fragments = [_Fragment(head, codec, is_narrow) for _ in range(timed)]
+    fragments = [_Fragment(head, codec, is_bfloat16) for _ in range(timed)]
     time_of = functools.partial(_mean_time, fragments)
 
     loop_s = LOOP_FRAGMENT_S + time_of(_Fragment.read)

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
-from healmpi.algorithms.codecs.changes import HALVES, norm_of_halves, widened
+from healmpi.algorithms.codecs.changes import BFLOAT16, norm_of_bfloat16, widened
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, Rate, SharedState, SyncRequest, Update
 from healmpi.peer.training.loop_fragment import Event, LoopFragment
@@ -391,10 +391,10 @@ class Loop:
     def _follow_precision(self, index: int) -> None:
         """The loop may have converted its model."""
         fragment = self._fragments[index]
-        is_narrow = not self._guard and self._model.is_narrow(self._layout.fragments[index])
-        if not is_narrow:
+        is_bfloat16 = not self._guard and self._model.is_bfloat16(self._layout.fragments[index])
+        if not is_bfloat16:
             fragment.base = fragment.float_base
-        fragment.is_narrow = is_narrow
+        fragment.is_bfloat16 = is_bfloat16
 
     def _load(self, index: int, values: np.ndarray, exactly: bool = False) -> np.ndarray:
         start, _ = self._layout.fragments[index]
@@ -495,7 +495,7 @@ class Loop:
         start = fragment.start
         fragment.start = None
         if start is not None and not self._is_ending:
-            move = head - (widened(start) if start.dtype == HALVES else start)
+            move = head - (widened(start) if start.dtype == BFLOAT16 else start)
             move[self._layout.trained_in(index) :] = 0
             fragment.base = fragment.float_base - self._team_step.momentum * move
 
@@ -508,7 +508,7 @@ class Loop:
         values = None if offer is None else self._take(index, offer)
         self._follow_precision(index)
         fragment = self._fragments[index]
-        if fragment.is_narrow and self._submit_halves(index, linger, is_awaited):
+        if fragment.is_bfloat16 and self._submit_bfloat16(index, linger, is_awaited):
             return
         if self._guard:
             values = self.release()
@@ -524,16 +524,16 @@ class Loop:
         self._put(index, values, base, self._shared.steps, linger, is_awaited, norm)
         fragment.base = values
 
-    def _submit_halves(self, index: int, linger: int | None, is_awaited: bool) -> bool:
+    def _submit_bfloat16(self, index: int, linger: int | None, is_awaited: bool) -> bool:
         """Submit a plain copy in bfloat16. Returns False if they are not finite."""
-        halves = self._model.read(self._layout.fragments[index], as_halves=True)
-        norm = norm_of_halves(halves)
+        bits = self._model.read(self._layout.fragments[index], as_bfloat16=True)
+        norm = norm_of_bfloat16(bits)
         if not math.isfinite(norm):
             return False
         self._has_diverged = False
         fragment = self._fragments[index]
-        self._put(index, halves, fragment.stored_base, self._shared.steps, linger, is_awaited, norm)
-        fragment.base = halves
+        self._put(index, bits, fragment.stored_base, self._shared.steps, linger, is_awaited, norm)
+        fragment.base = bits
         return True
 
     def _put_unloaded(self, index: int, own: np.ndarray, step: int, linger: int | None) -> None:

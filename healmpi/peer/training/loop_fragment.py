@@ -55,7 +55,7 @@ class LoopFragment:
     - loaded: the offer that it has taken last, if it has made no update since
     - serial, submitted_step: of its last update; and the loop's count of steps then
     - start: with momentum, the base of its first update that has had no answer
-    - is_narrow: `base` is bfloat16, or counts as rounded to that
+    - is_bfloat16: `base` is bfloat16, or counts as rounded to that
     """
 
     base: np.ndarray | None
@@ -63,7 +63,7 @@ class LoopFragment:
     submitted_step: int
     serial: int = 0
     start: np.ndarray | None = None
-    is_narrow: bool = False
+    is_bfloat16: bool = False
     state: State = State.LOADED
 
     @property
@@ -73,7 +73,7 @@ class LoopFragment:
 
     @property
     def float_base(self) -> np.ndarray:
-        return widened(self.stored_base) if self.is_narrow else self.stored_base
+        return widened(self.stored_base) if self.is_bfloat16 else self.stored_base
 
     @property
     def is_awaited(self) -> bool:

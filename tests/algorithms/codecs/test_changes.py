@@ -188,19 +188,19 @@ def test_rebased_values_keep_their_distance(kernel):
         assert np.array_equal(values, expected), count
 
 
-@pytest.mark.parametrize("has_narrow_base", [False, True])
-def test_halves_have_the_arithmetic_of_torchs_bfloat16(kernel, has_narrow_base):
+@pytest.mark.parametrize("has_bfloat16_base", [False, True])
+def test_halves_have_the_arithmetic_of_torchs_bfloat16(kernel, has_bfloat16_base):
     for count in COUNTS:
         vectors = gaussian(3, count)
         narrow = torch.from_numpy(vectors).bfloat16()
         values, base, offer = narrow.float()
-        halves, base_halves, _ = narrow.view(torch.uint16).numpy()
-        given = base_halves if has_narrow_base else vectors[1]
-        packed = pack("none", np.zeros(count, np.float32), halves, given)
+        bits, base_bits, _ = narrow.view(torch.uint16).numpy()
+        given = base_bits if has_bfloat16_base else vectors[1]
+        packed = pack("none", np.zeros(count, np.float32), bits, given)
         assert np.array_equal(packed.view(np.float32), values - base)
         assert np.array_equal(changes.widened(given), base)
-        assert changes.norm_of_halves(halves) == pytest.approx(values.norm().item(), rel=1e-4)
-        changes.rebase(halves, given, vectors[2])
+        assert changes.norm_of_bfloat16(bits) == pytest.approx(values.norm().item(), rel=1e-4)
+        changes.rebase(bits, given, vectors[2])
         assert torch.equal(narrow[0], ((values - base) + offer).bfloat16())
 
 

@@ -241,7 +241,7 @@ class SiteModel:
             stored = self._parallel.load(vector, (start, stop), exactly)
         return self.read((start, stop)) if stored is None else stored
 
-    def is_narrow(self, span: tuple[int, int]) -> bool:
+    def is_bfloat16(self, span: tuple[int, int]) -> bool:
         """Never, since its ranks exchange float32."""
         return False
 

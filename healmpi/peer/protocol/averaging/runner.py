@@ -213,7 +213,7 @@ class Runner:
         raise NotImplementedError
 
     @property
-    def takes_halves(self) -> bool:
+    def takes_bfloat16(self) -> bool:
         """Whether an update need not be float32."""
         return False
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Counts
-from healmpi.algorithms.codecs.changes import HALVES, widened
+from healmpi.algorithms.codecs.changes import BFLOAT16, widened
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.config.waits import TICKS_IN_MS, given_slack
 from healmpi.messages import Message
@@ -212,7 +212,7 @@ class StreamedRunner(Runner):
     # From the loop.
 
     @property
-    def takes_halves(self) -> bool:
+    def takes_bfloat16(self) -> bool:
         return not (self.node.is_alone or self._context.event_log)
 
     def trained(self, update: Update, now: int) -> None:
@@ -460,8 +460,8 @@ class StreamedRunner(Runner):
         """No average will come soon, so a loop that waits for one gets its own values back."""
         for index, offer in enumerate(self._shared.offers):
             if offer.serial != self._serials[index]:
-                is_narrow = offer.model.dtype == HALVES
-                self._offer(widened(offer.model) if is_narrow else offer.model, index)
+                is_bfloat16 = offer.model.dtype == BFLOAT16
+                self._offer(widened(offer.model) if is_bfloat16 else offer.model, index)
                 self._shared.has_offered.set()
 
     def _request_turn(self, now: int) -> None:

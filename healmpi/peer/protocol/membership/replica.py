@@ -134,7 +134,7 @@ class Replica:
         """Give an update of the loop to the runner, and count it, unless it is for an earlier team."""
         if self.runner is None or update.epoch != self.epoch:
             return
-        self.runner.trained(update if self.runner.takes_halves else update.widened(), now)
+        self.runner.trained(update if self.runner.takes_bfloat16 else update.widened(), now)
         branch = self.team ^ (self._context.node + 1) if is_alone else self.team
         if update.steps and branch != self._branch:
             self.renew_history()

@@ -27,7 +27,7 @@ from torch import distributed, nn
 from torch.autograd.graph import increment_version
 from torch.overrides import TorchFunctionMode
 
-from healmpi.algorithms.codecs.changes import HALVES, rebase
+from healmpi.algorithms.codecs.changes import BFLOAT16, rebase
 from healmpi.peer.protocol import records
 from healmpi.peer.training.model.carried.adapters import replaced_by
 from healmpi.peer.training.model.carried.buffer_roles import roles_of
@@ -252,19 +252,19 @@ class BorrowedModel:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
         return self._carried.digests(self._carried_tensors()) | self.dynamic_state.digests()
 
-    def read(self, span: tuple[int, int] | None = None, as_halves: bool = False) -> np.ndarray:
+    def read(self, span: tuple[int, int] | None = None, as_bfloat16: bool = False) -> np.ndarray:
         """A read-only float32 copy of the values, or of those from span's start to its stop.
 
         Reading the end of the vector also captures the dynamic state, for `carried`.
 
-        - as_halves: leave a span that `is_narrow` in bfloat16 (algorithms/codecs/changes.py)
+        - as_bfloat16: leave a span that `is_bfloat16` in that type (algorithms/codecs/changes.py)
         """
         start, stop = span or (0, self.size)
         if span is None or not self._has_checked_frozen:
             self._check_frozen()
         if stop == self.size:
             self.dynamic_state.capture(self.names(self.dynamic_state.shared))
-        return self._values(self._parts(start, stop), stop - start, as_halves)
+        return self._values(self._parts(start, stop), stop - start, as_bfloat16)
 
     def _check_frozen(self) -> None:
         parameters = self.names(self.frozen).parameters
@@ -274,8 +274,8 @@ class BorrowedModel:
                 raise self._refusal(f"{name} {why}")
         self._has_checked_frozen = True
 
-    def _values(self, parts: list[_Part], size: int, as_halves: bool = False) -> np.ndarray:
-        span = np.empty(size, HALVES if as_halves else np.float32)
+    def _values(self, parts: list[_Part], size: int, as_bfloat16: bool = False) -> np.ndarray:
+        span = np.empty(size, BFLOAT16 if as_bfloat16 else np.float32)
         for part in parts:
             self._fetch(part, span[part.in_span])
         span.flags.writeable = False
@@ -330,7 +330,7 @@ class BorrowedModel:
                     self._store_with_copies(given, part)
         return vector if is_as_given else self._values(parts, len(vector))
 
-    def is_narrow(self, span: tuple[int, int]) -> bool:
+    def is_bfloat16(self, span: tuple[int, int]) -> bool:
         """Whether a span has only ordinary parameters in bfloat16."""
         start, stop = span
         first = self._order[bisect.bisect_right(self._stops, start)]

@@ -398,7 +398,7 @@ class WeightCopies:
                 weight.take_as_master(places)
             else:
                 unexplained.append(weight)
-        self._scan([weight for weight in unexplained if _is_narrow(weight.tensor)])
+        self._scan([weight for weight in unexplained if _has_low_precision(weight.tensor)])
         if self._has_jumped:
             for dtype in {weight.tensor.dtype for weight in unexplained}:
                 if _have_undone([weight for weight in unexplained if weight.tensor.dtype == dtype]):
@@ -422,13 +422,13 @@ class WeightCopies:
             return
         self._scans += 1
         search = self._search_among(
-            [tensor for tensor in self._possible_masters() if not _is_narrow(tensor)]
+            [tensor for tensor in self._possible_masters() if not _has_low_precision(tensor)]
         )
         # Scans are few, so each serves the parameters too whose spans have not been loaded now.
         waiting = [
             weight
             for weight in self._weights
-            if weight in weights or (_is_narrow(weight.tensor) and weight.awaits_load())
+            if weight in weights or (_has_low_precision(weight.tensor) and weight.awaits_load())
         ]
         doubted = []
         for weight in waiting:
@@ -486,7 +486,7 @@ class WeightCopies:
             LOG.warning(message, weight.name)
 
 
-def _is_narrow(tensor: torch.Tensor) -> bool:
+def _has_low_precision(tensor: torch.Tensor) -> bool:
     """Whether a tensor has a lower precision than float32."""
     return tensor.itemsize < torch.float32.itemsize
 

@@ -12,7 +12,7 @@ import numpy as np
 import torch
 from torch.autograd.graph import increment_version
 
-from healmpi.algorithms.codecs.changes import HALVES, rebase
+from healmpi.algorithms.codecs.changes import BFLOAT16, rebase
 from healmpi.peer.training.model.vector import blocks
 from healmpi.peer.training.model.vector.array_views import array_on
 
@@ -25,8 +25,8 @@ class Staging:
         self._devices: set[torch.device] = set()
 
     def fetch(self, block: torch.Tensor, values: np.ndarray) -> None:
-        """Copy a block into a flat float32 array of its size, or one of bfloat16 into halves."""
-        if values.dtype == HALVES:
+        """Copy a block into a flat float32 array of its size, or one of bfloat16 into its bits."""
+        if values.dtype == BFLOAT16:
             values[:] = array_on(self._on_host(block))
             return
         if block.is_cuda:
