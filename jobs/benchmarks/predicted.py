@@ -31,7 +31,7 @@ from learners.agreement import Pair, rows_of_means, rows_of_runs
 from learners.runs import PEER, Outcome, Results, Run
 from learners.simulated import simulate
 from learners.tables import TEAM, USUAL_SGD_RATE, markdown
-from learners.team import Team, carry_out
+from learners.team import carry_out, train
 from learning import prepare
 
 MODEL = "skewed"
@@ -91,7 +91,7 @@ def runs_of(options: argparse.Namespace) -> list[Run]:
 def train_with_log(run: Run, folder: Path) -> Outcome:
     """Carry out a real run, whose output says whom each peer has lost."""
     logging.basicConfig(level=logging.INFO, format="%(message)s")
-    return Team(run, folder).outcome(folder / "output")
+    return train(run, folder)
 
 
 def arguments() -> argparse.Namespace:

@@ -15,8 +15,8 @@ import torch
 import torch.distributed as dist
 from fleet.student import Board, Student, ticks
 from fleet.trace import Machine
-from learners.network import end_with_parent
 from teams.programs import HOST, LIGHTHOUSE_PORT
+from testbed.supervisor import end_with_parent
 from torch.distributed.elastic import rendezvous
 from torch.distributed.elastic.multiprocessing import DefaultLogsSpecs
 from torch.distributed.elastic.rendezvous import c10d_rendezvous_backend, dynamic_rendezvous

@@ -1,24 +1,21 @@
-"""The supervisor of a run: it starts and kills machines as the trace says, and tests the model."""
+"""A run: starts and kills machines as the trace says, and tests the model."""
 
 from __future__ import annotations
 
-import contextlib
 import math
 import sys
 import time
-from collections.abc import Callable
 from dataclasses import dataclass
-from multiprocessing.process import BaseProcess
 from pathlib import Path
 
 import numpy as np
 from fleet.methods import METHODS
 from fleet.student import Board, Student, first_model
 from fleet.trace import Machine, alive, succession, thinned
-from learners.network import end_with_parent, isolate
-from learners.process import FORK, WAIT_S
+from learners.network import isolate
 from learners.runs import IDEAL, Run
 from learners.workloads import WORKLOADS
+from testbed.supervisor import Supervisor
 from torch import nn
 from torch.nn.utils import vector_to_parameters
 
@@ -46,70 +43,46 @@ class Outcome:
     coordinator_kills: int = 0
 
 
-def _start(program: Callable[..., None], *arguments: object) -> BaseProcess:
-    def live() -> None:
-        end_with_parent()
-        program(*arguments)
-
-    process = FORK.Process(target=live)
-    process.start()
-    return process
-
-
-def _kill(processes: list[BaseProcess]) -> None:
-    """Kill these at the same moment. The system then kills the worker of a torchrun agent."""
-    for process in processes:
-        process.kill()
-    for process in processes:
-        process.join(WAIT_S)
-
-
 class Coordinator:
     """The coordinating process of a method, if it has one. A mortal one shares the fate of its host."""
 
-    def __init__(self, run: Run, machines: list[Machine]) -> None:
+    def __init__(self, run: Run, machines: list[Machine], supervisor: Supervisor) -> None:
         method = METHODS[run.method]
         self._program = method.coordinator
+        self._supervisor = supervisor
         self._hosts: list[Machine] = []
         if method.is_coordinator_mortal:
             self._hosts = succession(machines, run.seed)
         elif method.coordinator:
             self._hosts = [Machine(number=-1, slot=-1, arrival=0)]
-        self._processes: dict[Machine, BaseProcess] = {}
         self.kills = 0
 
     def follow(self, moment: float) -> None:
-        hosts = alive(self._hosts, moment)
-        for host in self._processes.keys() - hosts:
-            _kill([self._processes.pop(host)])
+        hosts = set(alive(self._hosts, moment))
+        for host in set(self._supervisor.names) - hosts:
+            self._supervisor.kill(host)
             self.kills += 1
-        for host in hosts - self._processes.keys():
-            self._processes[host] = _start(self._program)
-
-    def close(self) -> None:
-        _kill(list(self._processes.values()))
+        for host in hosts - set(self._supervisor.names):
+            self._supervisor.start(host, self._program)
 
 
 def _follow_trace(board: Board, coordinator: Coordinator) -> int:
     """Keep a process on each live machine until the time is over. Return the number of crashes."""
     train = METHODS[board.run.method].train
-    processes: dict[Machine, BaseProcess] = {}
     crashes = 0
-    try:
+    with Supervisor() as fleet:
         while (moment := board.moment) < 1:
             coordinator.follow(moment)
             machines = alive(board.machines, moment)
-            _kill([processes.pop(machine) for machine in processes.keys() - machines])
+            fleet.kill(*set(fleet.names) - set(machines))  # the worker of an agent ends with it
+            crashed = fleet.ended()
+            crashes += len(crashed)
+            fleet.kill(*crashed)
             for machine in machines:
-                if machine not in processes:
-                    processes[machine] = _start(train, board, machine)
-                elif not processes[machine].is_alive():
-                    crashes += 1
-                    processes[machine] = _start(train, board, machine)
+                if machine not in fleet.names:
+                    fleet.start(machine, train, board, machine)
             time.sleep(POLL_S)
         time.sleep(board.run.step_s)  # so that nobody is killed while it shows the last model
-    finally:
-        _kill(list(processes.values()))
     return crashes
 
 
@@ -135,7 +108,8 @@ def replay(trace: list[Machine], run: Run, folder: Path) -> Outcome:
         return Outcome(loss, steps_share=1, pace=1, kills=kills, crashes=0)
 
     isolate()
-    with contextlib.closing(Coordinator(run, machines)) as coordinator:
+    with Supervisor() as supervisor:
+        coordinator = Coordinator(run, machines, supervisor)
         coordinator.follow(moment=0)
         time.sleep(COORDINATOR_START_S)
         board = Board(run, machines, folder)

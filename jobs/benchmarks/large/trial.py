@@ -5,27 +5,25 @@ The processes are forked, or are ranks of mpirun, which starts this module. So t
 
 from __future__ import annotations
 
+import functools
 import json
-import multiprocessing
 import os
 import pickle
-import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
 
 from costs.common import mpirun
-from learners.network import FAST_MBIT, Network, end_with_parent
+from learners.network import FAST_MBIT, Network
+from testbed.supervisor import Failure, end_with_parent, run_each
 
 from healmpi.transport.tcp.key import write_key
 
-FORK = multiprocessing.get_context("fork")
 POLL_S = 0.005
 DEFAULT_CODEC = "auto"
 
@@ -111,70 +109,48 @@ def carry_out(trial: Trial) -> list[Figures] | None:
     with tempfile.TemporaryDirectory(prefix="sizes-") as name:
         folder = Path(name)
         write_key(folder / "team.key")
-        supervisor = FORK.Process(target=_supervise, args=(trial, folder))
-        supervisor.start()
         try:
-            supervisor.join(trial.deadline_s)
-            if supervisor.is_alive():
-                print(f"No end within {trial.deadline_s:.0f} s.", file=sys.stderr)
-            if supervisor.exitcode != 0:
-                return None
-        finally:
-            supervisor.kill()
-            supervisor.join()
-        files = [folder / f"{index}.json" for index in range(trial.processes)]
-        return [json.loads(file.read_text()) for file in files]
+            (team,) = run_each(functools.partial(_conduct, trial), [folder], trial.deadline_s)
+        except Failure as failure:
+            print(failure, file=sys.stderr)
+            return None
+    return team
 
 
-def _supervise(trial: Trial, folder: Path) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+def _conduct(trial: Trial, folder: Path) -> list[Figures]:
+    """This needs a process of its own, which the network takes in for good."""
     os.dup2(2, 1)  # the standard output is for the table
     network = Network(trial.processes, FAST_MBIT if trial.link_mbit else 0)
-    end_with_parent()
     if trial.under_mpirun:
-        _launch(trial, folder)
-    else:
-        _fork(trial, folder, network)
+        return _launch(trial, folder)
+
+    def work(index: int) -> Figures:
+        network.enter(index)
+        return trial.work(trial, Place(index, trial.processes, folder, network))
+
+    return run_each(work, range(trial.processes), trial.deadline_s)
 
 
-def _fork(trial: Trial, folder: Path, network: Network) -> None:
-    running = {}
-    for index in range(trial.processes):
-        place = Place(index, trial.processes, folder, network)
-        process = FORK.Process(target=_work, args=(trial, place), daemon=True)
-        process.start()
-        running[process.sentinel] = process
-    while running:
-        for sentinel in wait(list(running)):
-            process = running.pop(sentinel)
-            process.join()
-            if process.exitcode:
-                sys.exit(f"A process has ended with the code {process.exitcode}.")
-
-
-def _launch(trial: Trial, folder: Path) -> None:
+def _launch(trial: Trial, folder: Path) -> list[Figures]:
     (folder / "trial").write_bytes(pickle.dumps(trial))
     launcher, *ranks = mpirun(trial.processes)
     command = [launcher, "--bind-to", "none", *ranks, "-m", "mpi4py", "-m", __name__, str(folder)]
     search_path = os.pathsep.join(map(os.path.abspath, sys.path))
     environment = os.environ | RANKS_OVER_TCP | {"PYTHONPATH": search_path, "TMPDIR": str(folder)}
     ended = subprocess.run(command, env=environment, cwd=folder, preexec_fn=end_with_parent)
-    sys.exit(ended.returncode)
-
-
-def _work(trial: Trial, place: Place) -> None:
-    end_with_parent()
-    if place.network:
-        place.network.enter(place.index)
-    figures = trial.work(trial, place)
-    (place.folder / f"{place.index}.json").write_text(json.dumps(figures))
+    if ended.returncode:
+        raise Failure(f"mpirun has ended with the code {ended.returncode}.")
+    return [json.loads((folder / f"{rank}.json").read_text()) for rank in range(trial.processes)]
 
 
 def _be_rank(folder: Path) -> None:
     from mpi4py import MPI
 
+    end_with_parent()
     trial = pickle.loads((folder / "trial").read_bytes())
-    _work(trial, Place(MPI.COMM_WORLD.rank, trial.processes, folder, network=None))
+    rank = MPI.COMM_WORLD.rank
+    figures = trial.work(trial, Place(rank, trial.processes, folder, network=None))
+    (folder / f"{rank}.json").write_text(json.dumps(figures))
 
 
 if __name__ == "__main__":

@@ -6,7 +6,6 @@ The processes share loopback, or each has a namespace of its own with a slow lin
 from __future__ import annotations
 
 import ctypes
-import multiprocessing
 import os
 import signal
 import socket
@@ -14,11 +13,11 @@ import subprocess
 from pathlib import Path
 
 from learners import delay
+from testbed.supervisor import FORK, end_with_parent
 
 CLONE_NEWUTS = 0x04000000
 CLONE_NEWUSER = 0x10000000
 CLONE_NEWNET = 0x40000000
-PR_SET_PDEATHSIG = 1
 FIRST_PORT = 7460
 COMMAND_S = 30
 
@@ -38,11 +37,6 @@ def _system_call(name: str, *arguments: int) -> None:
 
 def _execute(command: str) -> None:
     subprocess.run(command.split(), check=True, timeout=COMMAND_S)
-
-
-def end_with_parent() -> None:
-    """Let the system kill this process when its parent ends, however that happens."""
-    _system_call("prctl", PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _new_namespace() -> int:
@@ -86,8 +80,7 @@ class Network:
             self.hosts = [self._add_host(index, round_trip_ms > 0) for index in range(processes)]
             self.limit(link_mbit)
         if self._other_ends:
-            fork = multiprocessing.get_context("fork")
-            fork.Process(target=self._delay, args=(round_trip_ms,), daemon=True).start()
+            FORK.Process(target=self._delay, args=(round_trip_ms,), daemon=True).start()
         self.addresses = [f"{host}:{FIRST_PORT + index}" for index, host in enumerate(self.hosts)]
 
     def _delay(self, round_trip_ms: float) -> None:

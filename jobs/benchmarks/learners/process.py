@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import math
-import multiprocessing
 import random
 import time
 from datetime import timedelta
@@ -15,12 +14,12 @@ import torch.distributed as dist
 from learners.network import FAST_MBIT, Network
 from learners.runs import IDEAL, PEERS, USUAL_BETA1, WAITING_PEER, Run
 from learners.workloads import WORKLOADS
+from testbed.supervisor import FORK
 from torch import nn
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import healmpi
 
-FORK = multiprocessing.get_context("fork")
 BATCH = 8
 WARM_UP = 0.05
 JITTER = 0.1

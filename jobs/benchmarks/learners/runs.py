@@ -110,7 +110,6 @@ class Results:
     """
 
     def __init__(self, path: Path, outcome_type: type = Outcome) -> None:
-        self.outcome_type = outcome_type
         self._path = path
         self._outcomes: dict[Run, Outcome] = {}
         self.missing: list[Run] = []
