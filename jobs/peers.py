@@ -1,1 +1,1 @@
-benchmarks/peers.py
+benchmarks/beside_c.py

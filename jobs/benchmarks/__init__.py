@@ -1,1 +1,13 @@
-"""The measurements behind docs/library.md, costs.md and findings.md. Each file is a script."""
+"""The measurements behind docs/library.md, costs.md and findings.md. Each file is a script.
+
+NAME_parts/  the parts of NAME.py
+racing/      the parts of peer_contest.py
+
+These serve several scripts:
+
+costs/       the groups of run.py, and how a cost is measured and printed
+learners/    real teams that learn: their workloads, networks, runs and tables
+testbed/     processes, hosts and teams on this machine
+
+rivals.py and gpu_loop.py only run their successors, and peers.py is a link to beside_c.py.
+"""

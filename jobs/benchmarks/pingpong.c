@@ -1,5 +1,5 @@
 /* Sends messages between two ranks like `healmpi bench latency bandwidth`, but in C. Used by
- * jobs/benchmarks/peers.py.
+ * jobs/benchmarks/beside_c.py.
  *
  *     mpicc -O2 jobs/benchmarks/pingpong.c -o pingpong
  *     mpirun -n 2 ./pingpong 8:0 1024:0 1024:64

@@ -12,15 +12,21 @@ link        A round on slow links, against its bytes divided by their rate.
 close       `close` on slow links, against the bytes of an all-reduce in float32 divided by their rate.
 step        The longest call of `peer.step()`, against a clone of the model into new memory.
 loop        A loop that computes, with the default options, against the same loop without a Peer.
+gpu         A loop that sleeps as if for a GPU, with the default options: its pace and what that costs.
+prediction  The pace that `healmpi predict` expects of that loop.
 
 docs/library.md explains the figures. Each team has a network namespace of its own. This needs
 Linux with user namespaces, `ip` and `tc`. Leave the cores idle.
 
 Times and bytes of rounds are means after a warm-up. If the peers' mean of the bytes is below 1
 in float32, some rounds have lacked a peer. gloo sums one vector in place, without encryption,
-and torchft runs its LocalSGD (rivals.py says how to install it). Packet headers count against the
+and torchft runs its LocalSGD (spot.py says how to install it). Packet headers count against the
 rate of a link. The wall clock of `step()` includes waits for a core. The loop trains with SGD on 32
 tokens, in three blocks with a Peer that alternate with bare ones.
+
+In `gpu` the model is in bfloat16, so its tensors take the path of a GPU's, block by block. A step of
+SGD changes all values, and then sleeps until 0.3 s are over. The time in `peer.step()` is added to
+that. To measure another version, put its checkout, with its C kernel, into PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -61,8 +67,8 @@ LIMITS = {
 }
 
 
-def main() -> None:
-    options = arguments()
+def main(words: list[str] | None = None) -> None:
+    options = arguments(words)
     prepare()
     columns: dict[str, dict[str, str]] = {}
     trials = {}
@@ -117,7 +123,7 @@ def markdown(columns: dict[str, dict[str, str]]) -> str:
     return "\n".join(lines)
 
 
-def arguments() -> argparse.Namespace:
+def arguments(words: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -125,7 +131,7 @@ def arguments() -> argparse.Namespace:
     add("--millions", nargs="+", type=float, default=[3.7, 30, 124], help="of parameters")
     add("--peers", type=int, default=2)
     add("--measures", nargs="+", choices=MEASURES, default=[*MEASURES])
-    codecs_help = "for memory, bytes and processor; the other measures use the first"
+    codecs_help = "for memory, bytes and processor; gpu has the default, and the others the first"
     add("--codecs", nargs="+", choices=CODECS, default=USUAL_CODECS, help=codecs_help)
     add(
         "--rounds",
@@ -137,7 +143,7 @@ def arguments() -> argparse.Namespace:
     add("--blocks", type=int, default=3, help="for loop: number of blocks with a Peer")
     add("--least-s", type=float, default=5.0, help="least time of a measurement of peers")
     add("--json", type=Path, help="a file for the table and the figures of each process")
-    options = parser.parse_args()
+    options = parser.parse_args(words)
 
     for name, (least, most) in LIMITS.items():
         given = getattr(options, name.replace("-", "_"))

@@ -9,6 +9,7 @@ from support.launch import ROOT, finish, start
 
 SCRIPTS = {
     "jobs/benchmark.py": ("--help", 0, "--only"),
+    "jobs/benchmarks/peers.py": ("--help", 0, "--osu"),
     "jobs/differences.py": ("", 1, "FOLDER BASE"),
     "jobs/federated_rate.py": ("--help", 0, "--rounds"),
     "jobs/gossipy_rate.py": ("--help", 0, "--rounds"),

@@ -70,6 +70,8 @@ def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
         "processor time of a round / gloo's, codec none",
         "`close` at 100 Mbit/s / all-reduce in float32",
         "loop with a Peer / bare loop",
+        "a GPU's loop: steps between averages",
+        "a GPU's loop: predicted steps between averages",
     }
     # A peer keeps at least the team's model, and sends about a whole one for an average of two.
     assert table["further memory / model, codec none"] >= 1

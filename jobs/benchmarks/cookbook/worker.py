@@ -7,9 +7,8 @@ from multiprocessing.synchronize import Barrier
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from learners.network import FIRST_PORT
 from learners.runs import IDEAL, PEER, Run
-
-FIRST_PORT = 7460
 
 
 class Worker(NamedTuple):

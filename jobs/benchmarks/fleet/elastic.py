@@ -15,7 +15,7 @@ import torch
 import torch.distributed as dist
 from fleet.student import Board, Student, ticks
 from fleet.trace import Machine
-from teams.programs import HOST, LIGHTHOUSE_PORT
+from learners.torchft_setup import HOST, LIGHTHOUSE_PORT
 from testbed.supervisor import end_with_parent
 from torch.distributed.elastic import rendezvous
 from torch.distributed.elastic.multiprocessing import DefaultLogsSpecs

@@ -11,8 +11,9 @@ import torch
 from fleet import elastic
 from fleet.student import Board, Student, ticks
 from fleet.trace import Machine
+from learners.network import FIRST_PORT
 from learners.runs import PEER, WAITING_PEER
-from teams.programs import FIRST_PORT, HOST, lighthouse, torchft_manager
+from learners.torchft_setup import HOST, lighthouse, torchft_manager
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import healmpi

@@ -11,7 +11,7 @@ import torch
 import zmq
 from large.model import Transformer
 from large.trial import Figures, Place, Trial
-from teams.programs import HOST, LIGHTHOUSE_PORT, torchft_manager
+from learners.torchft_setup import HOST, LIGHTHOUSE_PORT, torchft_manager
 
 COPIES = 3
 MESSAGE_BYTES = 2**18

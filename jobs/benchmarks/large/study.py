@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import math
 import statistics
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -13,7 +14,8 @@ from itertools import pairwise
 
 from costs.common import spread
 from large import baselines, loops
-from large.trial import Figures, Trial, carry_out
+from large.trial import DEFAULT_CODEC, Figures, Trial, carry_out
+from learners.network import FAST_MBIT
 
 Cells = Iterator[tuple[str, str]]
 """The label of a row, and the text in this size's column."""
@@ -23,6 +25,10 @@ LINK_S = 30
 
 CLOSING_STEP_S = 0.1
 """The least sleep of a step before `close`. Each of these steps changes all values."""
+
+GPU_STEP_S = 0.3
+GPU_ROUNDS = 3
+PREDICTION_DEADLINE_S = 600
 
 
 class TrialFailed(Exception):
@@ -148,6 +154,30 @@ class Study:
         yield "loop with a Peer / bare loop", spread([peer_s / bare_s for peer_s, bare_s in turns])
         yield "its steps in a round", f"{statistics.median(means('steps_in_round')):.0f}"
 
+    def gpu(self) -> Cells:
+        trial = replace(
+            self.base,
+            work=loops.waiting_for_a_device,
+            rounds=GPU_ROUNDS,
+            codec=DEFAULT_CODEC,
+            step_s=GPU_STEP_S,
+        )
+        team = self._run("gpu", trial)
+        mean = {name: statistics.fmean(process[name] for process in team) for name in team[0]}
+        models = max(process["peak_bytes"] for process in team) / trial.model_bytes
+        yield "a GPU's loop: steps between averages", f"{mean['interval']:.1f}"
+        yield "a GPU's loop: time of a round in `step()`, s", f"{mean['loop_s']:.3f}"
+        yield "a GPU's loop: processor time of a round, s", f"{mean['processor_s']:.3f}"
+        yield "a GPU's loop: further memory / model in float32", f"{models:.1f}"
+
+    def prediction(self) -> Cells:
+        command = [sys.executable, "-m", "healmpi", "predict", "--dtype=bfloat16"]
+        command += [f"--parameters={self.base.parameters}", f"--peers={self.base.processes}"]
+        command += [f"--step-s={GPU_STEP_S}", f"--mbit={FAST_MBIT}", "--round-trip-ms=0"]
+        printed = subprocess.check_output(command, text=True, timeout=PREDICTION_DEADLINE_S)
+        _, interval, *_ = printed.splitlines()
+        yield "a GPU's loop: predicted steps between averages", interval.split()[-1]
+
 
 MEASURES: dict[str, Callable[[Study], Cells]] = {
     "memory": Study.memory,
@@ -159,4 +189,6 @@ MEASURES: dict[str, Callable[[Study], Cells]] = {
     "close": Study.close,
     "step": Study.step,
     "loop": Study.loop,
+    "gpu": Study.gpu,
+    "prediction": Study.prediction,
 }

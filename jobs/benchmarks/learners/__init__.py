@@ -1,1 +1,1 @@
-"""The parts of learning.py: what is learned, by which methods, on which network, and the tables."""
+"""What learning.py and the other benchmarks of real teams share: workloads, networks, runs and tables."""

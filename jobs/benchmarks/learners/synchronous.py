@@ -8,7 +8,7 @@ from datetime import timedelta
 import torch
 import torch.distributed as dist
 from learners.process import OUTER_RATE, WAIT_S, Learner, join_group
-from teams.programs import LIGHTHOUSE_PORT, torchft_manager
+from learners.torchft_setup import LIGHTHOUSE_PORT, torchft_manager
 from torch import nn
 from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
 from torch.nn.utils import parameters_to_vector, vector_to_parameters

@@ -5,11 +5,12 @@ from __future__ import annotations
 import functools
 import statistics
 from collections.abc import Callable
+from importlib import resources
 from typing import NamedTuple
 
+import numpy as np
 import torch
 from learners.transformer import DeepTransformer
-from teams.team import digits
 from torch import nn
 
 from healmpi.peer.demo.workload import (
@@ -44,7 +45,11 @@ def perceptron() -> nn.Module:
 
 @functools.cache
 def split_digits() -> Split:
-    samples = Samples(*digits())
+    with np.load(resources.files("healmpi") / "data" / "mnist10k.npz") as file:
+        order = np.random.default_rng(0).permutation(len(file["labels"]))
+        images = torch.from_numpy(file["images"][order].reshape(-1, 784))
+        labels = torch.from_numpy(file["labels"][order])
+    samples = Samples(images.float() / 255, labels.long())
     return Split(samples.at(slice(HELD_OUT_SAMPLES, None)), samples.at(slice(HELD_OUT_SAMPLES)))
 
 

@@ -1,4 +1,4 @@
-"""jobs/benchmarks/peers.py reads the output of other benchmarks and compares healmpi with messages in C."""
+"""jobs/benchmarks/beside_c.py reads the output of other benchmarks and compares healmpi with messages in C."""
 
 from __future__ import annotations
 
@@ -28,17 +28,19 @@ INTEL = """
 """
 
 
-def peers(folder, *arguments: str):
+def beside_c(folder, *arguments: str):
     return finish(
         start(
-            [python(), ROOT / "jobs/benchmarks/peers.py", *arguments], folder, PYTHONPATH=str(ROOT)
+            [python(), ROOT / "jobs/benchmarks/beside_c.py", *arguments],
+            folder,
+            PYTHONPATH=str(ROOT),
         ),
         280,
     )
 
 
 def test_the_output_of_osu_and_intel_benchmarks_is_read():
-    figures = runpy.run_path(str(ROOT / "jobs/benchmarks/peers.py"))["figures"]
+    figures = runpy.run_path(str(ROOT / "jobs/benchmarks/beside_c.py"))["figures"]
     assert figures(OSU, 1) == {1: 0.23, 1048576: 151.07}
     assert figures(INTEL, 2) == {0: 0.23, 1048576: 151.07}
 
@@ -52,7 +54,7 @@ def test_the_output_of_osu_and_intel_benchmarks_is_read():
     ],
 )
 def test_a_small_bandwidth_keeps_three_digits(in_python, row):
-    table = runpy.run_path(str(ROOT / "jobs/benchmarks/peers.py"))["_table"]
+    table = runpy.run_path(str(ROOT / "jobs/benchmarks/beside_c.py"))["_table"]
     found = {"latency": [{8: (0.2, 0.4)}], "bandwidth": [{8: (6.61, in_python)}]}
     assert row in table("MPI", found)
 
@@ -61,7 +63,7 @@ def test_a_small_bandwidth_keeps_three_digits(in_python, row):
 def test_messages_in_c_and_in_python_are_compared(tmp_path):
     if shutil.which("cc") is None or not (PREFIXES["openmpi"] / "bin" / "mpicc").exists():
         pytest.skip("no C compiler, or no Open MPI: bash jobs/setup.sh test installs it")
-    done = peers(tmp_path, "--rounds", "1", "--sizes", "8,1K", "--time", ".2")
+    done = beside_c(tmp_path, "--rounds", "1", "--sizes", "8,1K", "--time", ".2")
     assert done.code == 0, done.err
     assert "jobs/benchmarks/pingpong.c" in done.out
     rows = re.findall(r"^\| (\d+) \| (\S+) \| (\S+) \| (\S+) \[", done.out, re.MULTILINE)
@@ -72,5 +74,5 @@ def test_messages_in_c_and_in_python_are_compared(tmp_path):
 
 
 def test_a_missing_benchmark_is_named(tmp_path):
-    done = peers(tmp_path, "--osu", str(tmp_path))
+    done = beside_c(tmp_path, "--osu", str(tmp_path))
     assert done.code == 2 and "osu_latency does not exist" in done.err
