@@ -22,10 +22,10 @@ import tomllib
 from pathlib import Path
 
 import torch
-from drawing import report
-from drawing.settings import Machine, Setting, drawn
-from drawing.tasks import TASKS
-from drawing.training import alone
+from drawn_teams_parts import report
+from drawn_teams_parts.settings import Machine, Setting, drawn
+from drawn_teams_parts.tasks import TASKS
+from drawn_teams_parts.training import alone
 from tqdm import tqdm
 
 from healmpi import UsageError

@@ -23,7 +23,7 @@ exchanges of DDP and PowerSGD overlap with the sleep, but hardly with the comput
 
 In `bandwidth` each method has its best learning rate on the first seed, among at least three that
 differ by factors of two. That happens at a 32nd, and for DDP on every link. On each link, PowerSGD and
-DiLoCo then try the settings of gains/settings.py; peers keep their defaults. One process and ideal DDP
+DiLoCo then try the settings of gain_parts/settings.py; peers keep their defaults. One process and ideal DDP
 are tuned too. In the last three parts, peers take the rate of one process, unless --thorough
 tunes theirs. With --usual-rate, all have the same rate.
 """
@@ -38,9 +38,9 @@ import sys
 from pathlib import Path
 
 from costs.common import machine
-from gains import picture
-from gains.comparisons import NAMES, Comparisons, Point
-from gains.settings import ddp_mbit
+from gain_parts import picture
+from gain_parts.comparisons import NAMES, Comparisons, Point
+from gain_parts.settings import ddp_mbit
 from learners.runs import ALONE, DDP, DILOCO, IDEAL, Results, Run
 from learners.tables import Study, interval, markdown
 from learners.team import carry_out

@@ -31,13 +31,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 import torch
-from cookbook import loops
-from cookbook.team import Outcome, Script, outcome_of
 from costs.common import machine
 from learners.runs import ALONE, IDEAL, PEER, Results, Run
 from learners.tables import TEAM, Row, Series, markdown, share_of_gain
 from learners.team import carry_out
 from learning import prepare
+from recipes_parts import loops
+from recipes_parts.team import Outcome, Script, outcome_of
 
 WAIT_S = 0.02
 """How long a peer sleeps between two averages, as if for a GPU."""
@@ -175,7 +175,7 @@ def _fine_tuning(model: str | None, parser: argparse.ArgumentParser) -> Script:
     if model is None:
         parser.error("`lora` needs --model, such as EleutherAI/pythia-14m")
     os.environ["TOKENIZERS_PARALLELISM"] = "false"  # its threads would not survive a fork
-    from cookbook.fine_tuning import FineTuning
+    from recipes_parts.fine_tuning import FineTuning
 
     try:
         return FineTuning(model)

@@ -44,9 +44,9 @@ from pathlib import Path
 
 import torch
 from costs.common import machine
-from large import loops
-from large.study import MEASURES, Study, TrialFailed
-from large.trial import Trial
+from sizes_parts import loops
+from sizes_parts.study import MEASURES, Study, TrialFailed
+from sizes_parts.trial import Trial
 
 import healmpi
 

@@ -40,13 +40,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from costs.common import machine
-from fleet import trace
-from fleet.methods import METHODS
-from fleet.replay import Outcome, replay
 from learners.runs import IDEAL, PEER, PEERS, WAITING_PEER, Results, Run
 from learners.tables import Row, Series, Study, excess, interval, markdown
 from learners.team import carry_out
 from learning import prepare
+from spot_parts import trace
+from spot_parts.methods import METHODS
+from spot_parts.replay import Outcome, replay
 
 MODEL = "transformer"
 TUNING_SEED = -1

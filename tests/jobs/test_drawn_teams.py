@@ -3,9 +3,9 @@
 import logging
 
 import pytest
-from drawing.report import outcome_of
-from drawing.settings import drawn
-from drawing.team import DrawnTeam
+from drawn_teams_parts.report import outcome_of
+from drawn_teams_parts.settings import drawn
+from drawn_teams_parts.team import DrawnTeam
 from support.jobs.benchmark_scripts import run_script, tables
 
 from healmpi.peer.protocol.averaging import step_tuning

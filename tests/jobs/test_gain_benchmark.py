@@ -9,9 +9,9 @@ import sys
 from dataclasses import replace
 
 import pytest
-from gains import picture
-from gains.comparisons import Comparisons, Point
-from gains.settings import on_link, values_of, variants
+from gain_parts import picture
+from gain_parts.comparisons import Comparisons, Point
+from gain_parts.settings import on_link, values_of, variants
 from learners.runs import Results, Run
 from learners.tables import Study
 from support.jobs.benchmark_scripts import FOLDER, OUTCOME, needs_slow_links, run_script, tables

@@ -10,8 +10,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from large.loops import bytes_in_round
-from large.model import Transformer
+from sizes_parts.loops import bytes_in_round
+from sizes_parts.model import Transformer
 from support.launch import ROOT, Done, python, run_command
 
 TINY = "--millions 0.1 --rounds 20 --least-s 1 --blocks 1"

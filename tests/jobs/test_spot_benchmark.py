@@ -6,7 +6,7 @@ import shutil
 import subprocess
 
 import pytest
-from fleet import trace
+from spot_parts import trace
 from support.launch import ROOT, python, run_command
 
 RELAY = "0,add,a\n0,add,b\n40,remove,a\n50,add,c\n100,remove,b\n"

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 import torch
-from cookbook.muon import Muon
+from recipes_parts.muon import Muon
 from support import checkout  # noqa: F401
 from support.peer.training.optimizer_teams import Combined, Descent, SignDescent
 from torch import nn, optim

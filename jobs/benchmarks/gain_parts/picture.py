@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from gains.comparisons import NAMES, Point
-from gains.settings import values_of
+from gain_parts.comparisons import NAMES, Point
+from gain_parts.settings import values_of
 from learners.runs import DDP, DILOCO, PEER, POWERSGD, WAITING_PEER
 from learners.tables import gain_percent
 from matplotlib.axes import Axes

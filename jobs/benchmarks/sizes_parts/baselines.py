@@ -9,9 +9,9 @@ from datetime import timedelta
 
 import torch
 import zmq
-from large.model import Transformer
-from large.trial import Figures, Place, Trial
 from learners.torchft_setup import HOST, LIGHTHOUSE_PORT, torchft_manager
+from sizes_parts.model import Transformer
+from sizes_parts.trial import Figures, Place, Trial
 
 COPIES = 3
 MESSAGE_BYTES = 2**18

@@ -10,7 +10,7 @@ from typing import Any
 import peft
 import torch
 import transformers
-from cookbook.worker import Result, Worker
+from recipes_parts.worker import Result, Worker
 
 from healmpi.peer.integrations.transformers import PeerCallback
 

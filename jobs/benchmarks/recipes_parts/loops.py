@@ -7,9 +7,9 @@ import math
 from collections.abc import Callable, Sequence
 
 import torch
-from cookbook.muon import Muon
-from cookbook.worker import Result, Worker
 from learners.workloads import split_digits
+from recipes_parts.muon import Muon
+from recipes_parts.worker import Result, Worker
 from torch import nn, optim
 
 import healmpi

@@ -6,7 +6,7 @@ import math
 import random
 from typing import NamedTuple
 
-from drawing.tasks import TASKS
+from drawn_teams_parts.tasks import TASKS
 
 STEPS = 200
 

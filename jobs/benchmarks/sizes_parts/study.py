@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
 from costs.common import spread
-from large import baselines, loops
-from large.trial import DEFAULT_CODEC, Figures, Trial, carry_out
 from learners.network import FAST_MBIT
+from sizes_parts import baselines, loops
+from sizes_parts.trial import DEFAULT_CODEC, Figures, Trial, carry_out
 
 Cells = Iterator[tuple[str, str]]
 """The label of a row, and the text in this size's column."""

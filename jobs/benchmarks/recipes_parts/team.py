@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import torch
-from cookbook.worker import Result, Worker
 from learners.network import isolate
 from learners.process import WAIT_S
 from learners.runs import Run
+from recipes_parts.worker import Result, Worker
 from testbed.supervisor import FORK, Failure, run_each
 
 from healmpi.transport.tcp.key import write_key

@@ -8,12 +8,12 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 import torch
-from fleet import elastic
-from fleet.student import Board, Student, ticks
-from fleet.trace import Machine
 from learners.network import FIRST_PORT
 from learners.runs import PEER, WAITING_PEER
 from learners.torchft_setup import HOST, lighthouse, torchft_manager
+from spot_parts import elastic
+from spot_parts.student import Board, Student, ticks
+from spot_parts.trace import Machine
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import healmpi

@@ -8,10 +8,10 @@ import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from drawing.settings import Machine, Setting
-from drawing.tasks import TASKS, digits
-from drawing.team import DrawnTeam
-from drawing.training import Score, alone, ideal_ddp
+from drawn_teams_parts.settings import Machine, Setting
+from drawn_teams_parts.tasks import TASKS, digits
+from drawn_teams_parts.team import DrawnTeam
+from drawn_teams_parts.training import Score, alone, ideal_ddp
 from learners.tables import markdown
 
 REPETITIONS = 4

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
-from drawing.settings import STEPS, Setting
-from drawing.training import Learner, Score, batches_of
+from drawn_teams_parts.settings import STEPS, Setting
+from drawn_teams_parts.training import Learner, Score, batches_of
 from testbed.shrunk import standing_for
 
 from healmpi.peer.protocol.layout import USUAL_COUNT, Layout

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 import torch
-from drawing.settings import STEPS, Setting
-from drawing.tasks import TASKS
+from drawn_teams_parts.settings import STEPS, Setting
+from drawn_teams_parts.tasks import TASKS
 from torch import Tensor
 from torch.nn.functional import cross_entropy
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from gains.settings import on_link, values_of, variants
+from gain_parts.settings import on_link, values_of, variants
 from learners.runs import DDP, DILOCO, IDEAL, PEER, POWERSGD, WAITING_PEER, Run
 from learners.tables import TEAM, Row, Series, Study, interval, share_of_gain
 

@@ -13,9 +13,9 @@ from datetime import timedelta
 
 import torch
 import torch.distributed as dist
-from fleet.student import Board, Student, ticks
-from fleet.trace import Machine
 from learners.torchft_setup import HOST, LIGHTHOUSE_PORT
+from spot_parts.student import Board, Student, ticks
+from spot_parts.trace import Machine
 from testbed.supervisor import end_with_parent
 from torch.distributed.elastic import rendezvous
 from torch.distributed.elastic.multiprocessing import DefaultLogsSpecs

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 import h5py
 import numpy as np
 import torch
-from large.model import Transformer
-from large.trial import DEFAULT_CODEC, Figures, Place, Trial
 from learners.network import FAST_MBIT
+from sizes_parts.model import Transformer
+from sizes_parts.trial import DEFAULT_CODEC, Figures, Place, Trial
 
 import healmpi
 

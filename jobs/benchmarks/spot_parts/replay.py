@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from fleet.methods import METHODS
-from fleet.student import Board, Student, first_model
-from fleet.trace import Machine, alive, succession, thinned
 from learners.network import isolate
 from learners.runs import IDEAL, Run
 from learners.workloads import WORKLOADS
+from spot_parts.methods import METHODS
+from spot_parts.student import Board, Student, first_model
+from spot_parts.trace import Machine, alive, succession, thinned
 from testbed.supervisor import Supervisor
 from torch import nn
 from torch.nn.utils import vector_to_parameters

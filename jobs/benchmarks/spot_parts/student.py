@@ -9,10 +9,10 @@ from pathlib import Path
 
 import numpy as np
 import torch
-from fleet.trace import Machine, alive
 from learners.process import BATCH, optimizer_for, rate_factor
 from learners.runs import Run
 from learners.workloads import WORKLOADS
+from spot_parts.trace import Machine, alive
 from testbed.supervisor import FORK
 from torch import nn
 from torch.nn.utils import parameters_to_vector
