@@ -23,8 +23,8 @@ exchanges of DDP and PowerSGD overlap with the sleep, but hardly with the comput
 
 In `bandwidth` each method has its best learning rate on the first seed, among at least three that
 differ by factors of two. That happens at a 32nd, and for DDP on every link. On each link, PowerSGD and
-DiLoCo then try the settings of gain_parts/settings.py; peers keep their defaults. One process and ideal DDP
-are tuned too. In the last three parts, peers take the rate of one process, unless --thorough
+DiLoCo then try the settings of gain_parts/settings.py; peers keep their defaults. One process and
+ideal DDP are tuned too. In the last three parts, peers take the rate of one process, unless --thorough
 tunes theirs. With --usual-rate, all have the same rate.
 """
 
