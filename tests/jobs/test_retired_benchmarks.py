@@ -2,8 +2,8 @@
 
 import pytest
 import rivals
-from benchmark_scripts import needs_slow_links, run_script, tables
 from spot_parts import trace
+from support.jobs.benchmark_scripts import needs_slow_links, run_script, tables
 
 
 def test_the_trace_of_rivals_hits_all_processes_equally_and_one_at_a_time(tmp_path):
