@@ -131,11 +131,6 @@ class Fragment:
             self._error = np.zeros(self.trained, np.float32)
         return self._error
 
-    def carry(self, differences: np.ndarray) -> None:
-        """Add differences to the member's next payload."""
-        error = self._carried()
-        error += differences
-
     def pack(self, codec: Codec, values: np.ndarray, base: np.ndarray, share: float) -> np.ndarray:
         """The payload for this share of what has changed from `base` to `values`."""
         trained = self.trained
@@ -162,7 +157,7 @@ class Fragment:
             vectors = [self.unpacked(change.codec, change.payload) for change in changes]
             average, accepted = self._rules.average.sift(vectors)
             if average is not None:
-                self.carry(average * np.float32(len(accepted)))
+                self._carried()[:] += average * np.float32(len(accepted))
         codec = min((change.codec for change in changes), key=codecs.CODECS.index)
         weights = [max(1, change.entry.weight) for change in changes]
         part = sum(weights) / max(sum(weights), total_weight)

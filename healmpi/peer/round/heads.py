@@ -12,9 +12,6 @@ from typing import NamedTuple
 MOST_MARKS = 4096
 """Beyond so many authors, a head forgets the half that has been silent for longest."""
 
-MOST_DILUTIONS = 16
-"""A mark lists at most so many, and forgets the oldest."""
-
 LARGEST_TURN_STEP = 2**16
 LARGEST_LEAP = 2**44
 """How far a move may raise a head's turn, and a state its counts. They would stop at 2**60."""
@@ -47,38 +44,17 @@ class Entry(NamedTuple):
     is_left_out: bool = False
 
 
-class Dilution(NamedTuple):
-    """What merges have done to an author's changes up to the serial `last`, since the one before.
-
-    - kept: of WHOLE, the part of them that is left
-    - total_weight: the largest of the teams that these merges have united; 0: there was none
-    """
-
-    last: int
-    kept: int = WHOLE
-    total_weight: int = 0
-
-
 class Mark(NamedTuple):
     """What a head has of one author.
 
     - serial, training_ms: the number of its changes, and their milliseconds of training
     - weight, number: its weight at the last one, and the number of the head that took that
-    - dilutions: in the order of their serials. They say nothing up to the serial `untracked`
     """
 
     serial: int = 0
     training_ms: int = 0
     weight: int = 0
     number: int = 0
-    untracked: int = 0
-    dilutions: tuple[Dilution, ...] = ()
-
-    def dilution_of(self, serial: int) -> Dilution:
-        for dilution in self.dilutions:
-            if serial <= dilution.last:
-                return dilution
-        return Dilution(serial, kept=WHOLE if serial <= self.serial else 0)
 
 
 NO_MARK = Mark()
@@ -123,9 +99,7 @@ class Head(NamedTuple):
         if leap > LARGEST_LEAP or self.forgotten > self.number or len(self.marks) > MOST_MARKS:
             return False
         return all(
-            mark.number <= self.number
-            and mark.serial <= self.number + LARGEST_LEAP
-            and len(mark.dilutions) <= MOST_DILUTIONS
+            mark.number <= self.number and mark.serial <= self.number + LARGEST_LEAP
             for mark in self.marks.values()
         )
 
@@ -136,14 +110,7 @@ class Head(NamedTuple):
         marks = dict(self.marks)
         for author, weight, training_ms, *_ in entries:
             last = marks.get(author, NO_MARK)
-            marks[author] = Mark(
-                last.serial + 1,
-                last.training_ms + training_ms,
-                weight,
-                number,
-                last.untracked,
-                last.dilutions,
-            )
+            marks[author] = Mark(last.serial + 1, last.training_ms + training_ms, weight, number)
         return _pruned(Head(id, number, turn, marks, self.forgotten))
 
 
@@ -151,6 +118,8 @@ def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
     """The head that ends a fork, and the weight of `theirs` in its values.
 
     A side weighs as much as its trainers. One that has hardly trained weighs next to nothing.
+    That suits steps with the shares of one side. Those before a cut is noticed have the smaller
+    shares of the whole team, and so count less than they would have without it.
     """
     our_times = _times_beyond(ours, theirs)
     their_times = _times_beyond(theirs, ours)
@@ -160,11 +129,6 @@ def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
     their_part = their_weight / (our_weight + their_weight)
 
     marks = {**ours.marks, **{author: theirs.marks[author] for author in their_times}}
-    trainers = our_times.keys() | their_times.keys()
-    total_weight = sum(marks[author].weight for author in trainers)
-    for author in trainers | (ours.marks.keys() & theirs.marks.keys()):
-        both = ours.mark_of(author), theirs.mark_of(author)
-        marks[author] = _merged_mark(*both, their_part, total_weight)
     head = Head(
         id=id,
         number=max(ours.number, theirs.number) + 1,
@@ -188,25 +152,6 @@ def _weight_of_side(head: Head, times: Mapping[int, int], longest: int) -> float
         part = 1.0 if training_ms >= FULL_TIME * longest else training_ms / longest
         total += part * max(1, head.marks[author].weight)
     return total
-
-
-def _merged_mark(ours: Mark, theirs: Mark, their_part: float, total_weight: int) -> Mark:
-    """The further mark. What is left of each change is the same mean as that of the values."""
-    untracked = max(ours.untracked, theirs.untracked)
-    ends = {dilution.last for dilution in (*ours.dilutions, *theirs.dilutions)}
-    if ours.serial != theirs.serial:
-        ends |= {ours.serial, theirs.serial}
-    dilutions = []
-    for last in sorted(end for end in ends if end > untracked):
-        our = ours.dilution_of(last)
-        their = theirs.dilution_of(last)
-        kept = round(our.kept + their_part * (their.kept - our.kept))
-        united = total_weight if our.kept != their.kept else 0
-        dilutions.append(Dilution(last, kept, max(united, our.total_weight, their.total_weight)))
-    while len(dilutions) > MOST_DILUTIONS:
-        untracked = dilutions.pop(0).last
-    further = theirs if theirs.serial > ours.serial else ours
-    return further._replace(untracked=untracked, dilutions=tuple(dilutions))
 
 
 def _pruned(head: Head) -> Head:

@@ -166,7 +166,7 @@ class FragmentHub:
 
     def _factor_for(self, ready: dict[int, _Held]) -> FactorOf | None:
         view = self._view
-        if view.scaling.boost == UNIT or any(held.change.repays for held in ready.values()):
+        if view.scaling.boost == UNIT:
             return None
         shares = [max(1, held.change.share) / WHOLE for held in ready.values()]
         are_awaited = [member in view.awaited or member in self._leaving for member in ready]

@@ -65,7 +65,6 @@ class Change(NamedTuple):
     """What a member has learnt in a fragment since its last change, times its share.
 
     - share: of WHOLE, rounded up. The buffers in the payload are values, and still lack it
-    - repays: it makes up for a merge (outbox.py), so its move must not be scaled
     """
 
     position: Position
@@ -76,7 +75,6 @@ class Change(NamedTuple):
     codec: Codec
     payload: np.ndarray
     share: int = WHOLE
-    repays: bool = False
 
 
 class Move(NamedTuple):

@@ -253,9 +253,6 @@ class RoundNode:
         trained = fragment.trained
         if not (steps.is_empty and np.array_equal(steps.values[trained:], steps.base[trained:])):
             turn = max(self._next_turn(steps), fragment.head.turn)
-            if fragment.values.nbytes <= fragment.history_bytes:
-                self._outboxes[index].add(steps)  # it remembers them for a merge
-                self._outboxes[index].seal("none", 1.0, self._weight, turn)
             entry = Entry(self._author, self._weight, steps.training_ms)
             fragment.advance_alone(steps.values, entry, turn)
             self._follow_head(index, now)

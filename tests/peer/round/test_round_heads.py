@@ -2,7 +2,7 @@
 
 import pytest
 
-from healmpi.peer.round.heads import WHOLE, Entry, Head, merged
+from healmpi.peer.round.heads import Entry, Head, merged
 
 
 def after(head, *authors, weight=1, training_ms=100):
@@ -36,21 +36,10 @@ def test_a_side_weighs_as_much_as_its_trainers_unless_they_hardly_trained(
     assert their_part == pytest.approx(part)
 
 
-def test_a_merge_has_the_changes_of_both_sides_and_says_which_it_diluted():
+def test_a_merge_has_the_changes_of_both_sides():
     head, _ = merged(9, after(COMMON, 1, training_ms=200), after(after(COMMON, 2), 2))
     assert [head.serial_of(author) for author in (1, 2, 3)] == [2, 3, 1]
     assert head.number == 4
-    kept = [head.mark_of(2).dilution_of(serial).kept / WHOLE for serial in (1, 2, 3, 4)]
-    assert kept == [1, 0.5, 0.5, 0]
-    assert not head.mark_of(3).dilutions
-
-
-def test_a_mark_forgets_its_oldest_dilutions_and_says_so():
-    head = COMMON
-    for _ in range(20):
-        head, _ = merged(9, after(head, 1), after(head, 2))
-    mark = head.mark_of(1)
-    assert (mark.serial, len(mark.dilutions), mark.untracked) == (21, 16, 5)
 
 
 def test_a_head_that_forgets_silent_authors_still_contains_their_heads():

@@ -3,7 +3,7 @@
 import pytest
 from support.peer.round.round_parts import PLANNER, advance, change_of, fragment_of, trainer
 
-from healmpi.peer.round.heads import Dilution, Entry, Head, Mark
+from healmpi.peer.round.heads import Entry, Head, Mark
 from healmpi.peer.round.messages import Pull, State
 from healmpi.peer.round.node import RoundNode
 
@@ -24,7 +24,6 @@ def test_the_largest_turn_leaves_room_for_later_ones():
         {"forgotten": LARGEST},
         {"marks": {1: Mark(serial=LARGEST)}},
         {"marks": {1: Mark(number=LARGEST)}},
-        {"marks": {1: Mark(dilutions=(Dilution(1),) * 17)}},
         {"marks": dict.fromkeys(range(4097), Mark())},
     ],
 )

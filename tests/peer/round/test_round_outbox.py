@@ -39,49 +39,27 @@ def test_the_expected_values_have_the_whole_of_all_open_steps():
     assert box.expected().tolist() == [9]
 
 
-@pytest.mark.parametrize("share", [0.5, 1.0], ids=["before the cut is noticed", "after"])
-def test_a_step_of_one_of_two_members_counts_half_after_a_merge(share):
+@pytest.mark.parametrize(
+    ("share", "kept"), [(0.5, 2), (1.0, 4)], ids=["before the cut is noticed", "after"]
+)
+def test_a_merge_halves_the_step_of_one_of_two_members_and_leaves_nothing_to_send(share, kept):
     fragment, box = with_sealed_step(share)
     advance(fragment, box.sealed)
     other = fragment_of(0, seed=1)
     advance(other, change_of(other, 2, 0))
     fragment.install(other.state)
-    for _ in range(2):
-        box.follow_head()
-        if box.unsent:
-            box.seal("none", 0.5, weight=1, turn=2)
-            advance(fragment, box.sealed)
-    assert fragment.values.tolist() == [4]
-
-
-def test_a_repayment_is_taken_back_if_a_third_side_still_has_the_whole_change():
-    fragment, box = with_sealed_step(0.25)
-    second, third = fragment_of(0, seed=1), fragment_of(0, seed=2)
-    advance(second, change_of(second, 2, 0))
-    advance(third, box.sealed)
-    advance(fragment, box.sealed)
-    fragment.install(second.state)
     box.follow_head()
-    box.seal("none", 0.5, weight=1, turn=2)
-    advance(fragment, box.sealed)
-    advance(third, box.sealed, change_of(third, 3, 0))
-    fragment.install(third.state)
-    assert fragment.values.tolist() == [2.5]
-    box.follow_head()
-    box.seal("none", 0.5, weight=1, turn=3)
-    advance(fragment, box.sealed)
-    assert fragment.values.tolist() == [2]
+    assert fragment.values.tolist() == [kept]
+    assert box.is_empty
 
 
-def test_a_step_from_before_its_weight_was_known_is_repaid_by_that_weight():
-    fragment, box = with_sealed_step(1.0)
-    advance(fragment, box.sealed)
-    advance(fragment, change_of(fragment, 1, 0, weight=3))
-    other = fragment_of(0, seed=1)
-    for _ in range(6):  # it has trained three times as long, so the merge takes half of each
-        advance(other, change_of(other, 2, 0))
-    fragment.install(other.state)
-    box.follow_head()
-    box.seal("none", 0.75, weight=3, turn=2)
-    advance(fragment, box.sealed)
-    assert fragment.values.tolist() == [8 * 3 / 4]
+@pytest.mark.parametrize(("unshared", "serials"), [(0, []), (1, [3]), (5, [2, 3])])
+def test_a_large_change_is_kept_only_while_no_other_member_has_its_head(unshared, serials):
+    fragment = fragment_of(0, spare_bytes=0)
+    box = Outbox(fragment, author=1)
+    for turn in range(3):
+        box.add(Steps(floats(8), floats(0), 10))
+        box.seal("none", 0.5, weight=1, turn=turn)
+        advance(fragment, box.sealed)
+        box.follow_head(unshared)
+    assert [serial for serial in (1, 2, 3) if box.repeatable(serial)] == serials

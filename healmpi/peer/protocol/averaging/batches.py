@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from healmpi.peer.round.heads import Head
 from healmpi.peer.round.messages import (
     Change,
     Control,
@@ -23,7 +22,7 @@ BATCH_BYTES = 2**18
 """A batch ends once it has about so many bytes, so that its receiver can begin to work."""
 
 ENTRY_BYTES = 64
-"""About the most that an entry, a mark or a dilution takes."""
+"""About the most that an entry or a mark takes."""
 
 
 def batches_of(
@@ -66,13 +65,9 @@ def _size_of(message: Message, scale: float) -> int:
         case Move():
             return round(scale * len(message.payload)) + ENTRY_BYTES * len(message.entries)
         case Pull():
-            return _size_of_head(message.head)
+            return ENTRY_BYTES * len(message.head.marks)
         case Shortcut():
-            return round(scale * len(message.payload)) + _size_of_head(message.head)
+            return round(scale * len(message.payload)) + ENTRY_BYTES * len(message.head.marks)
         case State():  # its values are used in place, and would keep the whole batch in memory
             return BATCH_BYTES
     return ENTRY_BYTES
-
-
-def _size_of_head(head: Head) -> int:
-    return ENTRY_BYTES * sum(1 + len(mark.dilutions) for mark in head.marks.values())

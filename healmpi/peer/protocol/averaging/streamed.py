@@ -447,11 +447,10 @@ class StreamedRunner(Runner):
     def _make_offers(self) -> None:
         """Offer the heads that contain all updates. The loop has those that they lack."""
         due = [index for index, record in enumerate(self._records) if record.state is State.DUE]
-        ready = [index for index in due if not self.node.owes(index)]
-        for index in ready:
+        for index in due:
             self._records[index].advance(Event.OFFERED)
             self._offer(self.common[index], index)
-        if ready:
+        if due:
             self._shared.has_offered.set()
         if self._shared.waits and self.node.is_absent:
             self._release_loop()
@@ -527,7 +526,7 @@ class StreamedRunner(Runner):
 
     def offer_last(self) -> None:
         for index, record in enumerate(self._records):
-            if self.has_company or record.state is not State.OFFERED or self.node.owes(index):
+            if self.has_company or record.state is not State.OFFERED:
                 self._offer(self.node.expected_values(index), index)
             self._compare(self._shared.offers[index].model, index)
         self._record(self.has_delivered and not self.node.is_alone)

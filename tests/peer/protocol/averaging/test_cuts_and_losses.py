@@ -76,7 +76,7 @@ def test_steps_around_a_cut_have_about_their_share(seed):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_watcher_that_returns_takes_back_no_step(seed):
+def test_an_evaluator_that_returns_takes_back_no_step(seed):
     weights, trainers = weights_around_a_cut("watcher", seed)
     np.testing.assert_allclose(weights, 1 / trainers, rtol=0.02)
 

@@ -8,9 +8,8 @@ its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.
    that is sent again may reach two hubs.
 3. No change enters a history twice, and what a member owes is what it has sent plus its carried
    error. In float32 without momentum, a step has exactly its share, which here includes the
-   factor of its move: from 1 up to what the view allows. After any merges it ends with at
-   most that, and at least its share of the whole team, if its author lives and remembers it. Until the
-   author has corrected it, it may have up to twice its share, but only after several merges.
+   factor of its move: from 1 up to what the view allows. After any merges it has at most
+   that, and more than nothing.
 4. A member drops a change only when its own head contains it.
 5. A step has one weight throughout a fragment. Only sealed changes move a head, and a merge is a
    mean of two heads that each have a change that the other lacks. So members without steps move nothing.
@@ -86,19 +85,12 @@ class RecordedFragment(Fragment):
         self.own = 0
         self.last = None
         self._owed = np.zeros(self.trained, np.float32)
-        self._has_repaid = False
         record.heads.setdefault(self.head.id, Content(0, self.unsealed.copy()))
         self._check_head(0)
 
     @property
     def content(self):
         return self.record.heads[self.head.id]
-
-    def carry(self, differences):
-        super().carry(differences)
-        assert self.record.merges, "3: steps are sent again without a merge"
-        self._owed += differences
-        self._has_repaid = True
 
     def pack(self, codec, values, base, share):
         payload = super().pack(codec, values, base, share)
@@ -110,7 +102,7 @@ class RecordedFragment(Fragment):
 
     def _seal(self, share):
         assert self.content.has(self.own), "4: a change is dropped too early"
-        self.last = Content(1 << self.record.changes, share * self.unsealed, self._has_repaid)
+        self.last = Content(1 << self.record.changes, share * self.unsealed)
         self.record.changes += 1
         self.own |= self.last.changes
         self.sealed += self.unsealed
@@ -139,8 +131,7 @@ class RecordedFragment(Fragment):
             content = content.plus(added._replace(shares=factor * added.shares))
             self._owed += self.unpacked(change.codec, change.payload)
         self._pay(move.codec, move.payload, factor)
-        is_merged = content.is_merged or self._has_repaid
-        self.record.heads[move.id] = content._replace(is_merged=is_merged)
+        self.record.heads[move.id] = content
         return move
 
     def apply(self, move):
@@ -202,7 +193,8 @@ class RecordedFragment(Fragment):
         assert are_close(*weights.reshape(2, -1)), "5: a step has two weights"
         assert 0 <= self.values[-1] <= 1, "5: a buffer is no mean"
         if self.record.is_exact and content.is_merged:
-            excess = (weights - min(2, self.record.merges) * content.shares).max()
+            excess = (weights - content.shares).max()
             assert excess < TOLERANCE, f"3: a step has more than its share, by {excess}"
+            assert (weights[content.shares > 0] > 0).all(), "3: a merge has erased a step"
         elif self.record.is_exact:
             assert are_close(weights, content.shares), "3: a step does not have its share"
