@@ -214,7 +214,7 @@ class SharedState:
     - gradient_requests, corrections: by fragment. The loop takes these
     - freshness: for the status and the log
     - portion: how many offers a step may take
-    - pieces: how many of a team's model have arrived
+    - pieces: grows while a team's model arrives
     - awaits_step: whether each step must wake it, because the peer's share depends on that
     - carried: what came with the team's model, see BorrowedModel.carried
     - settled: the records that all peers end with (proposals.py)

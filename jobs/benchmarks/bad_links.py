@@ -1,7 +1,7 @@
 """Measures what bad links, crashes and crowds cost a team.
 
-    python jobs/benchmarks/bad_links.py outage slow crashes crowd
-    python jobs/benchmarks/bad_links.py real  # needs root
+    python jobs/benchmarks/bad_links.py outage slow crashes crowd newcomer
+    python jobs/benchmarks/bad_links.py real real-newcomer  # needs root
 
 outage   Four peers with 80 million values, steps of 1.2 s and 100 Mbit/s. In each of four minutes
          another one loses its link for 5 s. Further bytes are those beyond the usual ones of the
@@ -10,9 +10,12 @@ slow     The same team, once the link of one peer has had 20 Mbit/s for a minute
 crashes  16 peers with 10 MB, steps of 0.5 s and 30 Mbit/s, as in the contest. A random one crashes
          every 2 s on average, and restarts after 6 s. The interval is that of all steps of all lives.
 crowd    128 peers start together. It counts the leader's messages without values, against 100 Mbit/s.
+newcomer A fifth peer joins the first team, also through a member with a quarter of the bandwidth, and
+         with an outer optimizer. Or one of the four restarts from a checkpoint that is 6 s old.
 real     `outage` and `slow` with real peers on test hosts, with a tenth of the model and the links.
+         `real-newcomer` does the same for the first case of `newcomer`.
 
-All but `real` run the real member and loop in simulated time, with a shrunk model. An interval is the
+All but those two run the real member and loop in simulated time, with a shrunk model. An interval is the
 steps between two averages of a fragment.
 """
 
@@ -23,6 +26,7 @@ import gc
 import logging
 import random
 import statistics
+from collections.abc import Callable
 
 from testbed import linked_peers
 from testbed.shrunk import EXAMPLE, EXAMPLE_VALUES, ShrunkTeam
@@ -41,6 +45,11 @@ DOWN_S = 6
 
 CROWD = EXAMPLE._replace(peers=128)
 CROWD_S = 10
+
+OUTER = {"rule": {"outer": "nesterov"}, "learner": {"local_steps": 2}}
+ASKED_FACTOR = 0.25
+POLL_S = 0.25
+TIMEOUT_S = 600
 
 
 def outage(seed: int) -> str:
@@ -104,11 +113,56 @@ def crowd(seed: int) -> str:
     )
 
 
+def newcomer(seed: int) -> str:
+    cases = {
+        "default": arrival(ShrunkTeam(seed)),
+        "through a slow member": arrival(ShrunkTeam(seed), asked_factor=ASKED_FACTOR),
+        "outer optimizer": arrival(ShrunkTeam(seed, options=OUTER)),
+        "from a checkpoint": arrival(ShrunkTeam(seed), restarts=True),
+    }
+    return "".join(f"\n  {name}: {text}" for name, text in cases.items())
+
+
+def arrival(team: ShrunkTeam, asked_factor: float = 1, restarts: bool = False) -> str:
+    """The others are the members that stay, and have a usual link."""
+    team.settled().limit_link(0, asked_factor)
+    team.run(MINUTE_S / 2)
+    number = EXAMPLE.peers - restarts
+    others = [other for other in range(number) if other or asked_factor == 1]
+    usual = team.intervals(MINUTE_S / 2)[others[-1]]
+    saved = team.saved(number) if restarts else None
+    if restarts:
+        team.kill(number)
+        team.run(DOWN_S)
+    before = {other: team.counts(other) for other in others}
+    begun_at = team.now
+    team.start_late(number, saved=saved)
+
+    def await_stage(holds: Callable[[], bool]) -> str:
+        while not holds():
+            if team.now > begun_at + ticks(TIMEOUT_S):
+                raise TimeoutError(f"the newcomer has not caught up within {TIMEOUT_S} s")
+            team.run(POLL_S)
+        seconds = (team.now - begun_at) / ticks(1)
+        return f"{seconds:.1f} s (the others' interval {max(team.intervals_since(before)):.1f})"
+
+    trains = await_stage(lambda: team.loops[number].is_in_team)
+    exact = await_stage(lambda: not team.node(number).is_rounded)
+    return f"usual interval {usual:.1f}; it trains after {trains}, and is exact after {exact}"
+
+
+def real_newcomer(seed: int) -> str:
+    return linked_peers.measure_newcomer()
+
+
 def real(seed: int) -> str:
     return linked_peers.measure(OUTAGE_S, SLOW_FACTOR, victim=seed % EXAMPLE.peers)
 
 
-PARTS = {part.__name__: part for part in (outage, slow, crashes, crowd, real)}
+PARTS = {
+    part.__name__.replace("_", "-"): part
+    for part in (outage, slow, crashes, crowd, newcomer, real, real_newcomer)
+}
 
 
 def main() -> None:

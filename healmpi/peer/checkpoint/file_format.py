@@ -104,6 +104,8 @@ def _head_of(snapshot: Snapshot) -> bytes:
     }
     if snapshot.configs:
         fields["configs"] = dict(snapshot.configs)
+    if snapshot.head_ids:
+        fields["heads"] = [*snapshot.head_ids]
     if snapshot.position is not None:
         fields["position"] = json.loads(snapshot.position)
     return json.dumps(fields).encode()
@@ -205,12 +207,15 @@ def _parse_head(text: bytes) -> Snapshot:
     # Up to healmpi 0.5.0, schedules went by the progress.
     fields.setdefault("global_step", fields.get("progress"))
     fields.setdefault("configs", {})
+    fields.setdefault("heads", [])
     is_allowed = (
         all(_is_count(fields.get(name)) for name in ("version", "progress", "round"))
         and fields["version"] > 0
         and _is_count(fields["global_step"])
         and type(fields["configs"]) is dict
         and all(type(text) is str for text in fields["configs"].values())
+        and type(fields["heads"]) is list
+        and all(map(_is_count, fields["heads"]))
         and type(fields.get("key", "")) is str
         and type(fields.get("keeps_mean", True)) is bool
         and type(fields.get("origin")) is str
@@ -233,6 +238,7 @@ def _parse_head(text: bytes) -> Snapshot:
         keeps_mean=fields.get("keeps_mean", True),
         global_step=fields["global_step"],
         configs=fields["configs"],
+        head_ids=tuple(fields["heads"]),
         position=json.dumps(fields["position"]) if "position" in fields else None,
     )
 

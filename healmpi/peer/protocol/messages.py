@@ -14,7 +14,6 @@ import numpy as np
 
 from healmpi.messages import Message
 from healmpi.peer.round import messages as round_messages
-from healmpi.peer.round.heads import Head
 
 NO_SCHEMA = ""
 """The schema hash of `healmpi status`, and of a hub that does not know its team's model yet."""
@@ -111,9 +110,8 @@ class Piece:
 
     - carried_bytes: the length of the whole carried state, which follows the model
     - addresses: of other members
-    - frozen_digests: of the frozen parameters, by name; only the first piece has them
+    - frozen_digests: of the frozen parameters, by name. Only the first piece has them, and no values
     - progress_table, history: as JSON
-    - head: that of its fragment in the streamed round; only the fragment's first piece has marks
     """
 
     index: int
@@ -124,7 +122,6 @@ class Piece:
     progress_table: str
     origin: str
     history: str
-    head: Head | None = None
     keeps_mean: bool = False  # as in Snapshot
 
 

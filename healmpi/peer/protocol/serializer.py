@@ -11,13 +11,11 @@ from healmpi.peer.protocol import messages, wire_format
 from healmpi.peer.protocol.description import PROTOCOL_NAME
 from healmpi.peer.protocol.messages import NO_SCHEMA, Body, Envelope, Header
 from healmpi.peer.protocol.wire_format import Code, Frame
-from healmpi.peer.round.encoding import decode_head, encode_head
 from healmpi.transport.wire import WireError
 
 TEXT = "text"
 ORIGIN = "origin"
 HISTORY = "history"
-HEAD = "head"
 VERSIONS = "versions"
 ACCESS_LOG = "access"
 """Keys of a frame's texts."""
@@ -86,8 +84,6 @@ def _frame_of(header: Header, body: Body) -> Frame:
 
 def _frame_of_piece(header: Header, piece: messages.Piece) -> Frame:
     texts = {TEXT: piece.progress_table, ORIGIN: piece.origin, HISTORY: piece.history}
-    if piece.head is not None:
-        texts[HEAD] = encode_head(piece.head)
     message = Message(
         kind=0,
         source=0,
@@ -148,22 +144,15 @@ def _body_of(frame: Frame) -> Body:
 
 def _piece_of(frame: Frame, message: Message) -> messages.Piece:
     texts = frame.texts
-    try:
-        head = decode_head(texts[HEAD]) if HEAD in texts else None
-    except ValueError:
-        raise WireError("a piece has no valid head") from None
     return messages.Piece(
         index=frame.part,
         values=message.payload,
         carried_bytes=message.number,
         addresses=frame.addresses,
-        frozen_digests={
-            name: texts[name] for name in texts if name not in (TEXT, ORIGIN, HISTORY, HEAD)
-        },
+        frozen_digests={name: texts[name] for name in texts if name not in (TEXT, ORIGIN, HISTORY)},
         progress_table=texts.get(TEXT, ""),
         origin=texts.get(ORIGIN, ""),
         history=texts.get(HISTORY, ""),
-        head=head,
         keeps_mean=bool(frame.stamp),
     )
 

@@ -27,6 +27,7 @@ class Snapshot(NamedTuple):
     - keeps_mean: the training has begun with healmpi 0.4.0 or before, whose moves were plain means
     - global_step: the steps of the fastest peer, as in `Peer.global_step`
     - configs: those of the saving peer's model (training/model/carried/pretrained.py)
+    - head_ids: of the heads (round/heads.py) that its fragments have begun from; may be empty
     """
 
     schema: Schema
@@ -44,6 +45,7 @@ class Snapshot(NamedTuple):
     keeps_mean: bool = False
     global_step: int = 0
     configs: Mapping[str, str] = {}
+    head_ids: Sequence[int] = ()
 
     def under_key(self, key: str) -> Snapshot:
         """This saved state for a member whose key has that fingerprint. MPI ranks have no key."""

@@ -17,6 +17,7 @@ client.py        sends a member's changes to the hubs, and follows their heads
   absence.py     keeps them during an outage
   outliers.py    which of them are left out, because the loop has diverged
   link_meter.py  how fast they return
+newcomer.py      pulls the heads from the hubs, before its peer is a member
 hub.py           gathers the changes of one fragment, and makes its next head
   scaling.py     boosts that move to the pace of the fastest trainer
   feed.py        brings the heads to the members, also to those that lag

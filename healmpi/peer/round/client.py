@@ -46,7 +46,7 @@ class _Route:
     - heard_after: that of the last poll before the hub's last head came
     - sent_at, window_bytes: when that change left, and the bytes under way then; 0: it is repeated
     - is_up_to_date: the head is the hub's, as far as the client knows
-    - is_rounded: it is that of a shortcut
+    - has_shortcut: it is that of a shortcut
     """
 
     hub: int | None = None
@@ -57,7 +57,7 @@ class _Route:
     window_bytes: int = 0
     pulled_at: int = 0
     is_up_to_date: bool = False
-    is_rounded: bool = False
+    has_shortcut: bool = False
 
 
 class Client:
@@ -92,8 +92,9 @@ class Client:
     def is_up_to_date(self, index: int) -> bool:
         return self._routes[index].is_up_to_date
 
-    def is_rounded(self, index: int) -> bool:
-        return self._routes[index].is_rounded
+    def follows(self, index: int) -> bool:
+        """Whether it has the hub's head, or a shortcut to that."""
+        return self._routes[index].is_up_to_date or self._routes[index].has_shortcut
 
     def doubt_heads(self, now: int) -> None:
         """The team has gone on without this member."""
@@ -151,13 +152,14 @@ class Client:
             return
         if route.pulled_after is not None and not isinstance(message, Move):
             self._measure_pull(route, message, now)
-        route.is_rounded = isinstance(message, Shortcut)
-        route.is_up_to_date = not route.is_rounded
+        route.has_shortcut = isinstance(message, Shortcut)
+        route.is_up_to_date = not route.has_shortcut
         route.heard_after = self._polls
-        route.pulled_after = None
-        if not route.is_rounded or self._own.id in self._view.slow:
-            self._to_pull.pop(index, None)
         fragment = self._fragments[index]
+        if not (isinstance(message, Move) and self._wants_exact(index)):
+            route.pulled_after = None
+            if not route.has_shortcut or self._own.id in self._view.slow:
+                self._to_pull.pop(index, None)
         sealed = self._outboxes[index].sealed
         if sealed and sealed.serial <= fragment.head.serial_of(self._own.author):
             self._measure_change(route, sealed, message.held, now)
@@ -190,12 +192,14 @@ class Client:
             if route.pulled_after is None or route.pulled_after < reply.serial:
                 route.pulled_after = None
                 route.is_up_to_date = head_id == self._fragments[index].head.id
-                route.is_rounded &= not route.is_up_to_date
-                # While exact heads arrive, the hub sends the next ones unasked.
-                if route.is_rounded or (
-                    not route.is_up_to_date and route.heard_after < reply.serial
-                ):
+                route.has_shortcut &= not route.is_up_to_date
+                # While heads arrive, the hub sends the next ones unasked.
+                is_stuck = not route.is_up_to_date and route.heard_after < reply.serial
+                if is_stuck or route.has_shortcut or self._wants_exact(index):
                     self._to_pull[index] = None
+
+    def _wants_exact(self, index: int) -> bool:
+        return self._fragments[index].is_rounded and not self._view.spares_link_of(self._own.id)
 
     def on_fetch(self, sender: int, fetch: Fetch, now: int) -> int:
         """Returns the number of moves in its answer."""
@@ -224,17 +228,23 @@ class Client:
             self._poll(hubs, now)
 
     def _pull(self, now: int) -> None:
-        pulled = sum(route.pulled_after is not None for route in self._routes)
-        room = self._pull_window - pulled
-        if room <= 0:
-            return
-        for index in sorted(self._to_pull, key=self._blocks_window, reverse=True)[:room]:
+        """Those first that hold up a change, and then those of the hubs with the fewest pulls."""
+        loads = collections.Counter(
+            route.hub for route in self._routes if route.pulled_after is not None
+        )
+        while self._to_pull and loads.total() < self._pull_window:
+            index = min(
+                self._to_pull,
+                key=lambda index: (not self._blocks_window(index), loads[self._routes[index].hub]),
+            )
             del self._to_pull[index]
             route = self._routes[index]
             assert route.hub is not None
+            loads[route.hub] += 1
             route.pulled_after = self._polls
             route.pulled_at = now
-            self._send(route.hub, Pull(index, self._fragments[index].head))
+            fragment = self._fragments[index]
+            self._send(route.hub, Pull(index, fragment.head, fragment.is_rounded))
 
     @property
     def _pull_window(self) -> int:
@@ -245,7 +255,7 @@ class Client:
         return max(1, min(self._most_pulls, affordable // self._fragments[0].values.nbytes))
 
     def _blocks_window(self, index: int) -> bool:
-        return bool(self._outboxes[index].sealed) and not self.is_rounded(index)
+        return bool(self._outboxes[index].sealed) and not self.follows(index)
 
     def _poll_interval(self, hub: int) -> int:
         return min(self.meter.lag_to(hub), SUSPICION_TICKS)

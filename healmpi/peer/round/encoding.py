@@ -18,7 +18,6 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 import numpy as np
 
 from healmpi.files.nesting import parse_json
-from healmpi.peer.round.heads import Head
 from healmpi.peer.round.messages import Handover, Message
 from healmpi.peer.round.views import View
 
@@ -82,15 +81,6 @@ def _text_in(data: bytes) -> str:
             data = stream.decompress(data, LONGEST_TEXT)
         _require(stream.eof)
     return data.decode("ascii")
-
-
-def encode_head(head: Head) -> str:
-    return json.dumps(_plain(head, []), separators=(",", ":"))
-
-
-def decode_head(text: str) -> Head:
-    """Read any text. Raises ValueError."""
-    return _reader_of(Head)(parse_json(text), _Bytes(b""))
 
 
 class _Bytes:

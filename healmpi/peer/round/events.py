@@ -74,5 +74,12 @@ class Cut(NamedTuple):
     pair: tuple[int, int]
 
 
-OfSteps = Queued | TrainedAlone | Sealed | NewHead | Called
-Event = Outgoing | OfSteps | GradientWanted | Corrected | LeftOut | Cut
+class RoundingKept(NamedTuple):
+    """As a hub, it has made rounded values the team's, since nobody has sent exact ones."""
+
+    fragment: int
+
+
+Event = (Outgoing | Queued | TrainedAlone | NewHead | Called) | (
+    GradientWanted | Corrected | LeftOut | Cut | RoundingKept
+)

@@ -4,6 +4,8 @@ A member gets every move, as long as it keeps up or gains ground. One that loses
 one Shortcut at a time, which skips any number of moves for the bytes of one. The hub remembers which
 values result, so the next shortcut makes up for the rounding. Once the link allows it, or the team
 stands still, a State makes the member exact again.
+
+A newcomer may follow the moves from a rounded State. It too gets an exact one when its link allows.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import numpy as np
 
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.heads import Head
-from healmpi.peer.round.messages import Position, Send
+from healmpi.peer.round.messages import Position, Pull, Send
 from healmpi.peer.round.views import View
 
 UNCONFIRMED_MOVES = 3
@@ -138,21 +140,25 @@ class Feed:
                 self._let_lag(follower)
             self._feed(sender)
 
-    def on_pull(self, sender: int, theirs: Head) -> None:
+    def on_pull(self, sender: int, pull: Pull) -> None:
         """Answer a member whose head is contained in the hub's."""
         fragment = self._fragment
+        theirs = pull.head
         follower = self._followers.get(sender)
-        is_slow = sender in self._view.slow
-        if follower and (follower.lags or follower.is_skipping or is_slow):
+        is_spared = self._view.spares_link_of(sender)
+        if follower and (follower.lags or follower.is_skipping or sender in self._view.slow):
             if theirs.id != follower.ids[-1]:
                 if not follower.has_pulled:  # only a second pull shows that the last head is lost
                     follower.has_pulled = True
                     return
-            elif follower.lags and is_slow and self._is_training:
+            elif follower.lags and is_spared:
                 if theirs.number < fragment.head.number:
                     self._skip_ahead(sender)
                 return
         if fragment.moves_after(theirs.id) is None:
+            is_urgent = self._view.is_training and not (follower and follower.lags)
+            self._send_state(sender, is_rounded=pull.is_rounded and is_urgent)
+        elif pull.is_rounded and not is_spared:
             self._send_state(sender)
         else:
             self._feed_from(sender, theirs)
@@ -191,14 +197,6 @@ class Feed:
     # Members that lag.
 
     @property
-    def _is_training(self) -> bool:
-        """Whether further heads will come."""
-        return any(
-            member.weight and (member.is_stepping or member.is_leaving)
-            for member in self._view.members
-        )
-
-    @property
     def _has_shortcuts(self) -> bool:
         """In float32 a state costs no more. And an outer momentum would have to travel too."""
         fragment = self._fragment
@@ -226,8 +224,9 @@ class Feed:
         self._send(member, shortcut._replace(held=held))
         follower.note_sent(shortcut.head.id, shortcut.head.number)
 
-    def _send_state(self, member: int, held: int = 0) -> None:
+    def _send_state(self, member: int, held: int = 0, is_rounded: bool = False) -> None:
         head = self._fragment.head
         confirmed = head.number - UNCONFIRMED_MOVES  # so no move follows before it has arrived
         self._followers[member] = _Follower([head.id], head.number, confirmed)
-        self._send(member, self._fragment.state._replace(held=held))
+        state = self._fragment.rounded_state if is_rounded else self._fragment.state
+        self._send(member, state._replace(held=held))

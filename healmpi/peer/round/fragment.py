@@ -3,6 +3,9 @@
 Every member adds the same packed move to the same values, so all get the same bits. What packing
 rounds away is kept, and goes with the member's next change or move. That is error feedback in both
 directions (DoubleSqueeze: Tang et al. 2019, arXiv 1905.05957).
+
+A member may follow the moves from *rounded* values. Its changes are differences, so the rounding
+stays out of the team's model.
 """
 
 from __future__ import annotations
@@ -20,8 +23,8 @@ from healmpi.algorithms.averaging import Average, is_finite, mean_of_buffers
 from healmpi.algorithms.codecs import changes as codecs
 from healmpi.algorithms.codecs.codec import NONE
 from healmpi.algorithms.heal_fast.momentum import coast_after, move_of
-from healmpi.peer.round.heads import WHOLE, Entry, Head, merged
-from healmpi.peer.round.messages import Change, Move, Position, Shortcut, State
+from healmpi.peer.round.heads import NO_HEAD, WHOLE, Entry, Head, merged
+from healmpi.peer.round.messages import Change, Move, Position, Pull, Replay, Shortcut, State
 from healmpi.peer.round.packing import NO_PLACES, Packer
 from healmpi.peer.round.views import Codec
 
@@ -33,6 +36,13 @@ LOGGED_SHARE = 0.2
 A hub keeps more (feed.py)."""
 
 NO_MOMENTUM = np.zeros(0, np.float32)
+
+VALUE_CODEC: Codec = "int8"
+MOMENTUM_CODEC: Codec = "int4"
+"""Those of a rounded state. An error in the momentum fades."""
+
+REPLAY_FACTOR = 2
+"""Moves may have so many times the bytes of a rounded state, since no exact one follows them."""
 
 SAMPLED_VALUES = 8192
 
@@ -56,7 +66,8 @@ class Rules(NamedTuple):
 class Fragment:
     """Its arrays are replaced, and never changed.
 
-    - head: that of downloaded values; by default they contain no changes
+    - head: that of pulled values; by default they contain no changes
+    - is_rounded: its values are only close to those of the head
     - trained: the number of values before the buffers
     - precise: the places of small tensors (packing.py)
     - momentum: empty without an outer optimizer
@@ -79,6 +90,7 @@ class Fragment:
         self.trained = trained
         self.history_bytes = max(rules.spare_bytes, LOGGED_SHARE * values.nbytes)
         self.head = head or Head(id_of(values, momentum))
+        self.is_rounded = False
         self.packer = Packer(trained, precise)
         self._rules = rules
         self._error: np.ndarray | None = None
@@ -87,12 +99,6 @@ class Fragment:
     @property
     def position(self) -> Position:
         return Position(self.index, self.head.id, self.head.number)
-
-    @property
-    def state(self) -> State:
-        return State(
-            self.index, self.head, self.values.view(np.uint8), self.momentum.view(np.uint8)
-        )
 
     # Payloads.
 
@@ -106,16 +112,6 @@ class Fragment:
         packed, buffers = self._split(codec, payload)
         has_buffers = len(buffers) == len(self.values) - self.trained and is_finite(buffers)
         return has_buffers and self.packer.is_sound(codec, packed)
-
-    def accepts_state(self, state: State) -> bool:
-        """Whether it has the right length and a sound head, and does not spoil finite values."""
-        if not state.head.is_within_reach_of(self.head):
-            return False
-        sizes = len(state.values), len(state.momentum)
-        if sizes != (self.values.nbytes, self.momentum.nbytes):
-            return False
-        arrays = state.values.view(np.float32), state.momentum.view(np.float32)
-        return all(map(is_finite, arrays)) or not is_finite(self.values)
 
     def unpacked(self, codec: Codec, payload: np.ndarray) -> np.ndarray:
         """The differences in a payload, without the buffers."""
@@ -242,19 +238,77 @@ class Fragment:
         head = self.head.child(self._rules.random_bits(ID_BITS), turn, [entry])
         self._replace(head, values, self.momentum)
 
+    # Whole states.
+
+    @property
+    def state(self) -> State:
+        """As float32. Rounded values get an id of their own, since the receiver takes them as exact."""
+        head = self.head
+        if self.is_rounded:
+            head = head._replace(id=id_of(self.values, self.momentum))
+        return State(self.index, head, self.values.view(np.uint8), self.momentum.view(np.uint8))
+
+    @property
+    def rounded_state(self) -> State:
+        if not is_finite(self.values):  # packing would make zeros of them
+            return self.state
+        trained = self.trained
+        packed = self.packer.pack(VALUE_CODEC, self.values[:trained].copy())
+        momentum = self.momentum.view(np.uint8)
+        if len(momentum):
+            momentum = self.packer.pack(MOMENTUM_CODEC, self.momentum[:trained].copy())
+        payload = self._payload(VALUE_CODEC, packed, self.values[trained:])
+        return State(self.index, self.head, payload, momentum, is_rounded=True)
+
+    def accepts_state(self, state: State) -> bool:
+        """Whether it has the right length and a sound head, and does not spoil finite values."""
+        if not state.head.is_within_reach_of(self.head):
+            return False
+        if state.is_rounded:
+            has_momentum = self.packer.is_sound(MOMENTUM_CODEC, state.momentum)
+            return self.accepts(VALUE_CODEC, state.values) and (
+                has_momentum or not len(self.momentum)
+            )
+        if (len(state.values), len(state.momentum)) != (self.values.nbytes, self.momentum.nbytes):
+            return False
+        is_spoilt = not all(map(is_finite, self._vectors_in(state)))
+        return not is_spoilt or self.head is NO_HEAD or not is_finite(self.values)
+
+    def _vectors_in(self, state: State) -> tuple[np.ndarray, np.ndarray]:
+        if not state.is_rounded:
+            return state.values.view(np.float32), state.momentum.view(np.float32)
+        packed, buffers = self._split(VALUE_CODEC, state.values)
+        values = np.concatenate((self.packer.unpacked(VALUE_CODEC, packed), buffers))
+        values.flags.writeable = False
+        momentum = np.zeros_like(self.momentum)
+        if len(momentum):
+            momentum[: self.trained] = self.packer.unpacked(MOMENTUM_CODEC, state.momentum)
+        return values, momentum
+
+    def take_state(self, state: State) -> None:
+        values, momentum = self._vectors_in(state)
+        self._replace(state.head, values, momentum.copy(), state.is_rounded)
+
     def install(self, state: State) -> None:
         """Take a head that contains the present one, or else merge the two."""
-        values = state.values.view(np.float32)
-        momentum = state.momentum.view(np.float32)
         if state.head.contains(self.head):
-            self._replace(state.head, values, momentum.copy())
+            self.take_state(state)
         else:
+            values, momentum = self._vectors_in(state)
             head, part = merged(self._rules.random_bits(ID_BITS), self.head, state.head)
             values = _between(self.values, values, part)
             self._replace(head, values, _between(self.momentum, momentum, part))
 
-    def _replace(self, head: Head, values: np.ndarray, momentum: np.ndarray) -> None:
+    def keep_rounding(self) -> None:
+        """Make the rounded values a head of their own, since nobody has sent the exact ones."""
+        head = self.head._replace(id=self._rules.random_bits(ID_BITS))
+        self._replace(head, self.values, self.momentum)
+
+    def _replace(
+        self, head: Head, values: np.ndarray, momentum: np.ndarray, is_rounded: bool = False
+    ) -> None:
         self.head = head
+        self.is_rounded = is_rounded
         self.values = values
         self.momentum = momentum
         self._log.clear()
@@ -281,6 +335,29 @@ class Fragment:
     def trim_log(self, kept: int) -> None:
         while len(self._log) > kept:
             self._log.popleft()
+
+    # Newcomers (newcomer.py).
+
+    def answer_to(self, pull: Pull) -> State | Replay:
+        """The cheapest way to this head, for a newcomer."""
+        most_bytes = self.values.nbytes + self.momentum.nbytes
+        if pull.is_rounded:
+            most_bytes = REPLAY_FACTOR * self.packer.packed_bytes(VALUE_CODEC)
+        for moves in map(self.moves_after, () if self.is_rounded else pull.saved_ids):
+            if moves is not None and sum(len(move.payload) for move in moves) < most_bytes:
+                checksum = id_of(self.values, self.momentum)
+                return Replay(self.index, self.head, tuple(moves), checksum)
+        return self.rounded_state if pull.is_rounded else self.state
+
+    def replay(self, replay: Replay) -> None:
+        """Take its head, if the moves lead there from the values that a newcomer has brought."""
+        are_sound = all(self.accepts(move.codec, move.payload) for move in replay.moves)
+        if self.head is NO_HEAD and are_sound and replay.head.is_within_reach_of(NO_HEAD):
+            for move in replay.moves:
+                self.values = self._values_after(move)
+            if id_of(self.values, self.momentum) == replay.checksum:
+                self.head = replay.head
+                self._log.extend(replay.moves)  # for the next newcomer
 
     # Shortcuts (feed.py). There are none with an outer momentum.
 
@@ -309,7 +386,7 @@ class Fragment:
         return is_next and is_sound and head.is_within_reach_of(self.head)
 
     def take_shortcut(self, shortcut: Shortcut) -> None:
-        self._replace(shortcut.head, self._values_after(shortcut), self.momentum)
+        self._replace(shortcut.head, self._values_after(shortcut), self.momentum, is_rounded=True)
 
 
 def id_of(values: np.ndarray, momentum: np.ndarray = NO_MOMENTUM) -> int:

@@ -114,6 +114,10 @@ class Head(NamedTuple):
         return _pruned(Head(id, number, turn, marks, self.forgotten))
 
 
+NO_HEAD = Head(0)
+"""Stands for values that are those of no head. Every head contains it."""
+
+
 def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
     """The head that ends a fork, and the weight of `theirs` in its values.
 

@@ -3,6 +3,7 @@
 A new hub first hears every member's head, and fetches one that is ahead of its own. That only
 avoids forks. Whenever a member turns out to have changes that the hub lacks, it fetches and merges.
 If those are only the member's own last ones, it gets them as changes, and needs no merge.
+A new hub with rounded values fetches exact ones, if any member has them.
 
 If all loops wait, a change that has missed its turn gets a move at once. Otherwise two members could
 wait for each other at two hubs, or take their steps alternately from then on.
@@ -20,7 +21,7 @@ from healmpi.node import NEVER
 from healmpi.peer.failure_times import HEARTBEAT_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.feed import Feed
 from healmpi.peer.round.fragment import FactorOf, Fragment
-from healmpi.peer.round.heads import WHOLE, Head
+from healmpi.peer.round.heads import NO_HEAD, WHOLE, Head
 from healmpi.peer.round.messages import (
     Call,
     Change,
@@ -28,6 +29,7 @@ from healmpi.peer.round.messages import (
     Move,
     Poll,
     Position,
+    Pull,
     Receipt,
     Send,
 )
@@ -214,7 +216,7 @@ class FragmentHub:
         self._waits = {}
 
     def on_position(self, sender: int, position: Position) -> None:
-        if sender == self._id:
+        if sender == self._id or self._fragment.is_rounded:
             return
         if self._id in self._held and self._is_ahead_of_all():
             self.wake = 0
@@ -229,12 +231,17 @@ class FragmentHub:
             self.wake = self._fetch_deadline
             return False
         others = self._view.authors.keys() - {self._id}
-        unheard = {member for member in others if not self._is_up_to_date(member)}
-        wait = HANDOVER_TICKS if self._former in unheard else SUSPICION_TICKS
+        is_rounded = self._fragment.is_rounded
+        unheard = {member for member in others if is_rounded or not self._is_up_to_date(member)}
+        is_handed_over = self._former not in others or self._is_up_to_date(self._former)
+        wait = SUSPICION_TICKS if is_handed_over else HANDOVER_TICKS
         deadline = self._named_at + wait + 2 * self._longest_lag(unheard)
         self.is_settled = not unheard or now >= deadline
         if not self.is_settled:
             self.wake = deadline
+        elif is_rounded:
+            self._fragment.keep_rounding()
+            self.feed.forget_copies()
         return self.is_settled
 
     def _is_fetching(self, now: int) -> bool:
@@ -251,7 +258,7 @@ class FragmentHub:
     def on_poll(self, sender: int, poll: Poll, position: Position, now: int) -> Receipt:
         self._reports[sender] = _Report(poll.view, position.number)
         self.on_position(sender, position)
-        if self._fragment.moves_after(position.id) is not None:
+        if self._fragment.moves_after(position.id) is not None and not self._fragment.is_rounded:
             self.end_fetch(sender, now)
         if not self.is_settled:
             self.wake = now
@@ -259,16 +266,24 @@ class FragmentHub:
         serial = head.serial_of(poll.author)
         if (held := self._held.get(sender)) and held.change.entry.author == poll.author:
             serial = held.change.serial
-        return Receipt(position.fragment, head.id, serial)
+        return Receipt(position.fragment, self._shown_id, serial)
 
-    def on_pull(self, sender: int, theirs: Head, now: int) -> None:
+    @property
+    def _shown_id(self) -> int:
+        """With rounded values it shows no head, so that all members pull, and send whole states."""
+        return (NO_HEAD if self._fragment.is_rounded else self._fragment.head).id
+
+    def on_pull(self, sender: int, pull: Pull, now: int) -> None:
         """A pull that gets no answer is repeated after the next poll."""
         if not self.is_serving:
             return
         head = self._fragment.head
-        if head.contains(theirs):
+        theirs = pull.head
+        is_finer = self._fragment.is_rounded and not pull.is_rounded and theirs.contains(head)
+        if head.contains(theirs) and not is_finer:
             self._settle_without(sender, now)
-            self.feed.on_pull(sender, theirs)
+            if not self._fragment.is_rounded:
+                self.feed.on_pull(sender, pull)
             return
         self.feed.drop(sender)
         if self.is_settled or theirs.contains(head) or not self._lacks_only_own(sender, theirs):
@@ -298,7 +313,7 @@ class FragmentHub:
         self._source = sender
         takes_changes = self.is_settled and self._lacks_only_own(sender, theirs)
         serial = head.serial_of(author) + 1 if takes_changes else 0
-        self._send(sender, Fetch(self._fragment.index, head.id, serial))
+        self._send(sender, Fetch(self._fragment.index, self._shown_id, serial))
 
     def end_fetch(self, sender: int, now: int) -> None:
         if self._source == sender:

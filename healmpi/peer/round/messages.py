@@ -143,10 +143,16 @@ class PollReply(NamedTuple):
 
 
 class Pull(NamedTuple):
-    """A client has this head, which is not its hub's."""
+    """A client has this head, which is not its hub's, or has only its rounded values.
+
+    - is_rounded: its values are; a newcomer so says that rounded ones will do
+    - saved_ids: of the heads whose values a newcomer may have
+    """
 
     fragment: int
     head: Head
+    is_rounded: bool = False
+    saved_ids: tuple[int, ...] = ()
 
 
 class Fetch(NamedTuple):
@@ -172,19 +178,30 @@ class Shortcut(NamedTuple):
 
 
 class State(NamedTuple):
-    """A head with its values and its outer momentum, if any, as the bytes of float32."""
+    """A head with the payload of its values, and its packed outer momentum, if any."""
 
     fragment: int
     head: Head
     values: np.ndarray
     momentum: np.ndarray
     held: int = 0
+    is_rounded: bool = False
+
+
+class Replay(NamedTuple):
+    """The moves from a newcomer's saved values to this head. checksum: `id_of` the result."""
+
+    fragment: int
+    head: Head
+    moves: tuple[Move, ...]
+    checksum: int
 
 
 Coordination = Heartbeat | Handover | View | Call
 Recovery = Poll | PollReply | Pull | Fetch | State
 ControlVariates = GradientRequest | Gradient | Correction
-Message = Coordination | Position | Change | Move | Recovery | ControlVariates | Ping | Shortcut
+Round = Position | Change | Move
+Message = Coordination | Round | Recovery | ControlVariates | Ping | Shortcut | Replay
 Control = Coordination | GradientRequest | Ping
 
 Send = Callable[[int, Message], None]

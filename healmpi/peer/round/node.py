@@ -13,7 +13,7 @@ from healmpi.peer.round.client import Client
 from healmpi.peer.round.control_variates import GradientExchange, codec_for
 from healmpi.peer.round.events import Event
 from healmpi.peer.round.fragment import Fragment
-from healmpi.peer.round.heads import Entry, Head
+from healmpi.peer.round.heads import NO_HEAD, Entry, Head
 from healmpi.peer.round.hub import FragmentHub
 from healmpi.peer.round.leadership import Leadership
 from healmpi.peer.round.messages import Message
@@ -116,7 +116,7 @@ class RoundNode:
     @property
     def is_rounded(self) -> bool:
         """Whether it has only the rounded values of some head."""
-        return any(map(self._client.is_rounded, range(len(self._fragments))))
+        return any(fragment.is_rounded for fragment in self._fragments)
 
     @property
     def has_unsent_steps(self) -> bool:
@@ -142,9 +142,12 @@ class RoundNode:
         hub = self._hubs[index]
         return hub.is_settled if hub.is_serving else self._client.is_up_to_date(index)
 
+    def _is_exact(self, index: int) -> bool:
+        return self._is_up_to_date(index) and not self._fragments[index].is_rounded
+
     def has_delivered(self, index: int) -> bool:
         """Whether another member, if there is any, has all its changes of a fragment."""
-        follows = self._is_up_to_date(index) or self._client.is_rounded(index)
+        follows = self._is_up_to_date(index) or self._client.follows(index)
         if not (self._outboxes[index].is_empty and follows):
             return False
         if self.is_alone or index not in self._serving:
@@ -304,14 +307,17 @@ class RoundNode:
         while self._queues.to_itself:
             self._handle(self._id, self._queues.to_itself.popleft(), now)
         for index, hub in self._working.items():
+            was_rounded = self._fragments[index].is_rounded
             while hub.wake <= now and (move := hub.next_move(now)):
                 self._fragments[index].apply(move)
                 self._outliers.note_move(index, move.entries)
                 self._follow_head(index, now)
                 self._exchanges[index].after_move(self.view)
+            if was_rounded and not self._fragments[index].is_rounded:
+                self._events.append(events.RoundingKept(index))
         self._client.review(now)
-        self._behind = {index for index in self._behind if not self._is_up_to_date(index)}
-        self._never_current &= self._behind
+        self._never_current -= {*filter(self._is_up_to_date, self._never_current)}
+        self._behind -= {*filter(self._is_exact, self._behind)}
         self._renew_profile()
         self._requests.clear()
         self._events += map(events.LeftOut, self._outliers.left_out)
@@ -360,6 +366,19 @@ class RoundNode:
         self._handle(sender, message, now)
         return self._take_events()
 
+    def serve(self, newcomer: int, message: Message) -> None:
+        """Answer a peer that is not in the team (newcomer.py)."""
+        match message:
+            case messages.Ping(is_reply=False):
+                self._client.pinger.on_ping(newcomer, message)
+            case messages.Poll(serial, sent_at, view_number, positions=()):
+                if view_number < self.view.number:
+                    self._send(newcomer, self.view)
+                self._send(newcomer, messages.PollReply(serial, sent_at, ()))
+            case messages.Pull(index, head) if head == NO_HEAD and index < len(self._fragments):
+                if not self._is_repeated(newcomer, message):
+                    self._send(newcomer, self._fragments[index].answer_to(message))
+
     def _handle(self, sender: int, message: Message, now: int) -> None:
         match message:
             case messages.Change():
@@ -402,15 +421,19 @@ class RoundNode:
                     self._events.append(events.Corrected(index, packer.unpacked(codec, payload)))
 
     def _on_request(self, sender: int, request: messages.Pull | messages.Fetch, now: int) -> None:
-        """The answer may be a whole fragment, so a heap of equal requests gets only one."""
-        subject = sender, type(request), request.fragment
-        if subject in self._requests:
+        if self._is_repeated(sender, request):
             return
-        self._requests.add(subject)
         if isinstance(request, messages.Pull):
-            self._hubs[request.fragment].on_pull(sender, request.head, now)
+            self._hubs[request.fragment].on_pull(sender, request, now)
         elif moves := self._client.on_fetch(sender, request, now):
             self._hubs[request.fragment].feed.note_fetched(sender, moves)
+
+    def _is_repeated(self, sender: int, request: messages.Pull | messages.Fetch) -> bool:
+        """The answer may be a whole fragment, so a heap of equal requests gets only one."""
+        subject = sender, type(request), request.fragment
+        is_repeated = subject in self._requests
+        self._requests.add(subject)
+        return is_repeated
 
     def _on_change(self, sender: int, change: messages.Change, now: int) -> None:
         index = change.position.fragment
@@ -452,8 +475,11 @@ class RoundNode:
         index = state.fragment
         fragment = self._fragments[index]
         self._hubs[index].end_fetch(sender, now)
-        if index in self._serving:
-            is_wanted = not fragment.head.contains(state.head)
+        if state.is_rounded and (index in self._serving or not fragment.is_rounded):
+            is_wanted = False
+        elif index in self._serving:
+            is_finer = fragment.is_rounded and state.head.contains(fragment.head)
+            is_wanted = is_finer or not fragment.head.contains(state.head)
         else:
             is_wanted = sender == self.view.hub_of(index) and state.head.contains(fragment.head)
         if is_wanted and fragment.accepts_state(state):

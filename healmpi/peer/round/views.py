@@ -151,6 +151,15 @@ class View(NamedTuple):
         trainers = [member for member in self.members if member.weight]
         return len(trainers) > 1 and all(member.can_correct for member in trainers)
 
+    @property
+    def is_training(self) -> bool:
+        """Whether further heads will come."""
+        return any(one.weight and (one.is_stepping or one.is_leaving) for one in self.members)
+
+    def spares_link_of(self, member: int) -> bool:
+        """Whether a member shall make do with rounded values, since its link has no room."""
+        return member in self.slow and self.is_training
+
     def hub_of(self, fragment: int) -> int | None:
         hubs = self.placement or self.hubs
         return hubs[fragment % len(hubs)] if hubs else None

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.simulation.network import ticks
 from healmpi.peer.simulation.team import SimulatedTeam
 
@@ -51,9 +52,11 @@ class TeamOnMachines(SimulatedTeam):
         self._layout = layout
         self.scale = layout.scale
 
-    def start_peer(self, number: int, start: float | np.ndarray = 0) -> None:
+    def start_peer(
+        self, number: int, start: float | np.ndarray = 0, saved: Snapshot | None = None
+    ) -> None:
         """Start a peer that joins the others. Its loop pauses, and its link has no limit yet."""
-        self.add(number, through=[*self.members], step_s=None, start=start)
+        self.add(number, through=[*self.members], step_s=None, start=start, saved=saved)
         # A round trip passes the links of both ends twice.
         self.transports[number].delay_s = self._machines.round_trip_ms / 1000 / 4
         self.transports[number].bytes_in_s *= max(1, self.scale)

@@ -6,9 +6,12 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+import numpy as np
+
 from healmpi.algorithms.codecs.numpy_kernel import BLOCK
 from healmpi.peer.protocol.averaging.streamed import StreamedRunner
 from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.simulation.machines import Machines, TeamOnMachines
 from healmpi.peer.simulation.miniature import FRAGMENT_VALUES
@@ -56,10 +59,10 @@ class ShrunkTeam(TeamOnMachines):
     def _learn(self, number: int) -> None:
         self.models[number][number % STRIPES :: STRIPES] += STEP_CHANGE
 
-    def settled(self, steps: int = 20) -> ShrunkTeam:
+    def settled(self, steps: int = 20, start: float | np.ndarray = 1.0) -> ShrunkTeam:
         """Let all join on unlimited links, and then train on their own."""
         for number in range(self._machines.peers):
-            self.start_peer(number, 1.0)
+            self.start_peer(number, start)
         self.run_until(self.have_all_joined, 600)
         for number in self.members:
             self.limit_link(number)
@@ -67,8 +70,10 @@ class ShrunkTeam(TeamOnMachines):
         self.run(steps * self._machines.step_s)
         return self
 
-    def start_late(self, number: int, link_factor: float = 1) -> None:
-        self.start_peer(number, 1.0)
+    def start_late(
+        self, number: int, link_factor: float = 1, saved: Snapshot | None = None
+    ) -> None:
+        self.start_peer(number, saved=saved)
         self.limit_link(number, link_factor)
         self.begin_steps(number)
 
@@ -93,6 +98,9 @@ class ShrunkTeam(TeamOnMachines):
         """Run on. Returns each peer's steps between averages."""
         before = {number: self.counts(number) for number in self.members}
         self.run(seconds)
+        return self.intervals_since(before)
+
+    def intervals_since(self, before: Mapping[int, Counts]) -> list[float]:
         intervals = []
         for number, (first_steps, first_rounds) in before.items():
             steps, rounds = self.counts(number)

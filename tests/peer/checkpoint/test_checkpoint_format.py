@@ -60,6 +60,7 @@ def test_numpy_and_healmpi_read_the_same_in_blocks_of_any_size(path, monkeypatch
         ({"fields": {"progress": -1}}, NOT_ALLOWED),
         ({"fields": {"round": 1.0}}, NOT_ALLOWED),
         ({"fields": {"key": 1}}, NOT_ALLOWED),
+        ({"fields": {"heads": [1, "2"]}}, NOT_ALLOWED),
         ({"fields": {"origin": None}}, NOT_ALLOWED),
         ({"fields": {"digests": {"weight": 1}}}, NOT_ALLOWED),
     ],
@@ -68,6 +69,14 @@ def test_a_file_with_a_right_checksum_and_wrong_content_is_damaged(path, damage,
     rewrite(path, **damage)
     with pytest.raises(Damaged, match=f"^{reason}$"):
         read_snapshot(path)
+
+
+def test_the_ids_of_heads_are_kept_and_may_be_absent(path):
+    snapshot = read_snapshot(path)
+    assert snapshot.head_ids == ()
+    with path.open("wb") as file:
+        file_format.write_snapshot(file, snapshot._replace(head_ids=(5, 2**59)))
+    assert read_head(path).head_ids == (5, 2**59)
 
 
 def test_a_wrong_checksum_is_damage_and_a_missing_file_is_not(path):

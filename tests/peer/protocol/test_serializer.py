@@ -87,16 +87,6 @@ def test_a_piece_and_a_round_message_follow_their_heads():
         assert deserialize(data).body == body
 
 
-def test_a_piece_has_the_head_of_its_fragment_or_is_rejected():
-    message = Message(0, 0, 0, 0, 0, np.ones(1, np.float32), 0)
-    texts = {"head": "[1,2,3,[[4,[5,6,7,2,0,[[5,8,9]]]]],0]"}
-    envelope = deserialize(framed(short_head(3, [0, [], texts]), message))
-    assert envelope.body.head == (1, 2, 3, {4: (5, 6, 7, 2, 0, ((5, 8, 9),))}, 0)
-    assert deserialize(bytes_of(envelope)).body == envelope.body
-    with pytest.raises(WireError):
-        deserialize(framed(short_head(3, [0, [], {"head": "[1]"}]), message))
-
-
 def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
     payload = np.frombuffer(b"abcd", np.uint8)
     move = round_messages.Move(1, 2, 3, 5, (Entry(6, 7, 8, 13, 14, True),), 9, "none", payload, 10)
@@ -109,7 +99,7 @@ def test_a_batch_has_a_list_of_its_messages_and_then_their_arrays():
 
 def test_the_messages_of_a_batch_have_their_documented_numbers():
     names = "Heartbeat Handover View Call Position Change Move Poll PollReply Pull Fetch State"
-    names += " GradientRequest Gradient Correction Ping Shortcut"
+    names += " GradientRequest Gradient Correction Ping Shortcut Replay"
     assert [kind.__name__ for kind in typing.get_args(round_messages.Message)] == names.split()
 
 

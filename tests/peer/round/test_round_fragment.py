@@ -5,6 +5,9 @@ import pytest
 from support.peer.round.round_parts import advance, change_of, floats, fragment_of
 
 from healmpi.algorithms.averages.robust import Median
+from healmpi.peer.round.fragment import id_of
+from healmpi.peer.round.heads import NO_HEAD
+from healmpi.peer.round.messages import Pull, Replay, State
 from healmpi.peer.round.outbox import Outbox, Steps
 
 
@@ -65,3 +68,49 @@ def test_the_log_keeps_the_last_moves_that_fit():
     fragment.trim_log(fragment.moves_within(0))
     assert fragment.moves_after(moves[0].id) == moves[1:]
     assert fragment.moves_after(moves[0].parent) is None
+
+
+def pulling_from(source, values):
+    fragment = fragment_of(*values, buffers=len(values) - source.trained)
+    fragment.head = NO_HEAD
+    return fragment
+
+
+def test_a_rounded_state_has_8_bits_for_each_value_and_exact_buffers():
+    values = np.random.default_rng(0).standard_normal(1025, np.float32)
+    source = fragment_of(*values, buffers=1)
+    state = source.answer_to(Pull(0, NO_HEAD, is_rounded=True))
+    assert len(state.values) == 1024 + 4 * 4 + 4  # a scale for each 256 values, and the buffer
+    newcomer = pulling_from(source, 0 * values)
+    assert newcomer.accepts_state(state)
+    assert not newcomer.accepts_state(state._replace(values=state.values[4:]))
+    newcomer.take_state(state)
+    assert 0 < abs(newcomer.values - values).max() <= abs(values).max() / 254
+    assert newcomer.values[-1] == values[-1]
+    assert newcomer.head == source.head
+    assert newcomer.state.head.id != source.head.id
+
+
+def test_values_that_are_not_finite_reach_a_newcomer_as_they_are():
+    source = fragment_of(1, -np.inf)
+    state = source.answer_to(Pull(0, NO_HEAD, is_rounded=True))
+    newcomer = pulling_from(source, [0, 0])
+    assert newcomer.accepts_state(state)
+    newcomer.take_state(state)
+    assert newcomer.values.tolist() == [1, -np.inf]
+
+
+@pytest.mark.parametrize(("saved", "has_head"), [((1, 2), True), ((1, 3), False)])
+def test_a_replay_counts_only_if_it_gives_the_hubs_bits(saved, has_head):
+    source = fragment_of(1, 2)
+    saved_id = source.head.id
+    moves = (
+        advance(source, change_of(source, 1, 10, 10)),
+        advance(source, change_of(source, 2, 1, 1)),
+    )
+    newcomer = pulling_from(source, saved)
+    newcomer.replay(Replay(0, source.head, moves, id_of(floats(12, 13))))
+    assert (newcomer.head == source.head) == has_head
+    assert isinstance(
+        source.answer_to(Pull(0, NO_HEAD, saved_ids=(saved_id,))), State
+    )  # it is less

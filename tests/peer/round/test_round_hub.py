@@ -6,7 +6,7 @@ from support.peer.round.round_parts import GATHERING, Sent, advance, change_of, 
 from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.round.heads import Head
 from healmpi.peer.round.hub import FragmentHub
-from healmpi.peer.round.messages import Call, Fetch, Move, Poll, Position, State
+from healmpi.peer.round.messages import Call, Fetch, Move, Poll, Position, Pull, State
 
 VIEW = view_of(0, 1, 2)._replace(awaited=(1, 2))
 
@@ -116,7 +116,7 @@ def test_a_fork_is_no_copy_of_the_hubs_head():
 
 def test_a_newcomer_gets_the_state():
     driven = Driven()
-    driven.hub.on_pull(1, Head(77), 0)
+    driven.hub.on_pull(1, Pull(0, Head(77)), 0)
     assert driven.sent.receivers(State) == [1]
 
 
@@ -125,7 +125,7 @@ def test_a_further_head_is_fetched_from_one_member():
     further = fragment_of(0)
     advance(further, change_of(further, 1, 1))
     for member in 2, 1:
-        driven.hub.on_pull(member, further.head, 0)
+        driven.hub.on_pull(member, Pull(0, further.head), 0)
     assert driven.sent.receivers(Fetch) == [2]
 
 
@@ -136,11 +136,11 @@ def test_a_new_hub_settles_before_it_fetches_a_members_own_fork_as_changes():
     for _ in range(2):
         advance(fork, change_of(fork, 1, 1))
     driven.hub.on_poll(1, Poll(1, 0, 1, 1, ()), fork.position, 0)
-    driven.hub.on_pull(1, fork.head, 0)
+    driven.hub.on_pull(1, Pull(0, fork.head), 0)
     assert driven.sent.receivers(Fetch) == []
 
     assert driven.move() == []
-    driven.hub.on_pull(1, fork.head, 0)
+    driven.hub.on_pull(1, Pull(0, fork.head), 0)
     assert driven.sent[-1] == (1, Fetch(0, driven.fragment.head.id, serial=1))
 
 
@@ -148,7 +148,7 @@ def test_a_member_that_is_ahead_gets_no_moves():
     driven = Driven()
     further = fragment_of(0)
     move = advance(further, change_of(further, 1, 1))
-    driven.hub.on_pull(1, further.head, 0)
+    driven.hub.on_pull(1, Pull(0, further.head), 0)
     driven.fragment.apply(move)
     driven.hub.follow_head(0)
     assert driven.sent.receivers(Move) == [2]
@@ -180,6 +180,6 @@ def test_a_new_hub_waits_a_minute_for_a_head_that_never_comes():
     advance(further, change_of(further, 2, 1))
     driven.change(1)
     for now in 0, minute - 1:
-        driven.hub.on_pull(2, further.head, now)
+        driven.hub.on_pull(2, Pull(0, further.head), now)
         assert driven.move(now) == []
     assert driven.move(minute) == [1]

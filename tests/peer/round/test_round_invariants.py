@@ -5,7 +5,7 @@ import sys
 import textwrap
 
 import pytest
-from support.peer.round.round_fuzz import odd_messages
+from support.peer.round.round_fuzz import odd_answers, odd_messages
 from support.peer.round.round_ordeals import FAULTS, absence, cut_pair, ordeal
 from support.peer.round.round_soak import life
 
@@ -50,7 +50,7 @@ HARD_ORDEALS = {
 
 # The invariant that breaks, a method, a part of its source, and what replaces that.
 DEFECTS = [
-    (1, Fragment.install, "(state.head, values,", "(state.head, self.values,"),
+    (1, Fragment.take_state, "(state.head, values,", "(state.head, self.values,"),
     (2, Fragment.install, "state.head.contains(self.head)", "True"),
     (3, FragmentHub.next_move, "in ready.values()]", "in ready.values()] * 2"),
     (3, Fragment._payload, "codec == NONE", "True"),
@@ -78,6 +78,7 @@ def test_a_team_keeps_the_invariants_in_hard_cases(seed):
 def test_odd_messages_do_no_harm():
     for seed in range(20):
         odd_messages(seed)
+        odd_answers(seed)
 
 
 @pytest.mark.parametrize(("invariant", "method", "right", "wrong"), DEFECTS)
@@ -96,6 +97,12 @@ def test_the_simulation_finds_a_defect(monkeypatch, invariant, method, right, wr
 def test_the_invariants_hold_with_scaled_moves(first_seed):
     teams = [life(seed, scales=True) for seed in range(first_seed, first_seed + 10)]
     assert any(record.scaled_moves for team in teams for record in team.records)
+
+
+@pytest.mark.parametrize("first_seed", range(0, 20, 10))
+def test_the_invariants_hold_with_rounded_newcomers(first_seed):
+    teams = [life(seed, rounds=True) for seed in range(first_seed, first_seed + 10)]
+    assert any(record.rounded_states for team in teams for record in team.records)
 
 
 @pytest.mark.parametrize("fault", dict.fromkeys(FAULTS))

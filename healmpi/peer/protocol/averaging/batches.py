@@ -13,6 +13,7 @@ from healmpi.peer.round.messages import (
     Message,
     Move,
     Pull,
+    Replay,
     Shortcut,
     State,
 )
@@ -68,6 +69,8 @@ def _size_of(message: Message, scale: float) -> int:
             return ENTRY_BYTES * len(message.head.marks)
         case Shortcut():
             return round(scale * len(message.payload)) + ENTRY_BYTES * len(message.head.marks)
+        case Replay():
+            return sum(_size_of(move, scale) for move in message.moves)
         case State():  # its values are used in place, and would keep the whole batch in memory
             return BATCH_BYTES
     return ENTRY_BYTES

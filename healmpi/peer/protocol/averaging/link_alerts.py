@@ -7,6 +7,7 @@ import logging
 import numpy as np
 
 from healmpi.peer.protocol.averaging.runner import RunnerContext
+from healmpi.peer.round.events import Cut, RoundingKept
 from healmpi.peer.round.node import RoundNode
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -29,6 +30,10 @@ CATCHING_UP = (
     "this member is still catching up with its team after a minute: beside the new averages, "
     "its link has to carry up to {:.0f} MB that it has missed"
 )
+ROUNDING_KEPT = (
+    "the members with the exact values of a part of the model are gone, so the team goes on from "
+    "rounded ones"
+)
 
 
 class LinkAlerts:
@@ -40,8 +45,11 @@ class LinkAlerts:
         self._has_told_of_lag = False
         self._told_at: dict[str, int] = {}
 
-    def warn_of_cut(self, pair: tuple[int, int], now: int) -> None:
-        self._warn(CUT.format(*sorted(map(self._context.name_of, pair))), now)
+    def warn_of(self, event: Cut | RoundingKept, now: int) -> None:
+        if isinstance(event, Cut):
+            self._warn(CUT.format(*sorted(map(self._context.name_of, event.pair))), now)
+        else:
+            self._warn(ROUNDING_KEPT, now)
 
     def review(self, node: RoundNode, now: int) -> None:
         if node.is_alone or not node.profile.is_behind:

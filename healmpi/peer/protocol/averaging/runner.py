@@ -7,7 +7,7 @@ A peer that is alone makes no rounds: its own model is the common one, until it 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
@@ -21,7 +21,7 @@ from healmpi.peer.options import Plan
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.round import messages as round_messages
-from healmpi.peer.round.heads import Head
+from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -77,7 +77,7 @@ class TeamPosition(NamedTuple):
     """Where a team stands when a peer enters it. A founder begins in cycle 0.
 
     - epoch: how many teams the peer has entered
-    - heads: of the fragments, by index, as far as they are known
+    - pulled: the same fragments with their heads, if they come from the hubs
     - keeps_mean: as in its Snapshot
     """
 
@@ -86,7 +86,7 @@ class TeamPosition(NamedTuple):
     momentum: Sequence[np.ndarray]
     cycle: int
     round: int
-    heads: Mapping[int, Head] = {}
+    pulled: Sequence[Fragment] = ()
     keeps_mean: bool = False
 
 
@@ -165,15 +165,19 @@ class Runner:
         return [*self.common]
 
     def expect_newcomer(self, now: int) -> None:
-        """A trainer downloads `common`."""
+        """A trainer fetches `common`."""
+
+    def serve(self, newcomer: int, messages: Sequence[round_messages.Message]) -> None:
+        """Answer a peer that is not in the team, and pulls its model."""
 
     def has_member(self, member: int) -> bool:
         """Whether the team is known to have this member, even if this one cannot reach it."""
         return False
 
-    def head_of(self, index: int) -> Head | None:
-        """That of a fragment of `common`, if the round has heads."""
-        return None
+    @property
+    def head_ids(self) -> list[int]:
+        """Those of the fragments of `common`, if the round has heads."""
+        return []
 
     def set_view(self, view: Sequence[int]) -> None:
         raise NotImplementedError

@@ -17,6 +17,7 @@ from healmpi.peer.protocol.averaging.own_data import OwnDataDetector
 from healmpi.peer.protocol.averaging.runner import RunnerContext, TeamPosition
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.round.events import Corrected, GradientWanted
+from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.planning import SLOW_STEP_FACTOR
 from healmpi.peer.round.views import UNIT, Profile, View
 from healmpi.peer.shared_state import Tuning, Update
@@ -113,19 +114,22 @@ class StepTuning:
         else:
             self._wanted.add(event.fragment)
 
-    def follow(self, view: View, step_time: int, schedule: SyncSchedule, rounds: int) -> None:
+    def follow(self, node: RoundNode, schedule: SyncSchedule, rounds: int) -> None:
         """Pass on to the loop what the view and the hubs ask of it."""
         shared = self._shared
-        if view is not self._view:
+        if (view := node.view) is not self._view:
             self._view = view
             self._corrects = view.corrects
             if self._is_automatic:  # the corrections hide what the detector looks for
                 self._has_own_data |= any(member.has_own_data for member in view.members)
         # A correction holds only near the team's model. Without averages it drives the weights away.
         corrects = self._corrects and self._can_correct and not schedule.is_stalled(shared.steps)
+        step_time = node.profile.speed.step_time
         # Only a straggler does not know its speed yet when the fastest's is known.
         is_straggler = (step_time or math.inf) > SLOW_STEP_FACTOR * view.scaling.step_time > 0
         factor, momentum = self._lengthening(rounds, schedule.interval)
+        if momentum and node.is_rounded:  # the step to the exact values would seem a move
+            momentum = 0
         shared.tuning = Tuning(factor, momentum, is_straggler, self._scales, corrects)
         if corrects:
             shared.gradient_requests.update(self._wanted)

@@ -7,7 +7,7 @@ the loop submits it, and share.py with which share.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -35,10 +35,13 @@ from healmpi.peer.protocol.averaging.step_tuning import StepTuning
 from healmpi.peer.protocol.averaging.sync_schedule import SyncSchedule
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.round import events
+from healmpi.peer.round import messages as round_messages
 from healmpi.peer.round.fragment import NO_MOMENTUM, Fragment, Rules
-from healmpi.peer.round.heads import Head
+from healmpi.peer.round.heads import NO_HEAD, Head
 from healmpi.peer.round.leadership import pause_after
+from healmpi.peer.round.newcomer import Newcomer
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 from healmpi.peer.round.planning import SLOW_STEP_FACTOR, Planner
@@ -78,9 +81,8 @@ class StreamedRunner(Runner):
             is_current=not self._joins,
             waits=context.shared.waits,
         )
-        self.node = RoundNode(
-            profile, self._fragments(position.heads), _planner(context.plan, context.layout), now
-        )
+        fragments = position.pulled or _fragments(context, self.common, self.momentum)
+        self.node = RoundNode(profile, fragments, _planner(context.plan, context.layout), now)
         by_samples = self._streamed.settings.weighting == BY_SAMPLES
         self._share = Share(
             context.shared, by_samples, len(self.common), now, is_late=self.round > 0
@@ -100,29 +102,6 @@ class StreamedRunner(Runner):
         self._left_out: set[int] = set()  # the members whose steps were, in this tick
         self._digests: dict[int, int] = {}  # by the id of a head
         self._records = [RunnerFragment() for _ in self._indices]
-
-    def _fragments(self, heads: Mapping[int, Head]) -> list[Fragment]:
-        context = self._context
-        rules = Rules(
-            average=context.plan.config.chosen.average.at(context.node, Counts()),
-            outer=self._streamed.settings,
-            random_bits=context.random_bits,
-            spare_bytes=int(SPARE_BYTES / context.layout.scale / len(self.common)),
-        )
-        momentum = self.momentum or [NO_MOMENTUM] * len(self.common)
-        precise = context.layout.precise_places()
-        return [
-            Fragment(
-                index,
-                values,
-                momentum[index],
-                context.layout.trained_in(index),
-                rules,
-                heads.get(index),
-                precise[index],
-            )
-            for index, values in enumerate(self.common)
-        ]
 
     @property
     def has_company(self) -> bool:
@@ -157,8 +136,13 @@ class StreamedRunner(Runner):
     def has_member(self, member: int) -> bool:
         return member in self.node.view.authors
 
-    def head_of(self, index: int) -> Head:
-        return self.node.head_of(index)
+    def serve(self, newcomer: int, messages: Sequence[round_messages.Message]) -> None:
+        for message in messages:
+            self.node.serve(newcomer, message)
+
+    @property
+    def head_ids(self) -> list[int]:
+        return [self.node.head_of(index).id for index in self._indices]
 
     def set_view(self, view: Sequence[int]) -> None:
         self._neighbours = view or self._neighbours
@@ -302,7 +286,7 @@ class StreamedRunner(Runner):
                 for message in arrival.messages:
                     self._handle(self.node.receive(arrival.sender, message, now), now)
         self._review_profile(now)
-        self._tuning.follow(self.node.view, self._share.step_time, self._schedule, self.round)
+        self._tuning.follow(self.node, self._schedule, self.round)
         self._seal(now)
         while self._shared.gradients:
             self.node.send_gradient(*self._shared.gradients.popitem())
@@ -334,8 +318,8 @@ class StreamedRunner(Runner):
                     self._tuning.note_hub(event)
                 case events.LeftOut(member):
                     self._left_out.add(member)
-                case events.Cut(pair):
-                    self._alerts.warn_of_cut(pair, now)
+                case events.Cut() | events.RoundingKept():
+                    self._alerts.warn_of(event, now)
         for receiver, batch in batches_of(outgoing, self._context.layout.scale):
             self._context.send_batch(receiver, batch)
 
@@ -511,13 +495,12 @@ class StreamedRunner(Runner):
         return [self.node.head_of(index).number for index in self._indices]
 
     def conclude(self, now: int) -> str:
-        if not self.has_delivered or self.node.has_strangers:
+        if not self.has_delivered or self.node.has_strangers or self.node.is_rounded:
             return ""
         known = self._digests
-        ids = [self.node.head_of(index).id for index in self._indices]
         self._digests = {
             head_id: known.get(head_id) or zlib.crc32(values.data)
-            for head_id, values in zip(ids, self.common, strict=True)
+            for head_id, values in zip(self.head_ids, self.common, strict=True)
         }
         return f"{zlib.crc32(repr(self._digests).encode()):08x}"
 
@@ -530,6 +513,45 @@ class StreamedRunner(Runner):
                 self._offer(self.node.expected_values(index), index)
             self._compare(self._shared.offers[index].model, index)
         self._record(self.has_delivered and not self.node.is_alone)
+
+
+def newcomer_for(context: RunnerContext, start: Snapshot | None) -> Newcomer:
+    """One that pulls a team's model. start: its own state, from which the way may be shorter."""
+    layout = context.layout
+    saved_ids: Sequence[int | None] = [None] * len(layout.fragments)
+    if start is None:
+        values = [np.zeros(stop - begin, np.float32) for begin, stop in layout.fragments]
+        fragments = _fragments(
+            context, values, values if context.plan.has_momentum else (), NO_HEAD
+        )
+    else:
+        fragments = _fragments(context, start.fragments, start.momentum, NO_HEAD)
+        has_ids = len(start.head_ids) == len(fragments)
+        saved_ids = start.head_ids if has_ids else [NO_HEAD.id] * len(fragments)
+    return Newcomer(fragments, saved_ids, layout.scale)
+
+
+def _fragments(
+    context: RunnerContext,
+    values: Sequence[np.ndarray],
+    momentum: Sequence[np.ndarray],
+    head: Head | None = None,
+) -> list[Fragment]:
+    assert context.plan.streamed is not None
+    layout = context.layout
+    rules = Rules(
+        average=context.plan.config.chosen.average.at(context.node, Counts()),
+        outer=context.plan.streamed.settings,
+        random_bits=context.random_bits,
+        spare_bytes=int(SPARE_BYTES / layout.scale / len(values)),
+    )
+    momentum = momentum or [NO_MOMENTUM] * len(values)
+    return [
+        Fragment(
+            index, values[index], momentum[index], layout.trained_in(index), rules, head, precise
+        )
+        for index, precise in enumerate(layout.precise_places())
+    ]
 
 
 def _planner(plan: Plan, layout: Layout) -> Planner:

@@ -7,7 +7,7 @@ the others      peer_table.py            their addresses and connections; endpoi
                 discovery.py             whom to call
                 alerts.py                warnings about them
 joining         admission.py             founds or joins a team; precedence.py says which
-                download.py              how a newcomer gets the model
+                download.py              gets the carried state, and for a watcher the model
                 gathering.py             waits for a number of peers
                 refusals.py              keeps out other models and trainings
 keys            roles.py                 what a member accepts from each role

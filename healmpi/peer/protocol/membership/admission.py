@@ -4,6 +4,9 @@ A member calls the addresses that it was given. If it may, and nobody answers, i
 that returns with a saved state does so too, and also if the team that answers is less far. When two
 teams meet, the members of one join the other (precedence.py). The sides of a partition remain one
 team, and find each other again. Teams of unrelated trainings stay apart (refusals.py).
+
+To join, a member pulls the model from the hubs (round/newcomer.py), and then downloads the rest of
+the state from one member (download.py). Until it has both, it keeps its own state.
 """
 
 from __future__ import annotations
@@ -13,6 +16,8 @@ import logging
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from healmpi.peer.protocol.averaging.batches import batches_of
+from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.download import Download, Upload
@@ -21,11 +26,12 @@ from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, C
 from healmpi.peer.protocol.membership.precedence import outranks
 from healmpi.peer.protocol.membership.refusals import Refusals
 from healmpi.peer.protocol.membership.replica import Entry, Replica
-from healmpi.peer.protocol.messages import Envelope, Goodbye, Header, Piece, PieceRequest
+from healmpi.peer.protocol.messages import Batch, Envelope, Goodbye, Header, Piece, PieceRequest
 from healmpi.peer.protocol.model_info import FOUND_AFTER_TICKS
 from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import UNKNOWN, Training
+from healmpi.peer.round.newcomer import Newcomer
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
 
@@ -50,7 +56,8 @@ class Admission:
     """Finds a team for one member, and sends that team's model to newcomers. Times are ticks.
 
     - is_awaited: another member wants this one's model
-    - served_at: when it has last sent a piece of that
+    - served_at: when it has last sent a part of that
+    - may_pull: false for a watcher, which gets all from one member
     """
 
     def __init__(
@@ -63,11 +70,13 @@ class Admission:
         self.refusals = Refusals(replica, peer_table, send)
         self.is_awaited = False
         self.served_at = 0
+        self.may_pull = True
         self._request: _Request | None = None
         self._timeout = PIECE_TIMEOUT_TICKS
         self._outranked_until = 0
         self._source: Contact | None = None  # of the last piece, while it is connected
         self._download: Download | None = None
+        self._newcomer: Newcomer | None = None  # for the team of the download
         self._frozen_digests: Mapping[str, str] = {}  # those of the source
 
     # Founding a team.
@@ -113,8 +122,14 @@ class Admission:
             self._source = None
         # Until then it is kept, since the lead can change hands faster than a large model travels.
         if self._request is None and now > self._outranked_until + LONGEST_PIECE_TIMEOUT_TICKS:
-            self._download = None
-            self._source = None
+            self.end_download()
+        if self._request and (newcomer := self._pulling):
+            newcomer.review()
+            self._send_pulls(newcomer)
+
+    @property
+    def _pulling(self) -> Newcomer | None:
+        return None if self._newcomer is None or self._newcomer.is_complete else self._newcomer
 
     def consider(self, envelope: Envelope, sender: Contact, ours: Header, now: int) -> Entry | None:
         """Handle a message from another team. Returns that team once its model has arrived."""
@@ -127,7 +142,13 @@ class Admission:
             return None
         self._outranked_until = now + CONNECT_TIMEOUT_TICKS
         begun = self._download
-        if begun and begun.sender == sender.id:
+        if begun and (newcomer := self._pulling):
+            if begun.team == theirs.team and isinstance(body, Batch):
+                newcomer.may_round = theirs.progress > 0
+                self._take_batch(newcomer, body, sender, now)
+            elif begun.team != theirs.team and self._request and self._request.contact is sender:
+                self._request = None
+        elif begun and begun.sender == sender.id:
             if begun.team != theirs.team:
                 self._request = None
             elif isinstance(body, Piece):
@@ -139,13 +160,33 @@ class Admission:
 
     def _ask(self, source: Contact, team: int, now: int) -> None:
         if self._download is None or self._download.team != team:
-            self._download = Download.of(self._replica.model, team)
+            self._newcomer = self._replica.newcomer() if self.may_pull else None
+            self._download = Download.of(self._replica.model, team, self._newcomer is None)
         if self._download.sender is None:
             self._timeout = PIECE_TIMEOUT_TICKS
         else:
             self._timeout = min(2 * self._timeout, LONGEST_PIECE_TIMEOUT_TICKS)
         self._request = _Request(source, deadline=now + self._timeout)
-        self._send(source, PieceRequest(self._download.ask(source.id)))
+        if newcomer := self._pulling:
+            newcomer.ask(source.id)
+            self._send_pulls(newcomer)
+        else:
+            self._send(source, PieceRequest(self._download.ask(source.id)))
+
+    def _take_batch(self, newcomer: Newcomer, batch: Batch, sender: Contact, now: int) -> None:
+        for address in batch.addresses:
+            self._peer_table.add(address, now)
+        before = newcomer.arrivals
+        newcomer.receive(sender.id, batch.messages, now)
+        self._environment.shared.pieces += newcomer.arrivals - before
+        self._send_pulls(newcomer)
+        self._source = sender
+        self._request = None if newcomer.is_complete else _Request(sender, now + self._timeout)
+
+    def _send_pulls(self, newcomer: Newcomer) -> None:
+        for receiver, messages in batches_of(newcomer.take_outgoing(), scale=1):
+            if contact := self._peer_table.get(receiver):
+                self._send(contact, Batch(messages, ()))
 
     def _stop_asking(self, contact: Contact) -> None:
         if self._source is contact:
@@ -162,10 +203,10 @@ class Admission:
                 return False
         self._request = _Request(sender, deadline=now + self._timeout)
         self._source = sender
-        for index in begun.take(piece.index, piece.values, piece.carried_bytes, piece.head):
+        before = begun.arrived
+        for index in begun.take(piece.index, piece.values, piece.carried_bytes):
             self._send(sender, PieceRequest(index))
-        shared = self._environment.shared
-        shared.pieces = max(shared.pieces, begun.arrived)
+        self._environment.shared.pieces += begun.arrived - before
         return begun.is_complete
 
     def _entry(self, complete: Download, header: Header, last: Piece) -> Entry:
@@ -174,15 +215,16 @@ class Admission:
         except ValueError:  # the sender is faulty
             progress = header.progress
             rows = []
-        fragments, momentum, carried = complete.result()
+        fragments, carried = complete.result()
+        pulled = self._newcomer.fragments if self._newcomer else ()
         model = self._replica.model
         snapshot = Snapshot(
             schema=model.schema,
             progress=progress,
             global_step=progress_table.global_step_in(rows),
             round=header.round,
-            fragments=fragments,
-            momentum=momentum,
+            fragments=fragments or [fragment.values for fragment in pulled],
+            momentum=[fragment.momentum for fragment in pulled if model.has_momentum],
             carried=carried,
             digests=self._frozen_digests,
             origin=last.origin,
@@ -198,7 +240,7 @@ class Admission:
             addresses,
             header.age,
             header.cycle,
-            complete.heads(),
+            pulled,
         )
 
     # Entering either one.
@@ -224,6 +266,7 @@ class Admission:
     def end_download(self) -> None:
         self._request = None
         self._download = None
+        self._newcomer = None
         self._source = None
         self._outranked_until = 0
 
@@ -273,6 +316,10 @@ class Admission:
 
     # Admitting others.
 
+    def serve_pulls(self, runner: Runner, newcomer: Contact, batch: Batch, now: int) -> None:
+        self.served_at = now
+        runner.serve(newcomer.id, batch.messages)
+
     def serve_piece(self, newcomer: Contact, index: int, table: str, now: int) -> None:
         """Answer a `PieceRequest`. table: the progress table, as JSON."""
         replica = self._replica
@@ -282,9 +329,9 @@ class Admission:
         newcomer.is_served = True
         if not newcomer.only_watches:
             self.served_at = now
-        upload = newcomer.upload or Upload(holds_fragments=not newcomer.is_live)
+        upload = newcomer.upload if index and newcomer.upload else Upload()
         upload.carried = upload.carried or replica.carried()
-        values, head = upload.piece(runner, index)
+        values = upload.piece(runner.common, index)
         newcomer.upload = upload if upload.is_open else None
         if values is None:
             return
@@ -297,7 +344,6 @@ class Admission:
             progress_table=table,
             origin=replica.origin,
             history=json.dumps(replica.training.history),
-            head=head,
             keeps_mean=replica.keeps_mean,
         )
         self._send(newcomer, piece)

@@ -84,8 +84,8 @@ class CarriedRefresh:
         self._next_download = now + REFRESH_TIMEOUT_TICKS
         for index in download.take(piece.index, piece.values, piece.carried_bytes):
             self._send(sender, PieceRequest(index))
-        if download.is_complete:
-            *_, carried = download.result()
+        if download.is_complete and not download.lacks_room:
+            _, carried = download.result()
             self._shared.carried = proposals.for_hub(self.final_texts, carried)
             self._download = None
             may_change = carried or self._model.schema.most_carried

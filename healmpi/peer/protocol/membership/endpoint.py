@@ -23,7 +23,7 @@ from healmpi.peer.protocol.messages import (
     StatusRequest,
 )
 from healmpi.peer.protocol.serializer import deserialize, serialize
-from healmpi.peer.round.messages import Control, State
+from healmpi.peer.round.messages import Control, Replay, State
 from healmpi.transport.identity import Access, AccessEvent, Role, is_reachable
 from healmpi.transport.wire import WireError
 
@@ -113,11 +113,11 @@ class Endpoint:
 
 
 def _begins_download(body: Body, to: Contact) -> bool:
-    """Members of the team fetch parts all the time. That counts once for each connection."""
+    """Trainers fetch parts all the time. That counts once for each connection."""
     if isinstance(body, Piece):
-        return not to.has_downloaded or (body.index == 0 and not to.is_live)
+        return not to.has_downloaded or (body.index == 0 and to.only_watches)
     if isinstance(body, Batch) and not to.has_downloaded:
-        return any(isinstance(message, State) for message in body.messages)
+        return any(isinstance(message, State | Replay) for message in body.messages)
     return False
 
 

@@ -434,6 +434,10 @@ class Member:
                 self._send(sender, messages.HelloReply(sent_at))
             case messages.Goodbye() if not header.team:
                 self._admission.refusals.refuses_training(header, sender, self._header())
+            case messages.Batch() if header.team != self.replica.team:
+                if not header.has_finished:
+                    runner.expect_newcomer(self._now)
+                self._admission.serve_pulls(runner, sender, body, self._now)
             case messages.PieceRequest(index):
                 if not (header.has_finished or sender.only_watches):
                     runner.expect_newcomer(self._now)

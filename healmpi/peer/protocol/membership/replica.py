@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from healmpi.peer import options
 from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
-from healmpi.peer.protocol.averaging.streamed import StreamedRunner
+from healmpi.peer.protocol.averaging.streamed import StreamedRunner, newcomer_for
 from healmpi.peer.protocol.description import schema_hash_of
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.progress_table import AgedRow
@@ -16,7 +16,8 @@ from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training
-from healmpi.peer.round.heads import Head
+from healmpi.peer.round.fragment import Fragment
+from healmpi.peer.round.newcomer import Newcomer
 from healmpi.peer.shared_state import Update
 
 INCARNATION_BITS = 40
@@ -30,7 +31,7 @@ class Entry(NamedTuple):
     - through: the member that has sent the last piece; None: this one founds the team
     - addresses: the members to greet first
     - age, cycle: those of the team (messages.py:Header)
-    - heads: of the snapshot's fragments, by index
+    - pulled: the snapshot's fragments with their heads, if they come from the hubs
     """
 
     team: int
@@ -40,7 +41,7 @@ class Entry(NamedTuple):
     addresses: list[str]
     age: int = 0
     cycle: int = 0
-    heads: Mapping[int, Head] = {}
+    pulled: Sequence[Fragment] = ()
 
 
 class Replica:
@@ -117,11 +118,15 @@ class Replica:
             snapshot.momentum,
             entry.cycle,
             snapshot.round,
-            entry.heads,
+            entry.pulled,
             snapshot.keeps_mean,
         )
         self.runner = self._new_runner(self._context, position, now)
         return self.runner
+
+    def newcomer(self) -> Newcomer | None:
+        """What pulls another team's model; None if the round has no hubs to pull from."""
+        return newcomer_for(self._context, self.start) if self._context.plan.streamed else None
 
     def _adopt(self, training: Training) -> None:
         if training.id == UNKNOWN and self.training.source == SAVED:
@@ -203,6 +208,7 @@ class Replica:
             round=runner.round,
             fragments=runner.last_values() if is_last else runner.model,
             momentum=[*runner.momentum],
+            head_ids=tuple(runner.head_ids),
             carried=self.carried(),
             digests=self.model.frozen_digests(),
             configs=self.model.configs,

@@ -42,6 +42,7 @@ class Watcher(Member):
 
     def __init__(self, plan: Plan, model: ModelInfo, environment: Environment):
         super().__init__(plan, model, None, environment)
+        self._admission.may_pull = False
         self._source: Contact | None = None  # the member that has answered last
         self._answered_at = 0
         self._download_since: int | None = None

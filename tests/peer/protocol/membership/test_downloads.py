@@ -1,6 +1,4 @@
-"""A newcomer's download of the model, and a dedicated hub's of the carried state."""
-
-from types import SimpleNamespace
+"""A download of the model from one member, and a dedicated hub's of the carried state."""
 
 import numpy as np
 import pytest
@@ -14,20 +12,14 @@ from healmpi.peer.protocol.membership.proposals import proposals_of
 from healmpi.peer.protocol.messages import Piece
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import Schema
-from healmpi.peer.round.heads import Head, Mark
 from healmpi.peer.shared_state import SharedState
 
 PIECE = 2**16
 TWENTY = [np.full(2, number, np.float32) for number in range(20)]
 
 
-def runner_with(vectors, momentum=(), head=None):
-    return SimpleNamespace(common=vectors, momentum=momentum, head_of=lambda index: head)
-
-
 def piece_of(vectors, carried, index):
-    values, _ = Upload(carried).piece(runner_with(vectors), index)
-    return values
+    return Upload(carried).piece(vectors, index)
 
 
 def answer(download, index, vectors=TWENTY, carried=b""):
@@ -43,15 +35,15 @@ def test_vectors_and_carried_bytes_of_odd_lengths_arrive_whole():
     asked = [download.ask(sender=1)]
     for index in asked:
         assert not download.is_complete
-        upload.piece(runner_with(vectors), index)
-        assert upload.is_open == (index != 5)
+        upload.piece(vectors, index)
+        assert upload.is_open == (index != 6)
         asked += answer(download, index, vectors, carried)
-    assert asked == [*range(6)] and download.is_complete
-    assert piece_of(vectors, carried, 6) is None
-    assert not np.shares_memory(piece_of(vectors, carried, 0), vectors[0])
-    fragments, _, fetched = download.result()
+    assert asked == [*range(7)] and download.is_complete
+    assert piece_of(vectors, carried, 7) is None
+    assert not np.shares_memory(piece_of(vectors, carried, 1), vectors[0])
+    fragments, fetched = download.result()
     assert all(map(np.array_equal, fragments, vectors)) and fetched == carried
-    assert (download.arrived, download.arrived_bytes) == (6, 4 * (3 * PIECE + 6))
+    assert (download.arrived, download.arrived_bytes) == (7, 4 * (3 * PIECE + 6))
     assert [largest_envelope(values) - 2**22 for values in (1, 10**6)] == [4 * PIECE, 8 * 10**6]
 
 
@@ -70,7 +62,7 @@ def test_another_source_sends_the_first_piece_the_missing_ones_and_its_carried_s
     download.ask(1)
     for index in range(18):
         answer(download, index, carried=b"old")
-    assert answer(download, download.ask(2), carried=b"newer") == [18, 19, 20]
+    assert answer(download, download.ask(2), carried=b"newer") == [18, 19, 20, 21]
 
 
 @pytest.mark.parametrize("lengths", [[9], [8, 7]])
@@ -95,36 +87,24 @@ def test_what_is_carried_is_fetched_only_if_it_fits(caplog, wants_values, fits):
         number = asked.pop(0)
         piece = piece_of(model, carried, number)
         asked += download.take(number, piece, len(carried))
-    assert download.is_complete == (fits or wants_values)
+    assert download.is_complete and download.lacks_room != fits
     assert ("give it more memory" in caplog.text) != fits
-    fragments, _, fetched = download.result()
+    fragments, fetched = download.result()
     assert fetched == (carried if fits else b"")
     assert np.array_equal(fragments, model) == wants_values
 
 
-def downloaded_while_training(upload):
-    """Two fragments of four pieces each. The sender makes a round before each piece."""
-    download = Download(1, [PIECE + 1] * 2, 0, has_momentum=True)
+def test_a_fragment_is_of_one_moment():
+    """Two fragments of two pieces each. The sender makes a round before each piece."""
+    download = Download(1, [PIECE + 1] * 2, 0)
+    upload = Upload()
     download.ask(sender=1)
-    for moment in range(8):
+    for moment in range(5):
         values = np.full(PIECE + 1, moment, np.float32)
-        head = Head(moment, marks={1: Mark(serial=moment)})
-        values, head = upload.piece(runner_with([values] * 2, [-values] * 2, head), moment)
-        download.take(moment, values, 0, head)
+        download.take(moment, upload.piece([values] * 2, moment), 0)
     assert download.is_complete and not upload.is_open
-    return download
-
-
-def test_a_fragment_and_its_momentum_and_head_are_of_one_moment():
-    download = downloaded_while_training(Upload())
-    fragments, momentum, _ = download.result()
-    assert [{*vector} for vector in (*fragments, *momentum)] == [{0}, {4}, {0}, {-4}]
-    assert download.heads()[1] == Head(4, marks={1: Mark(serial=4)})
-
-
-def test_a_fragment_of_several_moments_has_none_of_their_ids():
-    head = downloaded_while_training(Upload(holds_fragments=False)).heads()[1]
-    assert head.id not in range(8) and head.serial_of(1) == 4
+    fragments, _ = download.result()
+    assert [{*fragment} for fragment in fragments] == [{1}, {3}]
 
 
 def test_an_old_copy_does_not_replace_a_download_whose_source_has_died():
@@ -171,7 +151,7 @@ class Hub:
             self.refresh.take_piece(piece, contact(sender), now)
 
 
-@pytest.mark.parametrize(("carried", "pause"), [(b"12345678", 2 * S + 160), (b"", 60 * S + 80)])
+@pytest.mark.parametrize(("carried", "pause"), [(b"12345678", 2 * S + 80), (b"", 60 * S)])
 def test_a_hub_fetches_only_the_carried_state_and_pauses_by_its_size(carried, pause):
     hub = Hub()
     hub.refresh.review([contact(1), contact(2)], 0)

@@ -16,14 +16,19 @@ from healmpi.peer.protocol.description import PROTOCOL, protocol
 from healmpi.peer.protocol.membership import progress_table
 from healmpi.peer.protocol.membership.states import TRANSITIONS, Event, MemberState, next_state
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.round import messages as round_messages
+from healmpi.peer.round.heads import NO_HEAD, Head
 
 HELLO = messages.Hello(0, [], {})
 
 
 def piece(progress_table="[500]", addresses=()):
-    return messages.Piece(
-        0, np.full(SIZE, 7, np.float32), 0, addresses, {}, progress_table, "", "[]"
-    )
+    return messages.Piece(0, np.zeros(0, np.float32), 0, addresses, {}, progress_table, "", "[]")
+
+
+def state(value):
+    values = np.full(SIZE, value, np.float32).view(np.uint8)
+    return messages.Batch([round_messages.State(0, Head(9), values, values[:0])], [])
 
 
 @pytest.fixture
@@ -107,15 +112,23 @@ def test_an_invited_founder_waits_five_seconds_after_the_last_piece(network):
     assert network.members[0].state is MemberState.ACTIVE
 
 
-def test_a_download_is_asked_for_again_after_doubling_pauses_and_fails_in_silence(network):
+@pytest.mark.parametrize(
+    ("algorithm", "request_class", "seconds"),
+    [("gossip", messages.PieceRequest, [0, 3, 8]), ("streamed", messages.Batch, [0, 3, 6, 9])],
+)
+def test_a_download_is_asked_for_again_after_pauses_and_fails_in_silence(
+    algorithm, request_class, seconds
+):
+    """It asks at the first message after 2 s. For pieces, which are large, that time doubles."""
+    network = Network({"run": {"algorithm": algorithm}})
     network.add(0, [1])
     source = ScriptedPeer(network, 1, team=5)
     asked_s = []
     for second in range(10):
         source.send(HELLO)
-        asked_s += [second for _ in source.take(messages.PieceRequest)]
+        asked_s += [second for _ in source.take(request_class)]
         network.run(0.99)
-    assert asked_s == [0, 3, 8]  # the first messages after 2 s, and after 4 s more
+    assert asked_s == seconds
     assert network.members[0].state is MemberState.DOWNLOADING
     network.run(7)
     assert network.members[0].state is MemberState.DISCOVERING
@@ -128,6 +141,8 @@ def test_a_member_takes_over_all_of_a_further_team(network, founder, caplog, tab
     )
     third = ScriptedPeer(network, 2)
     source.send(HELLO)
+    source.send(state(7))
+    assert founder.replica.team != 5
     source.send(piece(table, addresses=["2"]))
     header, greeting = third.inbox[0]
     assert isinstance(greeting, messages.Hello)
@@ -151,8 +166,11 @@ def test_a_member_answers_a_newcomer_without_counting_it(network, founder):
         messages.AddressReply("tunnel"),
         messages.HelloReply(77),
     ]
-    newcomer.send(messages.PieceRequest(0))
+    newcomer.send(messages.Batch([round_messages.Pull(0, NO_HEAD)], []))
+    [[pulled]] = (batch.messages for batch in newcomer.take(messages.Batch))
+    assert pulled.values.view(np.float32).tolist() == [3] * SIZE
     newcomer.send(messages.PieceRequest(1))
+    newcomer.send(messages.PieceRequest(2))
     [only] = newcomer.take(messages.Piece)
     assert only.values.tolist() == [3] * SIZE
     assert json.loads(only.history) == [[founder.replica.team, 40]]

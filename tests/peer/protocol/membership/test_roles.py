@@ -146,7 +146,7 @@ def test_only_a_trainer_changes_a_running_team_and_a_status_key_gets_no_model(
     caller = Caller(team, role)
     replica = peer._session._member.replica
     header = Header(caller.address, replica.schema_hash, replica.team)
-    head = replica.runner.head_of(0)
+    head = replica.runner.node.head_of(0)
     move = round_messages.Move(
         0, head.id, 77, 1, (Entry(5, 1, 1),), WHOLE, "none", VALUES.view(np.uint8)
     )

@@ -12,7 +12,9 @@ from support.peer.round.round_parts import PLANNER, floats, fragment_of, trainer
 
 from healmpi.peer.round.encoding import decode, encode
 from healmpi.peer.round.events import Outgoing
-from healmpi.peer.round.messages import Heartbeat, Message, State
+from healmpi.peer.round.heads import NO_HEAD
+from healmpi.peer.round.messages import Heartbeat, Message, Replay, State
+from healmpi.peer.round.newcomer import Newcomer
 from healmpi.peer.round.node import RoundNode
 from healmpi.peer.round.outbox import Steps
 
@@ -87,7 +89,24 @@ def odd_messages(seed):
         if isinstance(message, State):
             message = message._replace(momentum=fragment.state.momentum)
         node.receive(rng.choice((0, 2, 3)), message, now)
+        node.serve(9, message)
         node.take_steps(fragment.index, Steps(floats(1, 1), floats(0, 0), 10), now)
         node.seal(lambda index: 0.5, now)
         decode(bytes_of([event.message for event in node.run(now) if isinstance(event, Outgoing)]))
         assert np.isfinite(fragment.values).all()
+
+
+def odd_answers(seed):
+    """The same holds for a newcomer."""
+    rng = random.Random(seed)
+    fragments = [fragment_of(0, 0, index=index, buffers=index) for index in range(2)]
+    for fragment in fragments:
+        fragment.head = NO_HEAD
+    newcomer = Newcomer(fragments, [1, None], scale=rng.choice((1, 10**6)))
+    newcomer.may_round = True
+    for now in range(0, 6_000_000, 150_000):
+        kind = rng.choice((Message, State, Replay))
+        newcomer.receive(rng.choice((0, 2)), [drawn(rng, kind)], now)
+        newcomer.review()
+        decode(bytes_of([message for _, message in newcomer.take_outgoing()]))
+        assert all(len(fragment.values) == 2 for fragment in fragments)

@@ -3,11 +3,12 @@
 It never reads marks or serials. A change is known by its payload, and each step adds 1 to a value of
 its own in both halves of a fragment. round_team.py asserts invariants 6 and 7.
 
-1. Equal head ids mean equal bits.
+1. Equal head ids mean equal bits, unless a member knows that its values are rounded. Moves keep
+   its rounding error as it is.
 2. A head is replaced only by one with all its changes. That need not be a descendant, since a change
    that is sent again may reach two hubs.
 3. No change enters a history twice, and what a member owes is what it has sent plus its carried
-   error. In float32 without momentum, a step has exactly its share, which here includes the
+   error. In float32 without momentum and rounded states, a step has exactly its share, which here includes the
    factor of its move: from 1 up to what the view allows. After any merges it has at most
    that, and more than nothing.
 4. A member drops a change only when its own head contains it.
@@ -31,22 +32,25 @@ class Content(NamedTuple):
 
     - changes: a bit for each
     - shares: the weights of the steps in those
-    - is_merged: a merge has had an effect on it
+    - is_merged, has_rounding: a merge has had an effect on it; a newcomer's rounded values have
     """
 
     changes: int
     shares: np.ndarray
     is_merged: bool = False
+    has_rounding: bool = False
 
     def plus(self, other):
         assert not self.changes & other.changes, "3: a change enters a history twice"
-        is_merged = self.is_merged or other.is_merged
-        shares = self.shares + other.shares
-        return Content(self.changes | other.changes, shares, is_merged)
+        return self._replace(
+            changes=self.changes | other.changes, shares=self.shares + other.shares
+        )
 
     def merged(self, other):
         shares = np.maximum(self.shares, other.shares)
-        return Content(self.changes | other.changes, shares, True)
+        return Content(
+            self.changes | other.changes, shares, True, self.has_rounding or other.has_rounding
+        )
 
     def has(self, changes):
         return not changes & ~self.changes
@@ -63,6 +67,7 @@ class Record:
         self.changes = 0
         self.merges = 0
         self.shortcuts = 0
+        self.rounded_states = 0
         self.scaled_moves = 0
 
 
@@ -85,12 +90,42 @@ class RecordedFragment(Fragment):
         self.own = 0
         self.last = None
         self._owed = np.zeros(self.trained, np.float32)
+        self._offset = 0  # of its values from those that its hub believes it to have
         record.heads.setdefault(self.head.id, Content(0, self.unsealed.copy()))
         self._check_head(0)
 
     @property
     def content(self):
         return self.record.heads[self.head.id]
+
+    @property
+    def _exact_content(self):
+        """That of its values, if they count as those of a head."""
+        return self.content._replace(has_rounding=self.content.has_rounding or self.is_rounded)
+
+    @property
+    def state(self):
+        state = super().state
+        self.record.heads.setdefault(state.head.id, self._exact_content)
+        return state
+
+    def take_state(self, state):
+        super().take_state(state)
+        self._offset = 0
+        if state.is_rounded:
+            self.record.rounded_states += 1
+            exact = self._recorded_values(state.head.id)
+            self._offset = self.values - exact
+            assert abs(self._offset).max() <= abs(exact).max() / 250, "1: 8 bits are too coarse"
+
+    def keep_rounding(self):
+        content = self._exact_content
+        super().keep_rounding()
+        self.record.heads[self.head.id] = content
+        self._check_head(content.changes)
+
+    def _recorded_values(self, id):
+        return np.frombuffer(self.record.bits[id], np.float32)[: len(self.values)]
 
     def pack(self, codec, values, base, share):
         payload = super().pack(codec, values, base, share)
@@ -142,7 +177,7 @@ class RecordedFragment(Fragment):
         assert len(self.momentum) or are_close(self.values[:-1], expected), "3: a move is not added"
 
     def advance_alone(self, values, entry, turn):
-        before = self.content
+        before = self._exact_content
         if self.unsealed.any():
             self._seal(1.0)
         super().advance_alone(values, entry, turn)
@@ -150,7 +185,7 @@ class RecordedFragment(Fragment):
         self._check_head(before.changes)
 
     def shortcut_from(self, parent, theirs, codec):
-        real = np.frombuffer(self.record.bits[parent], np.float32)[:-1]
+        real = self._recorded_values(parent)[:-1]
         assert are_close(theirs, real), "1: a hub is wrong about a member's values"
         shortcut = super().shortcut_from(parent, theirs, codec)
         self.record.heads[shortcut.head.id] = self.content
@@ -163,7 +198,7 @@ class RecordedFragment(Fragment):
         self._check_head(before.changes)
 
     def install(self, state):
-        ours = self.content
+        ours = self._exact_content
         theirs = self.record.heads[state.head.id]
         our_values = self.values
         super().install(state)
@@ -184,6 +219,10 @@ class RecordedFragment(Fragment):
     def _check_head(self, former_changes):
         content = self.content
         assert content.has(former_changes), "2: a head is replaced by one that lacks a change"
+        if self.is_rounded:
+            self._check_rounded()
+            return
+        self._offset = 0
         bits = self.values.tobytes() + self.momentum.tobytes()
         if self.head.id in self.record.bits:
             assert bits == self.record.bits[self.head.id], "1: equal ids have different bits"
@@ -192,9 +231,17 @@ class RecordedFragment(Fragment):
         weights = self.values[:-1]
         assert are_close(*weights.reshape(2, -1)), "5: a step has two weights"
         assert 0 <= self.values[-1] <= 1, "5: a buffer is no mean"
+        if content.has_rounding:
+            return
         if self.record.is_exact and content.is_merged:
             excess = (weights - content.shares).max()
             assert excess < TOLERANCE, f"3: a step has more than its share, by {excess}"
             assert (weights[content.shares > 0] > 0).all(), "3: a merge has erased a step"
         elif self.record.is_exact:
             assert are_close(weights, content.shares), "3: a step does not have its share"
+
+    def _check_rounded(self):
+        believed = self.values - self._offset
+        self.record.bits.setdefault(self.head.id, believed.tobytes())
+        is_kept = are_close(believed, self._recorded_values(self.head.id))
+        assert is_kept or len(self.momentum), "1: a move changes a rounding error"

@@ -4,7 +4,8 @@
     bash jobs/test.sh soak rounds 1 --seed 123456    repeat this one
 
 round_record.py and round_team.py state the invariants. Each seed runs with plain and with scaled
-moves, and also runs round_fuzz.py. Every fifth has a lasting fault of round_ordeals.py too.
+moves, one of them with rounded newcomers, and also runs round_fuzz.py. Every fifth has a lasting fault
+of round_ordeals.py too.
 """
 
 from __future__ import annotations
@@ -80,11 +81,12 @@ def lose_messages(team, victim, duration):
 FAULTS = kill, restart, join, leave, freeze, partition, partition, break_connection, lose_messages
 
 
-def life(seed: int, scales: bool = False) -> Team:
+def life(seed: int, scales: bool = False, rounds: bool = False) -> Team:
     """Raises AssertionError with the number of an invariant that does not hold."""
     rng = random.Random(seed)
     (sizes,) = rng.choices([*SIZES], [*SIZES.values()])
     team = Team(rng, rng.randint(*sizes), scales)
+    team.rounds = rounds
     for id in rng.sample(range(1000), team.size):
         team.start(id, rng.choice(KINDS))
         team.run(rng.randrange(1000 * MS // team.size))
@@ -128,8 +130,9 @@ def main() -> int:
         try:
             round_fuzz.damaged_batches(seed)
             round_fuzz.odd_messages(seed)
-            life(seed, scales=True)
-            team = life(seed)
+            round_fuzz.odd_answers(seed)
+            life(seed, scales=True, rounds=seed % 2 == 0)
+            team = life(seed, rounds=seed % 2 == 1)
             if seed % 5 == 0:
                 ordeal(seed)
         except Exception as error:

@@ -89,12 +89,12 @@ class Member:
         team = self.team
         values = np.zeros(2 * team.width + 1, np.float32)
         momentum = values if team.rules.outer else NO_MOMENTUM
-        head = None
+        fragment = RecordedFragment(team.records[index], index, values, momentum, team.rules, None)
         if donor is not None:
-            head = donor.fragments[index].head
-            values = donor.fragments[index].values
-            momentum = donor.fragments[index].momentum
-        return RecordedFragment(team.records[index], index, values, momentum, team.rules, head)
+            theirs = donor.fragments[index]
+            is_rounded = team.rounds and not theirs.is_rounded
+            fragment.install(theirs.rounded_state if is_rounded else theirs.state)
+        return fragment
 
     @property
     def owes(self):
@@ -215,13 +215,17 @@ class Member:
 
 
 class Team:
-    """members: the living, by id. lives: the dead too. broken: pairs of ids without a connection."""
+    """members: the living, by id. lives: the dead too. broken: pairs of ids without a connection.
+
+    - rounds: newcomers begin with rounded values
+    """
 
     def __init__(self, rng: random.Random, size: int, scales: bool = False, fragments: int = 0):
         self.rng = rng
         self.size = size
         self.width = BLOCK * (4 if fragments else 1 + size // 10)
         self.slowness = 1
+        self.rounds = False
         self.waits = rng.random() < 0.15
         fragments = fragments or rng.choice((1, 2, 2, 3, 5) if size < 10 else (1, 2))
         self.fragment_bytes = 4 * (2 * self.width + 1)
@@ -424,6 +428,7 @@ class Team:
             return len(heads) == 1 and all(
                 member.has_stopped
                 and member.has_delivered
+                and not member.node.is_rounded
                 and member.node.view.authors.keys() == self.members.keys()
                 for member in members
             )
