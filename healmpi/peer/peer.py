@@ -60,7 +60,7 @@ class Peer:
     - key: the file that `healmpi key` has written, which all peers share, or this member's file
       from `healmpi team invite`
     - options: healmpi's options, or a TOML file with them; all peers have the same
-    - timeout: longest wait for the next piece of the team's model, in seconds: 60, or 600 among
+    - timeout: longest wait for the next part of the team's model, in seconds: 60, or 600 among
       ranks or with `min_peers`. If given, it also limits the wait of 180 s for a folder that another
       machine has locked
     - min_peers: it returns only when so many peers are there, or with a warning after `timeout`. A

@@ -35,7 +35,7 @@ class Newcomer:
     """fragments: they begin with NO_HEAD. scale: as in planning.py.
 
     - saved_ids: by fragment, the head that its first values may be those of; None: it has no values
-    - may_round: the team trains, so waiting costs steps
+    - may_round: its loop and the team have steps to make, so waiting costs some
     - arrivals: grows while answers arrive, or are on their way
     """
 

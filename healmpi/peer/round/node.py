@@ -147,8 +147,7 @@ class RoundNode:
 
     def has_delivered(self, index: int) -> bool:
         """Whether another member, if there is any, has all its changes of a fragment."""
-        follows = self._is_up_to_date(index) or self._client.follows(index)
-        if not (self._outboxes[index].is_empty and follows):
+        if self.owes(index) or not (self._is_up_to_date(index) or self._client.follows(index)):
             return False
         if self.is_alone or index not in self._serving:
             return True

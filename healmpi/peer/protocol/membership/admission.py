@@ -144,7 +144,7 @@ class Admission:
         begun = self._download
         if begun and (newcomer := self._pulling):
             if begun.team == theirs.team and isinstance(body, Batch):
-                newcomer.may_round = theirs.progress > 0
+                newcomer.may_round = theirs.progress > 0 and not ours.has_finished
                 self._take_batch(newcomer, body, sender, now)
             elif begun.team != theirs.team and self._request and self._request.contact is sender:
                 self._request = None

@@ -141,10 +141,10 @@ def test_a_rounded_hub_fetches_the_exact_values_from_a_peer_that_only_dials_out(
     team = Team({"rule": {"codec": "bf16"}}, peers=1, steps=0)
     team.add(1, [0], EXAMPLE.step_s, listens=False)
     team.seconds_until(lambda: team.loops[1].is_in_team and not team.node(1).is_rounded)
-    team.join(2)
-    team.run(3)
+    team.add(2, [0], EXAMPLE.step_s)
+    team.seconds_until(lambda: team.loops[2].is_in_team)
     assert team.node(2).is_rounded
     team.kill(0)
-    team.seconds_until(lambda: not team.node(2).is_rounded)
+    team.run(40)
     assert np.array_equal(untrained(team.last_model()), untrained(team.first))
     assert KEPT not in caplog.text
