@@ -2,7 +2,8 @@
 
 A new hub first hears every member's head, and fetches one that is ahead of its own. That only
 avoids forks. Whenever a member turns out to have changes that the hub lacks, it fetches and merges.
-If those are only the member's own last ones, it gets them as changes, and needs no merge.
+If those are only the last ones of one live member, it gets them from that as changes. A merge would
+leave next to nothing of them.
 A new hub with rounded values fetches exact ones, if any member has them.
 
 If all loops wait, a change that has missed its turn gets a move at once. Otherwise two members could
@@ -286,9 +287,10 @@ class FragmentHub:
                 self.feed.on_pull(sender, pull)
             return
         self.feed.drop(sender)
-        if self.is_settled or theirs.contains(head) or not self._lacks_only_own(sender, theirs):
+        author = self._only_lacking(theirs)
+        if theirs.contains(head) or author is None or (author == sender and self.is_settled):
             self._fetch(sender, theirs, now)
-        else:  # a settled hub takes those as changes, and spares the team a merge
+        else:  # a settled hub takes those as changes from their author, and spares the team a merge
             self._settle_without(sender, now)
             self.wake = now
 
@@ -298,9 +300,10 @@ class FragmentHub:
         if report := self._reports.get(member):
             self._reports[member] = report._replace(number=0)
 
-    def _lacks_only_own(self, member: int, theirs: Head) -> bool:
-        """Whether all changes that the hub lacks of a member's head are that member's."""
-        return theirs.authors_beyond(self._fragment.head) == [self._view.authors.get(member)]
+    def _only_lacking(self, theirs: Head) -> int | None:
+        """The member that has made all changes which the hub lacks of a head, if there is one."""
+        authors = theirs.authors_beyond(self._fragment.head)
+        return self._ids.get(authors[0]) if len(authors) == 1 else None
 
     def _fetch(self, sender: int, theirs: Head, now: int) -> None:
         head = self._fragment.head
@@ -311,7 +314,7 @@ class FragmentHub:
         if self._source != sender:
             self._fetch_deadline = now + HANDOVER_TICKS + 2 * self._longest_lag([sender])
         self._source = sender
-        takes_changes = self.is_settled and self._lacks_only_own(sender, theirs)
+        takes_changes = self.is_settled and self._only_lacking(theirs) == sender
         serial = head.serial_of(author) + 1 if takes_changes else 0
         self._send(sender, Fetch(self._fragment.index, self._shown_id, serial))
 

@@ -144,6 +144,18 @@ def test_a_new_hub_settles_before_it_fetches_a_members_own_fork_as_changes():
     assert driven.sent[-1] == (1, Fetch(0, driven.fragment.head.id, serial=1))
 
 
+def test_a_fork_with_only_a_live_members_change_is_not_fetched_from_a_third():
+    driven = Driven()
+    fork = fragment_of(0, seed=1)
+    advance(fork, change_of(fork, 1, 1))
+    advance(driven.fragment, change_of(driven.fragment, 2, 1))
+    driven.hub.on_pull(2, Pull(0, fork.head), 0)
+    assert driven.sent.receivers(Fetch) == []
+    driven.hub.take_view(view_of(0, 2, number=2), {1}, 0)
+    driven.hub.on_pull(2, Pull(0, fork.head), 0)
+    assert driven.sent.receivers(Fetch) == [2]
+
+
 def test_a_member_that_is_ahead_gets_no_moves():
     driven = Driven()
     further = fragment_of(0)

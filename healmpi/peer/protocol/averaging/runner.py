@@ -268,6 +268,11 @@ class Runner:
         return False
 
     @property
+    def is_rounded(self) -> bool:
+        """Whether it has only rounded values of a part of the common model."""
+        return False
+
+    @property
     def versions(self) -> list[int]:
         """Those of the fragments of `common`, if it has any."""
         return []

@@ -491,11 +491,15 @@ class StreamedRunner(Runner):
         return any(member.is_behind for member in self.node.view.members)
 
     @property
+    def is_rounded(self) -> bool:
+        return self.node.is_rounded
+
+    @property
     def versions(self) -> list[int]:
         return [self.node.head_of(index).number for index in self._indices]
 
     def conclude(self, now: int) -> str:
-        if not self.has_delivered or self.node.has_strangers or self.node.is_rounded:
+        if not self.has_delivered or self.node.has_strangers or self.is_rounded:
             return ""
         known = self._digests
         self._digests = {

@@ -176,9 +176,8 @@ class Admission:
     def _take_batch(self, newcomer: Newcomer, batch: Batch, sender: Contact, now: int) -> None:
         for address in batch.addresses:
             self._peer_table.add(address, now)
-        before = newcomer.arrivals
         newcomer.receive(sender.id, batch.messages, now)
-        self._environment.shared.pieces += newcomer.arrivals - before
+        self._count_arrivals()
         self._send_pulls(newcomer)
         self._source = sender
         self._request = None if newcomer.is_complete else _Request(sender, now + self._timeout)
@@ -203,11 +202,17 @@ class Admission:
                 return False
         self._request = _Request(sender, deadline=now + self._timeout)
         self._source = sender
-        before = begun.arrived
         for index in begun.take(piece.index, piece.values, piece.carried_bytes):
             self._send(sender, PieceRequest(index))
-        self._environment.shared.pieces += begun.arrived - before
+        self._count_arrivals()
         return begun.is_complete
+
+    def _count_arrivals(self) -> None:
+        """The loop waits while the count grows. To begin again with another team is no progress."""
+        assert self._download is not None
+        arrived = self._download.arrived + (self._newcomer.arrivals if self._newcomer else 0)
+        shared = self._environment.shared
+        shared.pieces = max(shared.pieces, arrived)
 
     def _entry(self, complete: Download, header: Header, last: Piece) -> Entry:
         try:

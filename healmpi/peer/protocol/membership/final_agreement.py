@@ -147,6 +147,8 @@ class FinalAgreement:
             )
         if not runner.has_delivered:
             causes.append("the last steps of this peer may not have reached the others")
+        if runner.is_rounded:
+            causes.append("a part of it is rounded, since the exact values have not arrived yet")
         return causes or ["the others have not confirmed in time that they have the same one"]
 
     def _remarks(self, live: Sequence[Contact], lost: Mapping[str, int]) -> list[str]:

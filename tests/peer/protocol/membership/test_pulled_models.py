@@ -70,6 +70,14 @@ def test_its_steps_count_meanwhile_and_its_rounding_error_does_not():
     np.testing.assert_allclose(learnt, steps * STEP_CHANGE / 5, rtol=0.3)
 
 
+def test_if_it_closes_before_it_is_exact_it_says_so():
+    team = Team()
+    team.join(4)
+    team.close(4, linger_s=0)
+    team.seconds_until(lambda: 4 in team.ended)
+    assert "a part of it is rounded" in team.ended[4]
+
+
 def test_on_a_fast_link_it_begins_exact():
     team = Team(values=EXAMPLE_VALUES // 20)
     assert team.join(4) < 4
