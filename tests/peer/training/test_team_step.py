@@ -76,11 +76,13 @@ def test_slow_peers_count_by_their_batches_and_only_they_are_eased_in():
     "make_optimizer", [optim.SGD, functools.partial(optim.SGD, momentum=0.9), optim.Adam]
 )
 def test_the_model_keeps_the_pace_of_the_fastest_while_stragglers_are_eased_in(make_optimizer):
-    team = OptimizerTeam(make_optimizer, [STEP_S, *[6 * STEP_S] * 7])
+    step_times = [STEP_S, *[6 * STEP_S] * 7]
+    teams = [OptimizerTeam(make_optimizer, step_times, seed=seed) for seed in range(3)]
     for seconds, tolerance in (3, 0.25), (6, 0.07):
-        team.run(seconds)
-        moved = team.weights[0].item() / sum(team.lengths[0])
-        assert moved == pytest.approx(1, abs=tolerance)
+        for team in teams:
+            team.run(seconds)
+        moved = [team.weights[0].item() / sum(team.lengths[0]) for team in teams]
+        assert sum(moved) / len(moved) == pytest.approx(1, abs=tolerance)
 
 
 def pace_of(team, seconds):

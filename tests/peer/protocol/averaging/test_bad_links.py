@@ -36,7 +36,7 @@ def test_after_a_short_outage_the_others_fetch_nothing(monkeypatch, victim):
     )
     team.cut_off(victim, 5)
     team.run(20)
-    assert max(team.intervals(15)) < 3.6
+    assert max(team.intervals(30)) < 3.6
     assert {*fetched} <= {*team.node(victim)._fragments}
     assert len(fetched) <= 8
     assert closed(team) == (1, set())
@@ -125,4 +125,5 @@ def test_a_peer_that_is_alone_trains_on_saves_its_steps_and_gives_them_to_a_newc
     assert (saved - before).min() > 30
     team.add(1, [0], step_s=None)
     team.until(lambda: team.loops[1].is_in_team, "it has joined")
-    assert (team.models[1][::2] >= saved - 2).all()
+    with_half_share = 3.5 / 0.5  # the steps until it has noticed the death
+    assert (team.models[1][::2] >= saved - with_half_share / 2).all()

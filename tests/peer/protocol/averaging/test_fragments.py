@@ -15,6 +15,7 @@ from healmpi.peer.protocol.membership import download
 
 SIZE, FRAGMENTS = 160_000, 16
 MODEL_BYTES = 4 * SIZE
+GOSSIP = {"run": {"algorithm": "gossip"}}
 
 
 class Drifting(Network):
@@ -177,24 +178,28 @@ def test_a_model_that_is_not_finite_is_reset_in_all_fragments_at_once():
     assert np.isfinite(team.models[1]).all()
 
 
-def test_the_team_averages_while_a_newcomer_fetches_the_model(monkeypatch):
-    monkeypatch.setattr(download, "PIECE_VALUES", 500)
+def test_the_team_averages_while_a_newcomer_fetches_the_model():
     team = Drifting()
     team.limit(MODEL_BYTES)
     team.measure(4)  # the window shrinks
     usual, _ = team.measure(3)
     team.add(2, [0], start=np.nan)
-    team.transports[2].delay_s = 0.3  # 16 of 320 pieces in each round trip
+    team.transports[2].download_bytes_in_s = MODEL_BYTES / 12
     while_fetching, _ = team.measure(4)
-    assert 0 < team.members[2].shared.pieces < 320
+    assert team.members[2].shared.pieces and team.members[2].runner is None
     assert while_fetching < 1.25 * usual
     team.until(lambda: team.members[2].shared.steps, "it has joined")
     assert np.isfinite(team.models[2]).all()
 
 
-def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypatch):
+@pytest.mark.parametrize(
+    ("options", "fragments"), [({}, 40), (GOSSIP, 1)], ids=["pull", "download"]
+)
+def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(
+    monkeypatch, options, fragments
+):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
-    team = Network(size=20_000)
+    team = Network(options, size=20_000, fragments=fragments)
     team.add(0, start=7, step_s=None)
     team.run(1)
     team.add(1, [0], step_s=None)
@@ -210,8 +215,9 @@ def test_a_peer_that_may_found_a_team_does_not_when_its_download_stalls(monkeypa
 
 def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_dies(monkeypatch):
     monkeypatch.setattr(download, "PIECE_VALUES", 500)
-    team = Drifting(count=3)
-    team.step_s = dict.fromkeys(team.step_s)
+    team = Network(GOSSIP, size=SIZE)
+    for number in range(3):
+        team.add(number, [0][:number], step_s=None, start=np.arange(SIZE))
     team.run(20)
     senders = []
 
@@ -229,4 +235,4 @@ def test_a_download_goes_on_after_losses_and_with_another_peer_if_its_sender_die
     team.kill(senders[-1])
     team.until(lambda: team.loops[3].is_in_team, "it has joined")
     assert len(senders) < 1.2 * 320 and len({*senders}) == 2
-    assert np.array_equal(team.models[3], np.concatenate(team.members[2].runner.common))
+    assert np.array_equal(team.models[3], np.arange(SIZE))

@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 from support.peer.protocol.peer_network import Network, ticks
 
+from healmpi.peer.round.views import Speed, View
+
 STEP_S = 0.25
 
 TWO_STEPS = {"learner": {"local_steps": 2}}
@@ -162,8 +164,11 @@ def test_a_private_peer_cannot_be_called_so_it_is_awaited_for_half_a_training(st
     team = team_of(2, length | {"privacy": {"unit": "node", "noise": 1.0}}, seconds=2)
     runner, _ = runners(team)
     usual_s = 2 * STEP_S + 0.1  # two steps and the slack
-    gathering = runner.node.view.pace.gathering
-    assert gathering == pytest.approx(ticks(usual_s + training_s / 2), rel=0.2)
+    # A view may keep its pace from a first, rough measurement, so plan anew with the true speed.
+    speed = Speed(step_time=ticks(STEP_S))
+    members = [member._replace(speed=speed) for member in runner.node.view.members]
+    planned = runner.node._planner.plan(members, View())
+    assert planned.pace.gathering == ticks(usual_s + training_s / 2)
 
 
 def test_a_dedicated_hub_does_not_shorten_the_trainings_of_a_private_peer():
@@ -221,7 +226,8 @@ def test_a_loop_whose_steps_change_nothing_has_no_share():
 
 @pytest.mark.parametrize("fragments", [1, 4])
 def test_changes_whose_messages_were_lost_are_repeated_and_count_once(fragments):
-    team = team_of(2, ALL_HUBS, fragments=fragments)
+    without_boost = ALL_HUBS | {"rule": {"step": "mean"}}
+    team = team_of(2, without_boost, fragments=fragments)
     team.models[1][2:] = 0.5
     team.loss = 1
     team.run(0.4)

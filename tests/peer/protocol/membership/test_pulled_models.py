@@ -48,7 +48,10 @@ def untrained(values):
 @pytest.mark.parametrize(("options", "vectors"), [({}, 1), (OUTER, 2)], ids=["default", "outer"])
 def test_a_newcomer_trains_in_half_the_time_of_float32_and_ends_exact(options, vectors, caplog):
     team = Team(options)
+    usual = max(team.intervals(15))
+    before = {number: team.counts(number) for number in team.members}
     assert team.join(4) <= vectors * FLOAT32_S / 2
+    assert max(team.intervals_since(before)) < 2 * usual
     assert team.node(4).is_rounded
     assert abs(team.models[4] - team.models[0]).max() < 0.05
     team.seconds_until(lambda: team.node(0).view.part_of(4) > 0)

@@ -51,8 +51,8 @@ class OptimizerTeam(SimulatedTeam):
     lengths: by peer, how far each of its steps has moved its own weight
     """
 
-    def __init__(self, make_optimizer, step_times, options=None, waits=False):
-        super().__init__(options or {}, seed=0, size=1, fragments=1, learn=self._learn)
+    def __init__(self, make_optimizer, step_times, options=None, waits=False, seed=0):
+        super().__init__(options or {}, seed, size=1, fragments=1, learn=self._learn)
         self._make_optimizer = make_optimizer
         self.weights, self.optimizers, self.lengths = {}, {}, {}
         for number in range(len(step_times)):
