@@ -40,6 +40,9 @@ from healmpi.peer.round.views import UNIT, View
 HANDOVER_TICKS = 20 * SUSPICION_TICKS
 """How long a new hub waits for a former one that lives. Its last moves may be in a long queue."""
 
+EXACT_TICKS = 10 * HANDOVER_TICKS
+"""How long a rounded one waits for exact values. One link may have to carry the whole model."""
+
 
 class _Held(NamedTuple):
     change: Change
@@ -47,10 +50,11 @@ class _Held(NamedTuple):
 
 
 class _Report(NamedTuple):
-    """The numbers of a member's view and head at its last poll."""
+    """The numbers of a member's view and head at its last poll, and whether that is exact."""
 
     view: int
     number: int
+    is_exact: bool
 
 
 class FragmentHub:
@@ -232,15 +236,16 @@ class FragmentHub:
             self.wake = self._fetch_deadline
             return False
         others = self._view.authors.keys() - {self._id}
-        is_rounded = self._fragment.is_rounded
-        unheard = {member for member in others if is_rounded or not self._is_up_to_date(member)}
-        is_handed_over = self._former not in others or self._is_up_to_date(self._former)
-        wait = SUSPICION_TICKS if is_handed_over else HANDOVER_TICKS
+        unheard = {member for member in others if not self._is_up_to_date(member)}
+        wait = HANDOVER_TICKS if self._former in unheard else SUSPICION_TICKS
+        if exact := {*filter(self._has_finer_values, others)}:
+            unheard |= exact
+            wait = EXACT_TICKS
         deadline = self._named_at + wait + 2 * self._longest_lag(unheard)
         self.is_settled = not unheard or now >= deadline
         if not self.is_settled:
             self.wake = deadline
-        elif is_rounded:
+        elif self._fragment.is_rounded:
             self._fragment.keep_rounding()
             self.feed.forget_copies()
         return self.is_settled
@@ -256,8 +261,16 @@ class FragmentHub:
             return False
         return report.number <= self._fragment.head.number
 
+    def _has_finer_values(self, member: int) -> bool:
+        """If so, it will pull, and can then be fetched from."""
+        report = self._reports.get(member)
+        if report is None or not (report.is_exact and self._fragment.is_rounded):
+            return False
+        return report.number >= self._fragment.head.number
+
     def on_poll(self, sender: int, poll: Poll, position: Position, now: int) -> Receipt:
-        self._reports[sender] = _Report(poll.view, position.number)
+        is_exact = position.fragment not in poll.rounded
+        self._reports[sender] = _Report(poll.view, position.number, is_exact)
         self.on_position(sender, position)
         if self._fragment.moves_after(position.id) is not None and not self._fragment.is_rounded:
             self.end_fetch(sender, now)

@@ -119,13 +119,17 @@ class Correction(NamedTuple):
 
 
 class Poll(NamedTuple):
-    """Reports a client's heads. Once the reply is there, all that went before has come or is lost."""
+    """Reports a client's heads. Once the reply is there, all that went before has come or is lost.
+
+    - rounded: the fragments of which it has only rounded values
+    """
 
     serial: int
     sent_at: int
     view: int
     author: int
     positions: tuple[Position, ...]
+    rounded: tuple[int, ...] = ()
 
 
 class Receipt(NamedTuple):

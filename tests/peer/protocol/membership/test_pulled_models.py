@@ -155,6 +155,7 @@ def test_a_rounded_hub_fetches_the_exact_values_from_a_peer_that_only_dials_out(
     team.add(2, [0], EXAMPLE.step_s)
     team.seconds_until(lambda: team.loops[2].is_in_team)
     assert team.node(2).is_rounded
+    team.limit_link(1)
     team.kill(0)
     team.run(40)
     assert np.array_equal(untrained(team.last_model()), untrained(team.first))
