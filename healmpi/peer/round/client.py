@@ -282,9 +282,7 @@ class Client:
                 if hub in silent:
                     self.meter.note_silence(hub, now - self._silent_since[hub])
                 served = tuple(positions[hub])
-                rounded = tuple(index for index, *_ in served if self._fragments[index].is_rounded)
-                poll = Poll(self._polls, now, self._view.number, self._own.author, served, rounded)
-                self._send(hub, poll)
+                self._send(hub, Poll(self._polls, now, self._view.number, self._own.author, served))
 
 
 def _size_of(message: Change | Move | Shortcut | State) -> int:

@@ -41,6 +41,7 @@ class _Follower:
     - is_due: it lags, and waits for a head
     - has_pulled: it has asked for one while another was under way
     - is_skipping: a state is under way that it may not have asked for
+    - is_refined: its last state was exact, so only an exact position shows that this has arrived
     """
 
     ids: list[int]
@@ -53,12 +54,14 @@ class _Follower:
     is_due: bool = False
     has_pulled: bool = False
     is_skipping: bool = False
+    is_refined: bool = False
 
     def note_sent(self, id: int, number: int) -> None:
         self.ids = [*self.ids[-UNCONFIRMED_MOVES:], id]
         self.number = number
         self.is_due = False
         self.has_pulled = False
+        self.is_refined = False
 
     def is_overtaken_by(self, position: Position) -> bool:
         """Whether another hub has sent the member later moves than this one has."""
@@ -125,6 +128,8 @@ class Feed:
         head = self._fragment.head
         is_known = self._fragment.moves_after(position.id) is not None
         follower = self._followers.get(sender)
+        if follower and follower.is_refined and position.is_rounded:
+            return
         if is_known and (follower is None or follower.is_overtaken_by(position)):
             follower = self._feed_from(sender, position)
         if not (follower and (is_known or position.id in follower.ids)):
@@ -156,7 +161,8 @@ class Feed:
                     self._skip_ahead(sender)
                 return
         if fragment.moves_after(theirs.id) is None:
-            is_urgent = self._view.is_training and not (follower and follower.lags)
+            is_fed = follower is not None and (follower.lags or theirs.id in follower.ids)
+            is_urgent = self._view.is_training and not is_fed
             self._send_state(sender, is_rounded=pull.is_rounded and is_urgent)
         elif pull.is_rounded and not is_spared:
             self._send_state(sender)
@@ -227,6 +233,8 @@ class Feed:
     def _send_state(self, member: int, held: int = 0, is_rounded: bool = False) -> None:
         head = self._fragment.head
         confirmed = head.number - UNCONFIRMED_MOVES  # so no move follows before it has arrived
-        self._followers[member] = _Follower([head.id], head.number, confirmed)
+        self._followers[member] = _Follower(
+            [head.id], head.number, confirmed, is_refined=not is_rounded
+        )
         state = self._fragment.rounded_state if is_rounded else self._fragment.state
         self._send(member, state._replace(held=held))

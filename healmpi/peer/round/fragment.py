@@ -98,7 +98,7 @@ class Fragment:
 
     @property
     def position(self) -> Position:
-        return Position(self.index, self.head.id, self.head.number)
+        return Position(self.index, self.head.id, self.head.number, self.is_rounded)
 
     # Payloads.
 

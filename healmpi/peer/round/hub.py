@@ -50,11 +50,11 @@ class _Held(NamedTuple):
 
 
 class _Report(NamedTuple):
-    """The numbers of a member's view and head at its last poll, and whether that is exact."""
+    """The numbers of a member's view and head at its last poll, and whether that is rounded."""
 
     view: int
     number: int
-    is_exact: bool
+    is_rounded: bool
 
 
 class FragmentHub:
@@ -264,13 +264,12 @@ class FragmentHub:
     def _has_finer_values(self, member: int) -> bool:
         """If so, it will pull, and can then be fetched from."""
         report = self._reports.get(member)
-        if report is None or not (report.is_exact and self._fragment.is_rounded):
+        if report is None or report.is_rounded or not self._fragment.is_rounded:
             return False
         return report.number >= self._fragment.head.number
 
     def on_poll(self, sender: int, poll: Poll, position: Position, now: int) -> Receipt:
-        is_exact = position.fragment not in poll.rounded
-        self._reports[sender] = _Report(poll.view, position.number, is_exact)
+        self._reports[sender] = _Report(poll.view, position.number, position.is_rounded)
         self.on_position(sender, position)
         if self._fragment.moves_after(position.id) is not None and not self._fragment.is_rounded:
             self.end_fetch(sender, now)

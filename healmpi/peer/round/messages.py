@@ -59,6 +59,7 @@ class Position(NamedTuple):
     fragment: int
     id: int
     number: int
+    is_rounded: bool = False
 
 
 class Change(NamedTuple):
@@ -119,17 +120,13 @@ class Correction(NamedTuple):
 
 
 class Poll(NamedTuple):
-    """Reports a client's heads. Once the reply is there, all that went before has come or is lost.
-
-    - rounded: the fragments of which it has only rounded values
-    """
+    """Reports a client's heads. Once the reply is there, all that went before has come or is lost."""
 
     serial: int
     sent_at: int
     view: int
     author: int
     positions: tuple[Position, ...]
-    rounded: tuple[int, ...] = ()
 
 
 class Receipt(NamedTuple):

@@ -75,6 +75,10 @@ def test_a_team_keeps_the_invariants_in_hard_cases(seed):
     life(seed)
 
 
+def test_an_exact_state_is_not_confirmed_by_the_rounded_values_of_its_head():
+    life(890484049, rounds=True)
+
+
 def test_odd_messages_do_no_harm():
     for seed in range(20):
         odd_messages(seed)

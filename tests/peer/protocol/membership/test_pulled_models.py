@@ -95,8 +95,9 @@ def test_peers_with_the_same_first_weights_fetch_none():
 def test_from_a_recent_checkpoint_it_fetches_only_the_moves_since(options):
     team = Team(options, steps=20)
     saved = team.saved(3)
+    team.run(2)  # or a head that it has just made as a hub could die with it
     team.kill(3)
-    team.run(6)
+    team.run(4)
     assert team.join(3, saved=saved) < FLOAT32_S / 3
     assert not team.node(3).is_rounded
     team.last_model()
