@@ -80,8 +80,8 @@ def test_on_a_fast_link_a_large_model_travels_in_as_many_bits_as_are_cheap():
 def test_a_miniature_has_the_pace_of_a_team_of_full_size():
     machines = Machines(peers=2, step_s=0.8, mbit=1, round_trip_ms=20)
     # At either size, chance decides between two windows, so single seeds cannot be compared.
-    full = [simulate(Miniature(Layout.of(2**20, 0, {}), machines), seed) for seed in range(3)]
-    small = [simulate(miniature_of(2**20, machines), seed) for seed in range(3)]
+    full = [simulate(Miniature(Layout.of(2**20, 0, {}), machines), seed) for seed in range(8)]
+    small = [simulate(miniature_of(2**20, machines), seed) for seed in range(8)]
     assert len({(team.codec, team.limit) for team in full + small}) == 1
     full_interval = fmean(team.interval for team in full)
     assert fmean(team.interval for team in small) == pytest.approx(full_interval, rel=0.15)

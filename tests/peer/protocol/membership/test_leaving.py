@@ -18,7 +18,13 @@ BEGUN = 100 * S
 
 
 def runner(**fields):
-    usual = {"has_company": True, "has_delivered": True, "heard_at": 0, "patience": 3 * S}
+    usual = {
+        "has_company": True,
+        "has_delivered": True,
+        "is_rounded": False,
+        "heard_at": 0,
+        "patience": 3 * S,
+    }
     usual |= {"hubs": (), "versions": [5, 5], "round": 0, "conclude": lambda now: "same"}
     return SimpleNamespace(**usual | {"is_catching_up": False} | fields)
 
