@@ -7,7 +7,7 @@ import numpy as np
 import peer_contest
 import pytest
 import torch
-from racing import race, tuning
+from racing import alone, race, tuning
 from racing.entrant import Entrant
 from racing.team import RacingTeam
 from racing.trainer import Trainer
@@ -134,6 +134,21 @@ def test_the_tuning_walks_a_ladder_while_the_trials_improve(monkeypatch):
         config_of("equal-none"), {"loop.rate": 2, "loop.momentum": 0}, [ladder]
     )
     assert (best["loop.rate"], seconds) == (4, {})
+
+
+def test_the_stable_rate_is_the_highest_that_ends_near_the_best_score():
+    accuracies = {0.03: 0.91, 0.05: 0.92, 0.13: 0.89, 0.2: 0.78, 0.3: 0.30}
+    perplexities = {0.001: 10.9, 0.0017: 10.5, 0.003: 10.6, 0.005: 12.4}
+    assert alone.highest_stable_rate(accuracies, higher_is_better=True) == 0.13
+    assert alone.highest_stable_rate(perplexities, higher_is_better=False) == 0.003
+
+
+def test_one_process_learns_the_classes_of_all_nodes_unless_its_rate_is_too_high(monkeypatch):
+    monkeypatch.setattr(alone, "STEPS", 100)
+    few_classes_each = config_of("equal-none", "data.partition=shards")
+    scores = alone.last_scores([few_classes_each], PLAIN._replace(momentum=0.8), [0.05, 2.0])
+    assert scores[0.05] > 0.7
+    assert scores[2.0] < 0.3
 
 
 def test_both_entrants_are_in_sixteen_races_and_the_untuned_one_has_no_options():

@@ -6,6 +6,7 @@ import math
 import statistics
 from typing import NamedTuple
 
+import numpy as np
 from racing.entrant import Entrant
 from racing.team import CYCLE_S, RacingTeam
 
@@ -51,5 +52,9 @@ def _score(race: Prepared, team: RacingTeam, cycle: int) -> float:
     assert race.learner is not None
     count = min(race.config.evaluation.nodes, len(team.live))
     nodes = streams.picker(race.config.run.seed, "evaluation", cycle).sample(team.live, count)
-    results = Scorer(race.learner).score([*map(team.averaged_model, nodes)])
+    return mean_score(Scorer(race.learner), [*map(team.averaged_model, nodes)])
+
+
+def mean_score(scorer: Scorer, models: list[np.ndarray]) -> float:
+    results = scorer.score(models)
     return statistics.fmean(one.scores[0] if one.scores else one.accuracy for one in results)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import numpy as np
 import torch
 from racing.entrant import Entrant
 
@@ -35,6 +36,10 @@ class Trainer:
             self.optimizer = torch.optim.SGD(parameters, momentum=momentum, fused=True, **common)
         else:
             self.optimizer = torch.optim.AdamW(parameters, fused=True, **common)
+
+    @property
+    def weights(self) -> np.ndarray:
+        return self._flat.vector.detach().numpy()
 
     def step(self) -> None:
         order = self._rng.permutation(len(self._targets))
