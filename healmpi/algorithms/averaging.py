@@ -123,7 +123,8 @@ class Average(Configured):
     - measures: the rule is elementwise except for sums over all elements, which `total` returns.
       Hubs then average slices, too. If both are False, hubs exchange whole vectors.
     - centred: it starts from the local model of the node that averages. `around` is then called
-      instead of `average`.
+      instead of `average`. A learning rule supports this with `centres = True` and
+      `self.average(models, own=self.model)`.
     - propagates_nan: the result has NaN or infinity if any vector does, so the vectors are checked
       only if the result is not finite.
     """

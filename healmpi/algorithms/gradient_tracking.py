@@ -15,6 +15,8 @@ Flows to silent peers are dropped, so the survivors of a crash find the optimum 
 
 With plain SGD, y_i is the mean over a training's steps. Other optimizers do not reveal gradients:
 then y_i is the whole change of the model, and c_i is subtracted after the training.
+
+Robust averages protect the models from Byzantine nodes, but not the corrections.
 """
 
 from __future__ import annotations

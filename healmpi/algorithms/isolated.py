@@ -3,6 +3,8 @@
 With `isolated` each node trains its own model on its own shard, once a cycle. On one node with all
 data, this is the centralized baseline, the upper bound in a comparison. On many nodes it is the
 lower bound: what a node achieves without the others. With `none` only the overlay runs.
+
+In a suite, the centralized baseline ignores the number of nodes and the faults.
 """
 
 from __future__ import annotations

@@ -27,6 +27,13 @@ of a weight is lost.
 
 The m and v of Adam and Yogi cannot be derived in this way. Only the node that takes the steps has
 them.
+
+The momentum is lost if newcomers replace all hubs at once. After a partition, all that clients have
+learnt meanwhile counts as one large change, and the accuracy can fall.
+
+With Flower's options (docs/algorithms.md), FedAdam and FedYogi agree with Flower within 1e-6 in
+tests/algorithms/test_against_flower.py. Other models can differ more: so small a tau amplifies
+rounding errors, and Flower also applies its optimizer to buffers.
 """
 
 from __future__ import annotations

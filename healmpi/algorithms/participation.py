@@ -6,6 +6,9 @@ clients neither train nor send a model, but receive models as usual. Without hub
 as clients.
 
 **Fanout** is the number s of hubs or peers that a node sends its model to.
+
+A custom rule supports this with the option `participation: float = participation_option()`, and
+asks `self.takes_part(cycle)`.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ A sender that gives up takes its parcel back. If the peer returns and had taken 
 parcel exists twice, so the sender subtracts it again.
 
 A node that restarts without its state begins with the weight 1, so the mean is no longer exact.
+
+Robust averages ignore the weights.
 """
 
 from __future__ import annotations

@@ -15,6 +15,9 @@ If messages take time, a node waits for its neighbours as in peer_round.py. A me
 late counts in the next round, unless there is a newer one.
 
 Attacks alter these means themselves, not an update.
+
+The crash of an inner node splits its tree until a newcomer replaces it. A subtree with m of the n
+nodes then learns at m / n of the rate.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Second 0 is the beginning of cycle 1. A moment takes effect at the nearest beginning of a cycle. The
 next beginning would be half a period late on average, and so spare algorithms with long periods.
+
+Loss, partitions and attacks last at least one cycle.
 """
 
 from __future__ import annotations

@@ -8,6 +8,14 @@ newcomer adds the number of places: of 100, place 7 has the ids 7, 107, 207 and 
 The fault boundary translates between the two. Nobody is told that a node has left: its id stays in
 views until the protocol forgets it, and messages to it are lost. So are those that were under way
 to it or from it when it left.
+
+In the results, a place's `incarnation` rises with each newcomer. Messages to a node that has left
+count in `messages_dropped` of its place, and recorded views leave out the links to such nodes.
+Elevator breaks ties in favour of the smaller id, and so of the nodes that began the run.
+
+Topologies with fixed members reuse the ids. On a fixed graph a newcomer takes over the links, and a
+server's newcomer is the server, with an untrained model. On `uniform` it is sampled like every
+other id. On `standby` it is a client, and the last of the successors.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The plan is the same on all ranks. `Plan.due` computes the victims of a cycle fr
 live nodes and, where needed, the current hubs and the number of views that contain each node. It
 knows no algorithm: a server is a node that reports itself as a hub. What a fault does is
 implemented by its kind (kinds.py).
+
+With `spare_hubs`, hubs still count in the total: a `fraction` of 0.1 hits 10 of 100 live nodes. In
+real time the hubs, and so the victims, can differ between runs with the same seed.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ that cycle, so a node can be hit again at once.
 A node that restarts from its state loses the round under way and what its codec remembers. A
 Byzantine node remains Byzantine. A node that an entry names while it is down stays down until both
 crashes are over.
+
+A node keeps its id. A hub must be elected again, and a server that a standby has replaced becomes a
+client. Times of recovery count from the crash, not from the restart.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Reads a trace of failures and repairs: a table of faults or spot machines, or a list of events.
 
 Source of the list's format: the fault trace of InfiniteHBD (Shou et al. 2025, arXiv 2502.03885).
+
+In a table, a fault without a start lasts from the first time in the file, and one without an end
+for good. A run does not resume if the file has changed.
 """
 
 from __future__ import annotations

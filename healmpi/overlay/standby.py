@@ -18,6 +18,8 @@ No quorum is needed: each part of a partitioned network continues with a server 
 
 At 5 % loss a client misses the heartbeat and the answers to all three probes once in 20,000 cycles.
 If it then claims the place, it yields in the next cycle.
+
+With `clock.phases = 'random'`, a takeover can take a few cycles.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ Slices consist of whole blocks of the codec, so the values do not depend on how 
 
 A group computes with unpacked models, and links and counters get the packed size
 (`EnterGroup.packed`). So each member repeats what the owners of the slices do.
+
+A group whose members have different models averages in float32, so a codec saves little with churn
+or slow nodes.
 """
 
 from __future__ import annotations

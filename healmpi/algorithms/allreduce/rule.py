@@ -26,6 +26,9 @@ With `codec` a group is packed (rounding.py) if all its members have the same co
 In simulated time, with a rate r_i for each of m members, a model of size S takes 2 (m - 1) S / (sum
 of r_i), but at least S / (smallest r_i): faster links get larger slices, as in hivemind. With rates
 between regions, it takes twice the slowest member's time to send a slice to each other one.
+
+The results count that each member sends and receives 2 (m - 1) / m models. A crash of the
+coordinator costs at most one round. During a partition each side forms its own group.
 """
 
 from __future__ import annotations

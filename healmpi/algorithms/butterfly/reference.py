@@ -2,7 +2,8 @@
 
 Members tell the coordinator a *mark* of that model, and the group learns who has the most usual one.
 
-- If all givers and most members have it, parts are differences, and only these members are reducers.
+- If all givers and over two thirds of the possible reducers have it, parts are differences, and
+  only members that have it are reducers.
 - If all members have it, means are differences too.
 - Other slices have the values, with 8 bits. After such means all members have the same model again.
 """

@@ -11,6 +11,9 @@ had a mean of every value. It begins without outer momentum.
 
 Each member takes the outer step from its own trained model. The step is linear, so the average of
 the results is one step from the mean.
+
+`outer` and `trains_on` work as in allreduce/rule.py. A codec applies to all members in every round,
+newcomers included.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""When a member asks again for a slice, and when it gives up. All values are ticks."""
+"""When a member asks again for a slice, and when it gives up. All values are ticks.
+
+A member asks for a slice as soon as the links should have delivered it, given its packed size.
+After a few tries it does without, and in lockstep at once. Each try costs a round trip, so loss
+hurts most where rounds are short and latencies long.
+"""
 
 from __future__ import annotations
 

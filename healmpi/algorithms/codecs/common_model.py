@@ -29,6 +29,12 @@ the last VERSIONS global models. Whole models are rounded to 16 or 8 bits.
 
 Do not leave out the whole models after a change of hubs: with 2 % of the messages lost, accuracy
 with `topk` then falls from 0.86 to 0.51.
+
+`topk` saves little when hubs change often or with `hub_exchange = 'p2p'`, and learns poorly below a
+few thousand parameters. Most clients send no change for a given weight, which is why `median` and
+`trimmed_mean` need `before = 'nnm'`. Hub groups average in float32: with 12 nodes, `topk` cuts the
+traffic of `diloco` to 1/35, but that of `heal-diloco` only to a quarter. A rule with several
+`message_vectors` cannot use `topk`.
 """
 
 from __future__ import annotations

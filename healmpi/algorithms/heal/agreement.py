@@ -35,6 +35,8 @@ cycle.
 If messages take longer than a tick, each tick above is a *hop*, the time that `Pace` allows for a
 message; the last two allow for a model. A hub also waits longer for a proposal, because other hubs
 may be behind. A late message counts as lost.
+
+A hub continues with its own average if it finds no other hub, or after `group_attempts` attempts.
 """
 
 from __future__ import annotations

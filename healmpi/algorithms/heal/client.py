@@ -11,6 +11,13 @@ earlier, and adopts the answer when it comes: see "Late answers".
 
 In a later version of the publication a client keeps the first of several answers. Once the hubs
 agree, that is the same as their average.
+
+In simulated and real time an answer can be late or lost. The client then does this:
+
+- by default: it waits idle for up to two more cycles.
+- `trains_on`: it trains again. If the answer still arrives, it continues from that plus what it has
+  learnt meanwhile. It ignores an answer that arrives after it has sent its next model.
+- `keeps_answers` too: it keeps even that answer, and uses it if no newer one comes in time.
 """
 
 from __future__ import annotations

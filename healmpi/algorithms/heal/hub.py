@@ -12,6 +12,12 @@ A hub without clients, which the publication does not specify, contributes nothi
 global model. A hub waits up to a round for other hubs. With `trains_on` it waits less if nodes
 begin together: if `clock.phases` is 'common', and the period covers a round and three overlay
 steps.
+
+With `participation`, a server knows its clients, and averages once all have sent. Elevator's hubs
+do not know who will contact them, so they wait until their deadline.
+
+With `weighting = 'samples'` a model counts with all samples of its node, even if the training has
+used fewer.
 """
 
 from __future__ import annotations

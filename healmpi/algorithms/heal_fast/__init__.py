@@ -18,4 +18,14 @@ probes      how a node measures its link
 
 In the first three cycles of a run, shares refer to all nodes, and later to those that the leader
 knows.
+
+Limits:
+
+- A receipt names all nodes. With many nodes and a small model it can be larger than its slice.
+- Without a codec, each change that a node keeps for new hubs (outbox.KEPT_COUNTED) takes the memory
+  of a model. A hub that is even further behind counts as the other side of a partition.
+- A node that has missed versions takes over a slice with only an estimate of the outer momentum.
+- The uplink is measured once, so a hub whose link was overrated stays a hub. With a model of less
+  than a megabyte, jitter can distort that measurement: raise `rule.probe_share` then.
+- Attacks on models alter the slices of a node's change, and robust averages work slice by slice.
 """

@@ -8,6 +8,10 @@ the run's time continues where it stopped, in this process or in one that resume
 
 If the run stops after ranks have died, a survivor saves a state in their place (`state_of_dead`).
 When it resumes, newcomers replace the nodes of those ranks, as in churn.
+
+Over MPI, the wait for a frozen rank (`limits.step_timeout_s`) begins at the next pause or at the
+end of the run. With `--hosts`, a rank that wakes up after it was counted as dead ends with exit
+code 1. A rank that is only busy does not count as dead.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Deaths and silences of ranks: what each rank has observed, and what follows from all of it."""
+"""Deaths and silences of ranks: what each rank has observed, and what follows from all of it.
+
+The moment of an unplanned death is not known. So `noticed_ms` and `healed_ms` count from the rank's
+last message, which is up to 0.1 s earlier.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,9 @@ Everything in the state of a host is of one of three kinds:
     of a rank        counters, findings of the audit                       goes with its first node
 
 Each function below names the `state` method whose result it builds.
+
+Wall times then mix both jobs. A run in real time keeps its period, so fewer ranks may be too busy
+for it.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ change then stays fixed: clients continue from poisoned models, so if it were co
 attack would reverse its own effect every second time.
 
 `heavy` and `everywhere` give a node more influence on averages, and `split` divides a hub group.
+
+Against `heavy`, honest nodes cap the weights and ages that others claim. Weights are not capped
+with `rule.weighting = 'samples'`, and neither are those that a group's coordinator sends.
 """
 
 from __future__ import annotations

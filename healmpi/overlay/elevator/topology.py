@@ -9,6 +9,9 @@ the algorithm. Its step is computed in three ways, which give the same bits:
 - as arrays, if no model is trained: arrays.py. With 1000 nodes it is more than ten
   times as fast, and a million nodes are possible.
 
+A node forgets who has asked it after `backward_age` cycles, since checking who is alive would cost
+each hub a message for every node in each cycle.
+
 An earlier version of the publication asks the c most frequent ids who has contacted them, and not
 only the hubs: `backward_contacts = 'view'`. If all nodes know each other, each counts its own id
 most often, because a neighbour's id is missing from that neighbour's answer: see `counts_itself`.
