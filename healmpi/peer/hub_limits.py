@@ -1,6 +1,16 @@
 """Which schemas `healmpi hub` accepts: those that name no custom code, and fit into its memory.
 
-docs/firewalls.md has the measurements.
+The copies that it counts leave room above the measured growth of its peak memory (VmHWM), over five
+rounds with `--checkpoint-every 0.5` and two peers on loopback:
+
+    team                    model            copies counted   copies measured
+    default options         100 MB, 300 MB   4                3.4, 3.3
+    the same, four peers                     4                3.7
+    rule.codec = "none"                      4                2.0
+    an outer optimizer      100 MB           8                5.3
+    private peers           40 MB            8                4.5
+
+Each further peer has changes under way. Frozen parameters count only if a loop changes them.
 """
 
 from __future__ import annotations

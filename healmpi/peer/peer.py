@@ -241,6 +241,9 @@ class Peer:
 
         It changes only in `step` and `close`. A slower peer skips numbers, so loop with `steps` or
         `batches`, and test `every(k)` in place of `step % k == 0`.
+
+        It goes by whoever is ahead at the moment, and others learn of that about a second late. So
+        peers that take turns, as on too few cores, each make fewer steps than it counts.
         """
         return self._session.global_step
 
@@ -315,7 +318,8 @@ class Peer:
     def seed(self) -> int:
         """A random number below 2³¹ that is new for each peer and each restart.
 
-        Use it to shuffle your data. The ranks of a `process_group` have the same.
+        Use it to shuffle your data. The ranks of a `process_group` have the same, so add the rank
+        where they must differ.
         """
         return self._session.status.seed
 
@@ -325,6 +329,8 @@ class Peer:
         An epoch has this process's part of the samples, in a new order. The parts follow the peers
         that come and go, also within an epoch. With `process_group`, all ranks need loaders with
         the same settings. Raises UsageError.
+
+        It does not know which samples the others have drawn, nor its own before a restart.
         """
         session = self._session
         return TeamSampler(dataset, self.seed, lambda: session.place, session.in_site)

@@ -53,7 +53,10 @@ class TeamStatus(dict[str, Any]):
 
     Each member has these keys:
 
-    - address, is_hub, is_leader, is_reachable, has_data, has_finished: who it is, and its roles
+    - address, is_hub, is_leader: who it is, and whether it averages for others, or leads
+    - is_reachable: false if it only dials out
+    - has_data: false for a dedicated hub, or a member with the role "watch"
+    - has_finished: whether its loop has ended
     - name, role: from its own key; None and "train" with a shared one
     - key_issued_us, key_expires_us: when that key was written and expires, in microseconds since
       1970, or None

@@ -1,6 +1,6 @@
 """Simulated teams that train a torch model on unequal data, with and without a loop that diverges.
 
-python jobs/benchmarks/divergence.py     prints the figures of docs/teams.md, in about six minutes
+python jobs/benchmarks/divergence.py     prints false alarms and accuracies, in about six minutes
 """
 
 from __future__ import annotations

@@ -16,7 +16,8 @@ from healmpi.peer.peer import Peer
 
 BATCH_SIZE = 8
 STEP_S = 0.05
-"""A step sleeps for the rest of this time, as if for a GPU. So five processes fit on two cores."""
+"""A step sleeps for the rest of this time, as if for a GPU. So five processes fit on two cores.
+Otherwise the peers would compete for them, and gain nothing over one process with a larger batch."""
 
 RATE_ALONE = 0.004
 RATE_OF_PEERS = 0.008

@@ -127,7 +127,11 @@ class Guard:
         return released
 
     def release_copy(self, base: np.ndarray, trained: np.ndarray, steps: int) -> np.ndarray:
-        """Like `release`, but for a copy of the values, while the loop may be using the model."""
+        """Like `release`, but for a copy of the values, while the loop may be using the model.
+
+        With the unit "node" it spends a training, and the model does not get the noise. If the loop
+        goes on, its next change mostly undoes that noise, and so teaches the team little.
+        """
         self._detector.raise_failure()
         if self._is_node:
             return self._with_noise(base, trained, steps)

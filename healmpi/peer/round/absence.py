@@ -2,6 +2,9 @@
 
 Its steps add up in its outboxes. If the others return in time, they are one late change, and there is
 no fork to merge.
+
+That change has the member's usual share, although the others have had larger ones meanwhile. So the
+shares of that time add up to more than 1: with four equal trainers, to 3 * 1/3 + 1/4.
 """
 
 from __future__ import annotations

@@ -21,7 +21,8 @@ from healmpi.peer.round.messages import Position, Pull, Send
 from healmpi.peer.round.views import View
 
 UNCONFIRMED_MOVES = 3
-"""At most so many moves are under way to a member, so no queue grows before a slow link."""
+"""At most so many moves are under way to a member, so no queue grows before a slow link.
+After a lost message, there may be twice as many."""
 
 SETBACKS = 3
 """A member lags once it has lost the ground of so many moves."""

@@ -123,7 +123,8 @@ def merged(id: int, ours: Head, theirs: Head) -> tuple[Head, float]:
 
     A side weighs as much as its trainers. One that has hardly trained weighs next to nothing.
     That suits steps with the shares of one side. Those before a cut is noticed have the smaller
-    shares of the whole team, and so count less than they would have without it.
+    shares of the whole team, and so count less than they would have without it. Nobody sends the
+    missing part again, since it moves a loss about as much as other timing does.
     """
     our_times = _times_beyond(ours, theirs)
     their_times = _times_beyond(theirs, ours)

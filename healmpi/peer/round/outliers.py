@@ -10,6 +10,9 @@ the member carries, and for what it trains in a partition. Sizes are Euclidean n
 
 In doubt, a member keeps its steps and sends *probes*: empty changes that only tell its size. Their
 round shows whether the others' changes have grown too, as they may in a first step.
+
+Buffers alone are not judged, since honest variances can differ by any factor. A member on probation
+keeps its share, but its buffers do not count. Without another trainer, nothing is left out.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Finds pairs of live members that cannot reach each other. Times are ticks."""
+"""Finds pairs of live members that cannot reach each other. Times are ticks.
+
+First polls and then pings must stay unanswered, so fragments move to other hubs after about 7 s.
+"""
 
 from __future__ import annotations
 

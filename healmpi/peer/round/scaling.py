@@ -81,7 +81,8 @@ class MoveScaler:
         if not total_length:
             return boost
 
-        # Stragglers come in bursts, so a move may also use what the last ones have left.
+        # A move may be as long as the longest of its changes, without the share. Stragglers come in
+        # bursts, so the limit grows by as much as earlier moves have stayed below theirs.
         longest = float((lengths / shares).max())
         allowed = longest + self._unused_length
         factor = max(1.0, min(boost, allowed / total_length))

@@ -4,6 +4,9 @@ Each step adds a hexadecimal digit, with one bit for each of four tensors. The b
 random projection (SimHash: Charikar 2002) of the second difference of the steps' changes. That
 difference removes the trend, which all peers share, and keeps the noise of the batches.
 protocol/membership/same_batches_alert.py compares fingerprints.
+
+A second difference needs four readings, so the model is read in three more steps than there are
+digits. On a GPU, each reading waits for the device.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 In `peer.step()` the model is known to have the trained weights, so a signal first waits for that.
 At any other moment the model is read only if it has not moved far since (model/trained_weights.py).
+
+Only the loop's thread reads the tensors, except for the last save: another thread reads them if no
+step follows a signal in time, or if another rank of the site has had an error.
 """
 
 from __future__ import annotations

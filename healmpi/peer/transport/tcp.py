@@ -56,6 +56,7 @@ QUEUE_BYTES_PER_VALUE = 8 * 4
 """What may wait on one connection in each direction: a fixed part, and eight models as float32.
 
 A member that has fallen behind is sent two at once: the weights and their momentum.
+What has arrived is counted with each review, twice a second.
 """
 
 REMEMBERED_ADDRESSES = 1024

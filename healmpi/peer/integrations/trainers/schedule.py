@@ -2,6 +2,9 @@
 
 A scheduler is stepped once for each step of the others, since many compute a rate from the one
 before. It is never stepped past the end, where OneCycleLR raises, and never back.
+
+A site learns of the others' steps only after they are submitted, so a team may make a few more steps
+than planned.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 A peer's *pull* is the part of its steps that the team does not follow. With equal data that is
 noise, which the optimizer's momentum soon forgets. With its own data it keeps its direction.
+Finding that out takes three periods, so at least 36 steps, also after a restart of all.
 """
 
 from __future__ import annotations

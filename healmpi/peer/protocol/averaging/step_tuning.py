@@ -34,7 +34,8 @@ LARGEST_FACTOR = 4
 
 LARGEST_MOMENTUM = 0.5
 MOMENTUM_INTERVALS = 8, 24
-"""From the first to the second of these steps between averages, the momentum grows from 0."""
+"""From the first to the second of these steps between averages, the momentum grows from 0. A peer
+with a factor adds that part of the team's last move to its next change (Nesterov's momentum)."""
 
 MOST_CORRECTED_VALUES = 2**24
 """A larger model gets control variates only if the user asks, since they take two copies of it."""

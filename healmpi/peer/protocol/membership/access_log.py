@@ -1,6 +1,7 @@
 """Records downloads of the model, refusals and revocations, for a member's logs and its status.
 
 Events of one kind and one member share an entry. So a member that floods hides no other.
+A trainer pulls the model from several members, and each of them records it once for each connection.
 """
 
 from __future__ import annotations

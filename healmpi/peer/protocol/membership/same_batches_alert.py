@@ -2,6 +2,9 @@
 
 It compares fingerprints (training/fingerprint.py) step by step from each loop's start, so the two
 need not have begun together.
+
+It can miss a peer that repeats another's batches hundreds of steps later, or whose weights have 16
+bits. It misses loops that have only a few different batches.
 """
 
 from __future__ import annotations

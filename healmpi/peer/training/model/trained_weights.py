@@ -5,7 +5,7 @@ at each step would cost too much, so a sample of the trained tensors is compared
 frozen weights, into which an evaluation may merge an adapter.
 
 A loop may also load a checkpoint, and train on from there. That shows as a leap between the peer's
-step and the optimizer's next one.
+step and the optimizer's next one. So a loop without a torch optimizer is not checked for that.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A trial follows a sample of one parameter over two steps. It counts against the 
 step takes a whole load back, and the second one, after no load, does not go on in that direction. A
 plain step against the pull of other peers may take a load back too, but then the next one does the
 same.
+
+So with `wait=True`, a loop that seems to undo averages gets a few of them one step late. The steps of
+torch's own optimizers never cause this.
 """
 
 from __future__ import annotations

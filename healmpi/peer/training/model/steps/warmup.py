@@ -3,6 +3,8 @@
 Without moments, Adam moves every value by the whole rate, however small its gradient is. A
 schedule's warm-up covers that at the start, but is over when a newcomer arrives
 (jobs/benchmarks/newcomer.py), or when a straggler has made a few steps.
+
+With the plain mean, only newcomers get it, and only with optimizer_probe.py's TORCH_ADAMS.
 """
 
 from __future__ import annotations

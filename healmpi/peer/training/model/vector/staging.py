@@ -2,6 +2,9 @@
 
 Pinned memory is fast to copy and slow to allocate, and the system cannot swap it. Types and layouts
 are converted on the GPU, since torch would do that in pageable memory. Untried on a real GPU.
+
+Weights in bfloat16 are copied as they are. Sites, private peers, and fragments with buffers, float16
+or mixed types cannot use `rebase`, and so take a slower path.
 """
 
 from __future__ import annotations
