@@ -67,7 +67,9 @@ nav:
       - Other file formats: docs/formats.md
       - Troubleshooting: docs/troubleshooting.md
       - Changelog: CHANGELOG.md
+  - Develop:
       - Design: docs/design.md
+      - Wire formats: docs/protocol.md
       - Contributing: CONTRIBUTING.md
 not_in_nav: |
   /docs/answers.ipynb

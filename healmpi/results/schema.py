@@ -3,7 +3,43 @@
 `TABLES` contains the datasets of the merged file. Part files, merged files, the values for missing
 ranks and docs/reference.md are derived from it. Booleans are stored as int8 with the attribute
 dtype="bool". HDF5 has no booleans, netCDF readers reject h5py's replacement, and xarray converts
-this form back to booleans.
+this form back to booleans. The attribute of a unit is `unit`, since netCDF readers would convert a
+dataset with `units` to time spans. Numbers are stored in chunks with a checksum (fletcher32), and
+large tables with gzip.
+
+Groups and dimensions always exist, possibly with length 0. Only figures of merit, facts about ranks
+and `models/parameters` can be absent. In `ranks`, a missing value is 0, nan or empty. Some details:
+
+    cycles/seconds   `train` and `group` are measured for each node. The other phases are measured
+                     for a rank, and split equally among its nodes. With `ranks/tail_s` they add up
+                     to the rank's wall time
+    global_share     the inverse square of the factor by which the cycle's global models multiply
+                     a node's noise: 1/16 for a mean of 16
+    own_accuracy     leaves out classes without test samples
+    own_r2           uses the variance of the node's own targets
+    groups_...       count each hub group once. Its cycle, attempt and epoch identify it
+
+`hash` in `config` is the first 16 digits of the SHA-256 of `json`. healmpi prints the hash of
+`changed` instead, which stays the same when a later version adds options.
+
+Besides those in docs/results.md, `provenance` can have these attributes:
+
+    learner                       the learner that ran
+    topology, rule, average, data, partition, task, model
+                                  custom code, with its file in NAME_file and NAME_sha256. The same
+                                  endings record the files of `samples`, a `pretrained` model, an
+                                  adapter's `base`, a `network` and `absences`
+    data_read, class_names        a description of the data, and their classes as JSON
+    majority_accuracy             the accuracy of always predicting the most frequent class
+    tested_on, network_facts      with `data.local`: the samples that are scored, and the features
+                                  with their scaling
+    regions                       the region of the network that each node is in
+    rank_of_nodes                 the rank of each node; absent for blocks of consecutive nodes
+    handicaps                     a JSON list, which the notes of `summary` repeat
+    newcomer_ids, newcomer_start  under churn: 'new' or 'reused', and 'ask' or 'train'
+    privacy_remarks               a line for each thing that epsilon does not cover, and whether
+                                  the noise follows from the seed
+    earlier_jobs, privacy_plan    see EARLIER and PRIVACY_PLAN
 """
 
 from __future__ import annotations

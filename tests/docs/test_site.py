@@ -133,7 +133,8 @@ def test_a_page_fits_the_screen_and_loads_only_files_of_the_site(site, chromium,
 def test_the_navigation_has_the_chapters_and_leads_to_a_page(site, chromium):
     show(chromium, site / "index.html", 1366)
     tabs = chromium.find_elements("css selector", ".md-tabs__link")
-    assert [tab.text for tab in tabs] == ["Start", "Benchmark", "Library", "Results", "Reference"]
+    names = ["Start", "Benchmark", "Library", "Results", "Reference", "Develop"]
+    assert [tab.text for tab in tabs] == names
     tabs[1].click()
     visible(chromium, ".md-nav--primary a", "Clocks").click()
     visible(chromium, "h1", "locks")

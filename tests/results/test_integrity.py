@@ -28,6 +28,7 @@ from healmpi.results.reader import open_results
 from healmpi.results.schema import SCHEMA_VERSION, SINCE, TABLES, ResultsError
 
 FORMAT = (ROOT / "docs" / "results.md").read_text(encoding="utf-8")
+VERSIONS = (ROOT / "docs" / "formats.md").read_text(encoding="utf-8")
 SMALL = (
     "data.dataset=synthetic", "data.samples=60", "run.nodes=6", "run.cycles=4", "model.name=logistic", "results.save_models=true",
     "faults.plan=[{cycle=3, nodes=[1]}]",
@@ -709,7 +710,7 @@ def test_tables_are_introduced_by_the_documented_versions(made):
     for name, minor in SINCE.items():
         if name == "cycles/class_hits":  # only in parts
             continue
-        (line,) = [one for one in FORMAT.splitlines() if one.startswith(f"| 1.{minor} |")]
+        (line,) = [one for one in VERSIONS.splitlines() if one.startswith(f"| 1.{minor} |")]
         assert name.rpartition("/")[2] in line
 
 

@@ -37,6 +37,7 @@ from healmpi.results.schema import (
 from healmpi.results.writer import FaultRow
 
 FORMAT = (ROOT / "docs" / "results.md").read_text(encoding="utf-8")
+VERSIONS = (ROOT / "docs" / "formats.md").read_text(encoding="utf-8")
 
 
 def test_xarray_opens_every_group(tmp_path):
@@ -224,7 +225,7 @@ def test_the_documented_format_has_the_current_version():
     assert (
         f"(version {SCHEMA_VERSION} of" in FORMAT
         and f"`{SCHEMA_VERSION}` |" in FORMAT
-        and f"\n| {SCHEMA_VERSION} |" in FORMAT
+        and f"\n| {SCHEMA_VERSION} |" in VERSIONS
     )
 
 
