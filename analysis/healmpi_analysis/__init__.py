@@ -30,7 +30,7 @@ Modules, from a file to a page:
 
 from __future__ import annotations
 
-__version__ = "0.5.0"  # the same as the version of healmpi
+__version__ = "0.6.0"  # the same as the version of healmpi
 
 _HOMES = {
     "AnalysisError": "errors", "load": "loading", "frame": "loading", "runs": "loading", "nodes": "loading", "read_record": "records",
