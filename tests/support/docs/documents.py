@@ -61,6 +61,8 @@ ELSEWHERE = {
     r"healmpi demo": "tested by test_demo.py",
     r"healmpi launch": "would listen on this machine's network; tested in tests/peer/launch, and by test_readme.py",
     r"status alpha|export-model state": "needs a team; tested by test_hub_and_status.py and test_death_of_all.py",
+    r"--at alpha": "needs a team; tested in tests/peer/keys",
+    r"tests/support/mutants\.py": "takes a quarter of an hour",
     r"jobs/benchmarks/(on_hosts|firewalls)\.py": "takes minutes and needs root",
     r"python jobs/benchmarks/differences\.py": "by test_jobs.py",
     r"python jobs/benchmark(s/\w+)?\.py": "takes minutes and needs idle cores",
