@@ -20,6 +20,7 @@ from healmpi_analysis.published.runs import merged, read_csv, to_csv
 from healmpi_analysis.records import read_record
 from healmpi_analysis.scenario import FAULT_FREE
 from support.analysis.analysis_sample import CRASH, CYCLES, NODES, config, set_faults, tables, write
+from support.launch import ROOT
 
 PUBLISHED_SETTING = {
     "run__nodes": 100,
@@ -386,7 +387,7 @@ def test_pages_include_the_runs_of_earlier_calls(tmp_path, capsys):
     written = {path.name: path.read_bytes() for path in (tmp_path / "page").iterdir()} | {
         "": page.read_bytes()
     }
-    assert set(written) == {"", "spambase.md", "digits.md", "runs.csv"}
+    assert set(written) == {"", "claims.md", "spambase.md", "digits.md", "runs.csv"}
     assert (
         "[Spambase](page/spambase.md): 2 runs" in page.read_text()
         and b"0.9600 (s.d. 0.0000; 2)" in written["spambase.md"]
@@ -429,7 +430,18 @@ def test_the_figure_is_drawn_when_all_its_runs_exist(tmp_path):
         pages.files["glance.png"].startswith(b"\x89PNG")
         and len(pages.files["glance.png"]) < 100_000
     )
-    assert "](reproduction/glance.png)" in pages.text
+    assert b"](glance.png)" in pages.files["claims.md"]
+
+
+def test_the_manual_has_the_pages_and_the_tally_of_its_stored_runs():
+    docs = ROOT / "docs"
+    pages = make_pages([], docs / "reproduction")
+    renew = "run healmpi-report published -o docs/reproduction.md"
+    assert pages.text == (docs / "reproduction.md").read_text(encoding="utf-8"), renew
+    for name in pages.files.keys() - {"glance.png"}:
+        assert pages.files[name] == (docs / "reproduction" / name).read_bytes(), renew
+    (tally,) = re.findall(r"Of \d+ claims, .*? on none\.", pages.whole)
+    assert tally in " ".join((docs / "claim.md").read_text(encoding="utf-8").split())
 
 
 def test_omitted_files_are_reported(tmp_path, capsys):

@@ -3,9 +3,10 @@
     results files -> measures.py -> runs.csv, one row per run -> runs.py -> tables.py, overlays.py,
     claims.py, figure.py -> Markdown pages
 
-PAGE.md has the claims with verdicts, and links to the pages in the folder PAGE, next to runs.csv
-and a figure. Each call adds its runs to runs.csv. published.toml contains the published numbers and
-selects the runs that are compared with them; published-comments.md explains the differences.
+PAGE.md explains the differences, and links to the pages in the folder PAGE: one with the claims,
+their verdicts and a figure, and one for each data set. Each call adds its runs to PAGE/runs.csv.
+published.toml contains the published numbers and selects the runs that are compared with them;
+published-comments.md has the explanations.
 """
 
 from __future__ import annotations
@@ -83,16 +84,17 @@ def make_pages(places: Sequence[Path], folder: Path | None = None, *, quiet: boo
     # Use the rounded numbers of the rows, so that the pages are the same without the results files.
     library = Library(from_csv(rows), data)
     page = folder.name if folder else PAGE
-    files = {
+    picture = glance(library)
+    files = {"claims.md": _claims_page(library, page, picture).encode()}
+    files |= {
         f"{name}.md": _part(library, name, page).encode()
         for name in data["parts"]
         if library.of_part(name)
     }
     files[ROWS] = rows.encode()
-    picture = glance(library)
     if picture is not None:
         files[f"{picture.name}.png"] = picture.png()
-    text = _main_page(library, page, picture, _shipped("published-comments.md"))
+    text = _main_page(library, page, _shipped("published-comments.md"))
     return Pages(text, files, len(taken.runs), len(library.runs), taken.left_out)
 
 
@@ -110,7 +112,7 @@ def _shipped(name: str) -> str:
     return resources.files("healmpi_analysis").joinpath(name).read_text(encoding="utf-8")
 
 
-def _main_page(library: Library, folder: str, picture: Picture | None, comments: str) -> str:
+def _main_page(library: Library, folder: str, comments: str) -> str:
     """Return the main page as Markdown.
 
     - folder: location of the other pages
@@ -125,11 +127,18 @@ def _main_page(library: Library, folder: str, picture: Picture | None, comments:
     introduction = data["introduction"].format(
         runs=plural(len(library.runs), "run"), parts="\n".join(parts), folder=folder
     )
-    lines = ["# Published and measured", ""]
+    explanations = comments.rstrip().replace("{folder}", folder)
+    return f"# Published and measured\n\n{introduction.strip()}\n\n{explanations}\n"
+
+
+def _claims_page(library: Library, page: str, picture: Picture | None) -> str:
+    """Return the page with the verdicts and the figure. page: name of the main page."""
+    data = library.data
+    lines = ["# Claims and verdicts", "", data["claims_introduction"].format(page=page), ""]
+    lines += [*claims(library), data["verdicts"].strip()]
     if picture is not None:
-        lines += [f"![{picture.title}]({folder}/{picture.name}.png)", "", picture.caption, ""]
-    lines += [introduction.strip(), "", "## Claims", "", *claims(library)]
-    lines += [data["verdicts"].strip(), "", comments.rstrip().replace("{folder}", folder)]
+        lines += ["", f"## {data['glance']['heading']}", ""]
+        lines += [f"![{picture.title}]({picture.name}.png)", "", picture.caption]
     return "\n".join(lines) + "\n"
 
 
