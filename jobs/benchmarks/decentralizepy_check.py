@@ -4,9 +4,17 @@
     pip install smallworld
     python jobs/benchmarks/decentralizepy_check.py decentralizepy [--seeds 6]
 
-decentralizepy is by Dhasade et al. 2023. Its own nodes run here, each in a process, and talk over
-TCP on 127.0.0.1. They get the shards, the graph and the first weights of healmpi's run. Each side
-draws its own batches and partners. Plain torch scores the final models of both.
+decentralizepy is by Dhasade et al. 2023; docs/findings.md compares with its commit a5d46be. Its own
+nodes run here, each in a process, and talk over TCP on 127.0.0.1. They get the shards, the graph
+and the first weights of healmpi's run. Each side draws its own batches and partners. Plain torch
+scores the final models of both.
+
+12 nodes with about two digits each train a logistic regression for 15 cycles. On the ring, a batch
+is a whole shard, so nothing is left to chance and the weights must agree up to rounding.
+
+All graphs here are regular. Where degrees differ, as in FedLay, the two programs do not compute the
+same: decentralizepy's D-PSGD has Metropolis-Hastings weights, and healmpi's fixed graphs have equal
+ones.
 """
 
 from __future__ import annotations

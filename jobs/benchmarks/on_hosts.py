@@ -1,4 +1,4 @@
-"""Compares simulated time with real time on four test hosts, for docs/findings.md.
+"""Compares simulated time with real time on four test hosts.
 
     python jobs/benchmarks/on_hosts.py out/hosts [SCENARIO ...] [ALGORITHM ...]
 
@@ -6,7 +6,8 @@ It runs the experiments of the suite `realtime` that have no faults, with a real
 faults in place of the emulated ones, and simulates the same. Then it prints a table. Without
 names it takes all scenarios and algorithms. Each pair of them takes about two minutes, and needs two
 idle cores. Results that exist are kept. It needs root, and the packages of
-`bash jobs/setup.sh test`: the hosts are those of testbed/hosts.py.
+`bash jobs/setup.sh test`: the hosts are those of testbed/hosts.py. If a run is INVALID because
+the machine was too busy, remove its file and start the script again.
 
 HEAL's timing differs for two reasons. Real nodes wait longer for each message, so new hubs average
 later after a kill. And real models arrive one by one, so some miss the hub's `rule.quorum`. Also, a

@@ -259,7 +259,7 @@ def test_an_invalid_plan_is_rejected(overrides, words):
     assert all(word in str(refused.value) for word in words), refused.value
 
 
-# Effect on accuracy; docs/findings.md has more.
+# Effect on accuracy; the suite byzantine-hubs has more.
 
 
 def honest_accuracy(*overrides: str) -> tuple[float, int]:

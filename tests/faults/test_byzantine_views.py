@@ -171,7 +171,7 @@ def test_the_file_records_byzantine_nodes_and_the_accuracy_of_the_honest_ones(tm
         assert file["summary/lying_hubs"][()] == 0
 
 
-# The published outcomes with fewer nodes; docs/findings.md has them at full size.
+# The published outcomes with fewer nodes; the suite byzantine-elevator has them at full size.
 
 
 ATTACKED = ["run.nodes=300", "faults.byzantine_fraction=0.1"]
