@@ -1,4 +1,4 @@
-"""The measurements behind docs/library.md, costs.md and findings.md. Each file is a script.
+"""The measurements behind the manual's pages of results. Each file is a script.
 
 NAME_parts/  the parts of NAME.py
 racing/      the parts of peer_contest.py

@@ -3,6 +3,9 @@
     python jobs/benchmarks/ledger_opens.py NODES [OPTION=VALUE ...]
 
 Prints the opens for writing and for reading in each cycle, from Python's audit event `open`.
+
+A rank keeps its files open if `ulimit -Hn` is at least three times its nodes, plus three times the
+ranks, plus 350 (ledger/open_files.py:wanted_limit). With less, it reopens some for each write.
 """
 
 from __future__ import annotations

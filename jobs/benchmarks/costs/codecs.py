@@ -1,7 +1,7 @@
 """Time to pack a model for a message and to unpack it (rule.codec), compared with a copy.
 
 The model has 1.2 million parameters. The fastest of 50 turns of each round counts, in processor
-time.
+time. In a run, a model is packed once for all its receivers, and each rank unpacks it once.
 """
 
 from __future__ import annotations

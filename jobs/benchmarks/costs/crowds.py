@@ -1,6 +1,7 @@
 """Elevator alone, with a thousand to a million nodes in one process: time and memory of a cycle.
 
-Small sizes are also computed node by node.
+It is computed on arrays, for all nodes at once, with views of 20 ids and 10 hubs. Small sizes are
+also computed node by node.
 """
 
 from __future__ import annotations

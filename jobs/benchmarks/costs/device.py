@@ -1,7 +1,8 @@
 """The learners 'serial' and 'vmap' on the CPU or a GPU, compared with a plain torch loop.
 
 A perceptron, LeNet5 and a small GPT train in federated learning, measured as in floor.py. Also
-counts the models that 'vmap' uploads per training, and on a GPU its peak memory.
+counts the models that 'vmap' uploads per training, and on a GPU its peak memory. On a CPU, 'vmap'
+is the slower learner, so 'auto' never chooses it.
 """
 
 from __future__ import annotations

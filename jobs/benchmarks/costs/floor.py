@@ -4,6 +4,9 @@ The cycles have messages and no evaluation. The loop trains on the same shards, 
 optimizer per node. Both alternate, on one thread, in three times as many rounds. The result is
 trainings per second in the fastest cycle of each round, since other users of a machine can only
 slow it down.
+
+Nodes of one process hand their models to each other directly, and Elevator needs no messages there.
+The row "with overlay messages" turns that off.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Tokens are uint16 in a bin file, out of 8192 different ones, for a gpt of one la
 float32 in x.npy, 100 for each sample, for logistic regression. Six nodes train for two cycles of two
 steps, and one is scored. Private memory is RssAnon, read every 5 ms; the pages of a memory map are
 not private, since the system shares them among ranks and takes them back when it needs them.
+
+A larger model or batch needs more, and so do shorter samples, since indices and labels stay in
+memory. Overlapping windows are read at once to be split.
 """
 
 from __future__ import annotations

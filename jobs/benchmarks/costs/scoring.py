@@ -3,7 +3,9 @@
 Each rank has one node, which makes one step of SGD in a cycle. Every second cycle of a run is
 scored, and the first two are left out. Times are processor seconds, as a mean over the ranks. Memory
 is the largest VmHWM of a rank, which includes the libraries. With `allreduce` all nodes hold the same
-model. With `ring` they do not, so that `consensus_distance` has to add them up.
+model. With `ring` they do not, so that `consensus_distance` has to add them up. That sum is skipped
+if all models have the same CRC-32. The times include the SHA-256 by which equal models are found
+and scored once.
 """
 
 from __future__ import annotations
