@@ -231,9 +231,7 @@ def _output(command: Sequence[str | Path]) -> str:
 
 def _table(about: str, found: dict[str, list[dict[int, tuple[float, float]]]]) -> str:
     """Return a table of medians over the turns, and the range of the ratios."""
-    lines = [
-        f"{about}. Turns: {len(found['latency'])}. Medians; the range of the ratios is in brackets."
-    ]
+    lines = [f"{about}. Turns: {len(found['latency'])}. Medians, with the range of the ratios."]
     for name, turns in found.items():
         lines += [
             "",
@@ -246,7 +244,7 @@ def _table(about: str, found: dict[str, list[dict[int, tuple[float, float]]]]) -
             ratios = [
                 other / mine if name == "bandwidth" else mine / other for other, mine in pairs
             ]
-            spread = f"{statistics.median(ratios):.2f} [{min(ratios):.2f}, {max(ratios):.2f}]"
+            spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
             lines.append(f"| {size} | {_rounded(theirs)} | {_rounded(ours)} | {spread} |")
     return "\n".join(lines)
 

@@ -97,7 +97,7 @@ def main() -> None:
         parser.error(f"{options.earlier} is not allowed: expected the source of another version")
     for tree in (earlier, HERE):  # so that no run is timed while it compiles
         output_of([sys.executable, "-m", "compileall", "-q", "healmpi"], tree, tree)
-    print(f"Machine: {machine()}. Medians; the range is in brackets.\n")
+    print(f"Machine: {machine()}. Medians, with their ranges.\n")
     print("| | earlier, s | now, s | ratio |\n|---|---:|---:|---:|")
     for name in [options.only] if options.only else MEASUREMENTS:
         compare(name, earlier, options.rounds)

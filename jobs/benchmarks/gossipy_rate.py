@@ -49,7 +49,7 @@ def main() -> None:
         ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
         best = max(ours), max(theirs)
         print(f"| {name} | {best[0]:.0f} | {best[1]:.0f} | {best[0] / best[1]:.0f} | {statistics.median(ratios):.0f} "
-              f"[{min(ratios):.0f}, {max(ratios):.0f}] |", flush=True)  # fmt: skip
+              f"({min(ratios):.0f} to {max(ratios):.0f}) |", flush=True)  # fmt: skip
 
 
 def measured(name: str, rounds: int) -> tuple[list[float], list[float]]:

@@ -88,8 +88,8 @@ def main() -> None:
             print(
                 f"slack {slack_ms} ms, {len(known)} of {runs} runs: detected after "
                 f"{statistics.median(noticed):.0f} ms "
-                f"[{noticed[0]:.0f}, {noticed[-1]:.0f}], averaged again after "
-                f"{medians[-1]:.0f} ms [{healed[0]:.0f}, {healed[-1]:.0f}]",
+                f"({noticed[0]:.0f} to {noticed[-1]:.0f}), averaged again after "
+                f"{medians[-1]:.0f} ms ({healed[0]:.0f} to {healed[-1]:.0f})",
                 flush=True,
             )
     deadlines = (medians[1] - medians[0]) / (SLACKS_MS[1] - SLACKS_MS[0])

@@ -93,7 +93,7 @@ def main() -> None:
         cells = [name, f"{ours.max():,.0f}"]
         for other in others:
             ratios = ours / other
-            spread = f"{statistics.median(ratios):.2f} [{ratios.min():.2f}, {ratios.max():.2f}]"
+            spread = f"{statistics.median(ratios):.2f} ({ratios.min():.2f} to {ratios.max():.2f})"
             cells += [f"{other.max():,.0f}", spread]
         print("|", " | ".join(cells), "|", flush=True)
 

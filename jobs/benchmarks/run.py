@@ -47,7 +47,7 @@ KEYS = {name: name for name in GROUPS} | {"algorithms": "presets"}
 def main() -> None:
     options = _options()
     report: dict = {"machine": machine(options.device)} | {key: {} for key in KEYS.values()}
-    print(f"Machine: {report['machine']}. Medians; the range of the ratios is in brackets.")
+    print(f"Machine: {report['machine']}. Medians, with the range of the ratios.")
     for name in [options.only] if options.only else GROUPS:
         # The processes of `crowds` import this file again, and torch would add to their memory.
         group = importlib.import_module(f"costs.{name}")

@@ -66,7 +66,7 @@ def test_messages_in_c_and_in_python_are_compared(tmp_path):
     done = beside_c(tmp_path, "--rounds", "1", "--sizes", "8,1K", "--time", ".2")
     assert done.code == 0, done.err
     assert "jobs/benchmarks/pingpong.c" in done.out
-    rows = re.findall(r"^\| (\d+) \| (\S+) \| (\S+) \| (\S+) \[", done.out, re.MULTILINE)
+    rows = re.findall(r"^\| (\d+) \| (\S+) \| (\S+) \| (\S+) \(", done.out, re.MULTILINE)
     assert [int(row[0]) for row in rows] == [8, 1024, 8, 1024], "latency comes before bandwidth"
     for place, (_, theirs, ours, ratio) in enumerate(rows):
         longer = float(ours) / float(theirs) if place < 2 else float(theirs) / float(ours)

@@ -72,7 +72,9 @@ def test_powersgd_tries_the_highest_rank_that_fits_the_link():
 def test_each_method_gets_its_best_rate_and_settings(points):
     rows = [point.row() for point in points]
     assert {row["rate"] for row in rows} == {"0.008"}
-    assert [row["gain, %"] for row in rows] == ["80 ± 0", "60 ± 0", "40 ± 0", "10 ± 0", "-200 ± 0"]
+    assert [row["gain, %"] for row in rows] == [
+        f"{gain} [{gain}, {gain}]" for gain in (80, 60, 40, 10, -200)
+    ]
 
 
 def test_the_part_rates_tries_four_multiples_of_the_rate_of_one_process_on_two_links(tmp_path):

@@ -18,10 +18,10 @@ SMALL = "--models cnn --seeds 1 --usual-rate --steps 20 --step-ms 10 --side-by-s
 
 
 def test_an_interval_is_students_and_a_share_of_the_gain_is_paired_by_seeds():
-    assert interval([1.0, 2.0, 3.0]) == "2.000 ± 2.484"
+    assert interval([1.0, 2.0, 3.0]) == "2.000 [-0.484, 4.484]"
     alone = [3.0, 5.0, 7.0]
-    assert share_of_gain([2.5, 4.0, 5.5], alone, ddp=[2.0, 3.0, 4.0]) == "50 ± 0"
-    assert share_of_gain([2.6, 4.5, 6.4], alone, ddp=[2.0, 4.0, 6.0]) == "50 ± 25"
+    assert share_of_gain([2.5, 4.0, 5.5], alone, ddp=[2.0, 3.0, 4.0]) == "50 [50, 50]"
+    assert share_of_gain([2.6, 4.5, 6.4], alone, ddp=[2.0, 4.0, 6.0]) == "50 [25, 75]"
     assert share_of_gain([2.6, 4.5, 6.4], alone, ddp=alone) == "none"
 
 

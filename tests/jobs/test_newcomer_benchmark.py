@@ -11,9 +11,9 @@ def test_final_losses_are_compared_within_each_seed():
         for rise, loss in [(0.1, 1.0), (0.2, 2.0), (0.3, 3.0)]
     ]
     row = row_of(2, case, by_seed)
-    assert row["worst rise"] == "0.200 ± 0.248"  # Student's 4.303 * 0.1 / sqrt(3)
+    assert row["worst rise"] == "0.200 [-0.048, 0.448]"  # Student's 4.303 * 0.1 / sqrt(3)
     assert row["final loss"] == "2.500"
-    assert row["above undisturbed"] == "+0.500 ± 0.000"
+    assert row["above undisturbed"] == "+0.500 [+0.500, +0.500]"
 
 
 def test_a_short_run_learns_in_every_case(monkeypatch, capsys):

@@ -70,8 +70,6 @@ def mpirun(ranks: int, prefix: str = sys.prefix) -> list[str]:
 
 
 def spread(values: list[float], digits: int = 2) -> str:
-    """Return the median, and the range in brackets."""
-    return (
-        f"{statistics.median(values):.{digits}f} [{min(values):.{digits}f}, "
-        f"{max(values):.{digits}f}]"
-    )
+    """Return the median, and the range in parentheses."""
+    form = f".{digits}f"
+    return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"

@@ -135,7 +135,7 @@ def _row(outcome: Outcome) -> dict[str, str]:
         ),
         "link": f"1/{setting.divisor:.0f}",
         "interval": f"{outcome.interval:.1f}",
-        "alone": f"{outcome.alone:.3f} ± {outcome.noise:.3f}",
+        "alone": f"{outcome.alone:.3f} (noise {outcome.noise:.3f})",
         "DDP": f"{outcome.ddp.loss:.3f}",
         "team": f"{outcome.team.loss:.3f}",
         "verdict": "worse than alone" if outcome.is_worse else verdict,

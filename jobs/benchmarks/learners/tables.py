@@ -51,7 +51,12 @@ def interval(values: list[float], sign: str = "") -> str:
     mean = statistics.fmean(values)
     if not math.isfinite(mean):
         return "diverges"
-    return f"{mean:{sign}.3f}" + (f" ± {half_width(values):.3f}" if len(values) > 1 else "")
+    form = f"{sign}.3f"
+    return _with_interval(mean, half_width(values), form) if len(values) > 1 else format(mean, form)
+
+
+def _with_interval(estimate: float, margin: float, form: str) -> str:
+    return f"{estimate:{form}} [{estimate - margin:{form}}, {estimate + margin:{form}}]"
 
 
 def _differences(losses: list[float], others: list[float]) -> list[float]:
@@ -82,7 +87,7 @@ def share_of_gain(losses: list[float], alone: list[float], ddp: list[float]) -> 
     if gain is None:
         return "none"
     share, margin = gain
-    return f"{share:.0f} ± {margin:.0f}" if len(losses) > 1 else f"{share:.0f}"
+    return _with_interval(share, margin, ".0f") if len(losses) > 1 else f"{share:.0f}"
 
 
 def _steps_per_average(series: Series | None) -> str:
