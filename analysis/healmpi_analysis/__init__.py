@@ -20,6 +20,7 @@ Modules, from a file to a page:
     metrics, recovery, timing, topology, statistics, seeds          measure runs and groups
     ratios                       the rule by which times are compared
     verdicts                     which algorithms survive which faults, and at what cost
+    verdict_rules                the rules of ratios and verdicts in words, for the page
     answers                      the plain sentences with which the answers of a report begin
     contest/                     who reaches a target first in simulated time
     hubs/                        who was hub when: sentences, a picture, an animation

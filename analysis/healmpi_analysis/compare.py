@@ -6,7 +6,9 @@ intervals.
 
 - Runs of A that are missing, damaged or INVALID in B are a regression, whatever the results of the
   others.
-- A difference counts only if its 95 % interval excludes zero and it exceeds the tolerance.
+- A difference counts only if its 95 % interval excludes zero and it exceeds the tolerance. Runs with
+  equal seeds are paired; otherwise the interval is Welch's.
+- Traffic and the time to a goal are only reported.
 - A single run has no interval; then the tolerance decides. It is compared only with runs of the
   same seed, since another seed can change the accuracy by more than the tolerance.
 - Times are evaluated only if runs of A and B were started alternately, because the load of a

@@ -210,7 +210,10 @@ def time_to(record: Record, target: float) -> Time:
 
 
 def rounds_until(record: Record, cycle: float) -> float:
-    """How often a node has trained and then averaged up to this cycle; mean over live nodes."""
+    """How often a node has trained and then averaged up to this cycle; mean over live nodes.
+
+    A round of heal-fast counts twice if its slices arrive during two trainings.
+    """
     return np.nan if record.rounds is None else float(record.rounds[record.cycles <= cycle].sum())
 
 

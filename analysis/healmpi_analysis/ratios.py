@@ -9,6 +9,10 @@ other that excludes 1 is a win or a loss, and the rest is undecided.
 
 A run that misses its target counts with its length, which flatters it. So the interval has no end
 on the side on which that method is slower: it can lose, but neither win nor tie.
+
+In 1,000 simulated races of six seeds, whose ratios scatter by about 20 % (s.d. 0.2 of the
+logarithm), a method that is as fast as its opponent wins 1.9 % and loses 2.8 %. One that is 1.3 times
+as fast wins 71.4 %. `python -m pytest -s tests/analysis/test_paired_ratios.py` prints these cases.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import __version__, answers, formatting, page, verdicts
+from healmpi_analysis import __version__, answers, formatting, page, verdict_rules, verdicts
 from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest
@@ -180,6 +180,7 @@ def first(contest: Contest | None, tables: Sequence[formatting.Table], drawn: Se
     return (
         page.answer(answers.first(contest), escape(contest_tables.summary(contest)))
         + f'{page.pictures(drawn)}{_races(contest, races)}<p class="note">{escape(races.note)}</p>'
+        + verdict_rules.of_races()
         + "".join(folds)
     )
 
@@ -239,7 +240,7 @@ def survival(results: Sequence[Result], found: Sequence[verdicts.Sentence]) -> s
 
 
 def _answers(found: Sequence[verdicts.Sentence], results: Sequence[Result], score: str) -> str:
-    """Return the sentences as HTML. score: name of the main score."""
+    """Return the sentences as HTML, and the rules of their verdicts. score: the main one."""
     if not found and any(run.ends_at_goal for result in results for run in result.task.records):
         return page.answer("There is no verdict on faults for runs that end at their goal.")
     if not found:
@@ -261,7 +262,7 @@ def _answers(found: Sequence[verdicts.Sentence], results: Sequence[Result], scor
             f"fewer than {FEWEST_SEEDS} seeds that were run both with and without the fault."
         )
         texts.append(page.answer(sentence, "The table shows their numbers."))
-    return _folded(texts)
+    return _folded(texts) + verdict_rules.of_survival()
 
 
 def _subject(faults: str, task: str) -> str:
@@ -403,7 +404,8 @@ def answer_table(results: Sequence[Result]) -> formatting.Table:
         f"{paired} p: probability of such a loss if the fault has no effect; it is below 0.05 if the "
         "interval excludes 0.0. Detectable: the smallest mean loss that would be detected. Goodput: "
         "fraction of its training that the fault-free run needs to be as good as the run with the "
-        "fault finally is. The rules of the verdicts are in docs/analysis.md."
+        "fault finally is. The report's section on faults (--question survive) has the rules of the "
+        "verdicts."
     )
     frame = pd.concat(frames, ignore_index=True) if frames else pd.DataFrame()
     title = "Accuracy and loss by fault" if in_points else "Final score by fault"

@@ -6,7 +6,8 @@ The *loss* of a run is the amount by which its final score is worse than that of
 with the same seed and configuration. A loss is *seen* if it is statistically significant. The score
 is accuracy or the main score of the task. All statements about losses (interval, p-value, star,
 words) come from one test, `losses_of`. A point is 0.01 of the accuracy. For other scores it is 0.01
-times StoredScore.scale of the fault-free runs. The first verdict that applies counts:
+times StoredScore.scale of the fault-free runs. The first verdict that applies counts
+(verdict_rules.py has the same list for the page):
 
     not hit      the fault matched no node, for example the death of all hubs where there are none
     too few runs fewer than FEWEST_SEEDS seeds were run with and without the fault

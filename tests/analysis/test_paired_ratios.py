@@ -1,6 +1,6 @@
 """The rule for times agrees with scipy, and errs as rarely as it promises.
 
-With `-s`, the simulations print the figures of docs/analysis.md.
+With `-s`, the simulations print the figures in the docstring of ratios.py.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@
 
 PAGE.html is self-contained. It has a summary of each file, one sentence per benchmark, figures and
 all numbers. The folder PAGE next to it has the figures and numbers as files.
+
+The page's ratios between files ignore noise; `healmpi bench compare` tests for significance.
 """
 
 from __future__ import annotations

@@ -99,7 +99,10 @@ def map_picture(contest: Contest) -> Picture:
     caption = (
         "Factors are geometric means over paired seeds, and bounds if a seed missed the target. "
         "A round is that of the fastest algorithm in the row's race with the fewest faults. Links "
-        "differ by the ratio of the 90th to the 10th percentile of the nodes' time per byte."
+        "differ by the ratio of the 90th to the 10th percentile of the nodes' time per byte. "
+        "The map shows only the task with the most races. If that task has races with random "
+        "crashes or churn, those with other faults, such as a partition or the crash of all hubs, "
+        "are left out: their rate is not the same for all algorithms."
     )
     return Picture(figure, caption, "contest", "The map", wide=True, frame=_frame(contest, grid))
 

@@ -60,7 +60,8 @@ def profile_picture(contest: Contest) -> Picture:
     axes.set_title(f"How close to the fastest? {plural(races, 'race')}; higher is better")
     figure.legend(loc="outside right upper", handlelength=4)
     caption = (
-        "Times are geometric means over the seeds, and infinite if a seed missed the target. Each "
-        "share is of the races that the algorithm ran. The profile does not show uncertainty."
+        "If a curve has the value 80% at 2×, that algorithm needs at most twice the fastest time in "
+        "80% of the races that it ran. Times are geometric means over the seeds, and infinite if a "
+        "seed missed the target. The profile does not show uncertainty."
     )
     return Picture(figure, caption, "contest_profile", "Performance profile", wide=True)

@@ -31,7 +31,9 @@ METHOD = (
     "Differences of final scores between runs with the same seed: the mean over seeds, with its 95 % "
     "interval (Student's t). A point is a hundredth of the accuracy. Level: the whole interval is "
     "within a point, or 1 % of a score that has no upper limit. Otherwise better or worse: the "
-    f"interval excludes 0. A verdict needs {FEWEST_SEEDS} seeds, and each is tested separately."
+    f"interval excludes 0. Undecided: any other interval, or fewer than {FEWEST_SEEDS} seeds. "
+    "Diverged: a model diverged with some seed. Each difference is tested separately, so about one "
+    "in 20 intervals misses its true value."
 )
 
 _RELATIONS = {BETTER: "better than", LEVEL: "level with", WORSE: "worse than"}
