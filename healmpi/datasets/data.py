@@ -80,7 +80,7 @@ class Data:
         self.settings = settings
 
     def load(self, seed: int) -> Dataset:
-        """Load the samples.
+        """Load the samples, the same on every rank. A memory map among them stays on disk.
 
         - seed: `data.split_seed`, or that of the run; it determines the split and any generated samples
 

@@ -1,4 +1,9 @@
-"""Loads a data set of which this rank has only its own files, or none."""
+"""Loads a data set of which this rank has only its own files, or none.
+
+Nodes are numbered in the order of their owners' names. There is no accuracy by class. Delta Lake,
+`data.owner`, `data.test_samples`, backdoor attacks, padded tokens and custom tasks with `prepare`
+are refused, and overlapping windows need a test file. `healmpi export-model` needs no data.
+"""
 
 from __future__ import annotations
 

@@ -144,6 +144,10 @@ class CustomModel(Model):
     - function: the callable that `factory` names; called as function() or as
       function(input_shape, classes), with `settings` as third argument
     - settings: the options of the callable; None if it declares none
+
+    A function declares options with an attribute: `function.Settings = ...`. Other arguments can be
+    bound with `functools.partial`. The module returns logits, or an object with such `logits`. The
+    shipped tasks also recognise a final softmax or sigmoid; a custom loss gets the outputs as they are.
     """
 
     cost: ClassVar[float] = 12.0

@@ -53,7 +53,9 @@ class Task:
     - weight_decay: the usual value of `learner.weight_decay`
     - factory: the value of `task.factory` for a custom task; else ''
 
-    A custom task defines `scores`, `loss` and `measure`.
+    A custom task defines `scores`, `loss` and `measure`. It need not handle the padding of texts:
+    it gets each padded text as a batch of its own, with only the positions that count. Only
+    `prepare` sees the labels of -100, in `train_y`.
     """
 
     name: ClassVar[str] = ""
@@ -152,7 +154,7 @@ class Task:
         """An optimizer for the trained parameters of a model; None: that of the section `learner`.
 
         It trains all nodes of a rank, so it must keep everything in `state` and `param_groups`, as
-        those of torch do. These are kept for each node.
+        those of torch do. These are kept for each node. `learner.schedule` multiplies its rate.
         """
         return None
 

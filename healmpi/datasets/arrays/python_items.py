@@ -35,7 +35,8 @@ class Items:
 
     - x: its inputs
     - y: its targets, [items, ...], numbers or texts
-    - digest: SHA-256 of the targets and of the inputs that were read at the start
+    - digest: SHA-256 of the targets and of the inputs that were read at the start. If the data set
+      states its targets, as torchvision's do, these are only _TRIED inputs
     - is_random: whether the inputs depend on the global generators
     """
 

@@ -1,4 +1,8 @@
-"""Takes any source of tables to a Dataset: files, named columns, plan, assembly."""
+"""Takes any source of tables to a Dataset: files, named columns, plan, assembly.
+
+Reading takes about 12 bytes for each cell. A file of Parquet, JSON or a workbook is also in memory
+as a whole meanwhile.
+"""
 
 from __future__ import annotations
 

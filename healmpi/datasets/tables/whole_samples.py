@@ -2,6 +2,8 @@
 
 Label, owner, split and gaps are those of any table. Only the types of the samples and of their
 targets are decided as for an npz file. All functions raise UsageError.
+
+Unlike in other tables, a label NA is a class like any other, unless `data.missing` names it.
 """
 
 from __future__ import annotations

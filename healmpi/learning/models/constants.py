@@ -4,7 +4,7 @@ They have places in the model vector like all floating-point buffers, but averag
 what is there. So the network keeps the true values, and ignores these places.
 
 A buffer counts as constant if a trial step does not change it, and no method that `forward` calls
-writes to it by name.
+writes to it by name. If it changes later all the same, the run ends with an error.
 """
 
 from __future__ import annotations

@@ -89,6 +89,7 @@ class Regression(Task):
         return {"target_mean": self.mean.tolist(), "target_std": self.deviation.tolist()}
 
     def predictions(self, outputs: torch.Tensor) -> torch.Tensor:
+        """The outputs in the unit of the targets, as `loss` and `measure` get them."""
         mean, deviation = (one.to(outputs.device) for one in self._scales)
         return outputs * deviation + mean
 
