@@ -2,6 +2,8 @@
 
 The contract stores when each root was first given to it. After that time nobody can change, add or
 remove a record without changing the root. The chain needs the London upgrade.
+
+A contract that was not created with `contract.CREATION` may report a false time.
 """
 
 from __future__ import annotations

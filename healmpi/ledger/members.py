@@ -15,6 +15,10 @@ before the current cycle. So its results do not depend on how far other ranks ha
 
 A hub signs a group's average only after recomputing it. If inputs cannot be fetched, a check rejects
 the model but drops nobody. Byzantine nodes sign what they send, and neither check nor pass on proofs.
+
+Reading the folder takes no simulated time. The clients of a fixed server that is dropped continue
+alone. A rank reads only the keys of its nodes. A newcomer continues its predecessor's key and log,
+and is accepted even if that node was dropped.
 """
 
 from __future__ import annotations

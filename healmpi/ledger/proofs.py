@@ -9,6 +9,14 @@ is the map {claim, records, leaf}. The claims are:
     equivocation     two records of a node that exclude each other
 
 A record that follows the protocol has no proof against it, whatever other nodes sign.
+
+For mean, median and trimmed_mean, a proof takes 17 to 22 kB for each model in it. With other
+averages, or with `rule.before`, it needs the whole models, and can be checked only with the same type
+of processor and version of numpy.
+
+No proof covers the choice of inputs: any model is a correct average of itself, so a hub may use only
+that of an accomplice, or its own if it trains. Outside lockstep, a hub can also sign different cycles
+for different clients.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ A training may be computed long before it ends, or never reach its node, and whe
 depends on the ranks. So its local values count only once the node has received its shared ones.
 
 `network.model_mb` remains the size of the whole model, local layers included.
+
+Local values survive checkpoints, and a node's restart from its state. Newcomers, and hubs that never
+train, have the initial ones.
 """
 
 from __future__ import annotations

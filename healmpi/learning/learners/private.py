@@ -50,7 +50,8 @@ class PrivateLearner(SerialLearner):
         module = self.flat.module.train()
         names = {id(one): name for name, one in module.named_parameters()}
         trained = {names[id(one)]: one for one in self.flat.trainable}
-        # The hooks would miss that 'gpt' uses its embeddings outside their layers.
+        # The hooks would miss that 'gpt' uses its embeddings outside their layers. So it needs a
+        # backward pass for each sample, whose speed is not measured.
         singly = isinstance(given.model, Gpt)
         self._refuse_batch_norm()
         self._gradients = SampleGradients(

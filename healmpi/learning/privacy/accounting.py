@@ -1,4 +1,7 @@
-"""Converts between noise and epsilon, with the Rényi accountant of Opacus (Mironov et al. 2019)."""
+"""Converts between noise and epsilon, with the Rényi accountant of Opacus (Mironov et al. 2019).
+
+Four of its results are tested against Google's dp-accounting, and agree within 0.5 %.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ ORDERS = (
 """The orders of the Rényi divergence, of which the best gives epsilon.
 
 Those of Opacus end at 63, which allows no epsilon below 0.103 with the default delta. Beyond 1029,
-its binomial coefficients overflow.
+its binomial coefficients overflow. With these orders, epsilon can be as small as 0.004.
 """
 
 
