@@ -1,4 +1,7 @@
-"""The machine of a benchmark: the clock, the cores of each rank, and load by other processes."""
+"""The machine of a benchmark: the clock, the cores of each rank, and load by other processes.
+
+Each rank is pinned to one core, unless the launcher has done so.
+"""
 
 from __future__ import annotations
 

@@ -14,6 +14,9 @@ numbers are measured between the first rank and the last one on another machine.
 | healing: agreement | 3 | none |
 | healing: to the first average | 5 | as average |
 | exchange | 1, divided among the models of a burst | the model |
+
+Trips are one-way messages that must follow each other. A time can be below its bound behind a traffic
+shaper, which lets short bursts pass faster than the measured rate.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The results of `healmpi bench`: one row per case, as a file, tables and figures of merit.
 
-Bounds use the fastest tenth of their samples.
+Bounds use the fastest tenth of their samples. With more ranks than cores they can be too high, since
+MPI's own barriers wait for a core. A median of fewer than 6 rounds has no interval.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@
 # Needs a Python whose torch supports CUDA; HEALMPI_PYTHON selects it. With DEVICE=cpu the script
 # runs without GPUs.
 # Limits: models are sent through host memory, even if the MPI is CUDA-aware, and ranks are not
-# placed close to their GPU.
+# placed close to their GPU. Ranks that share a GPU take turns, unless the cluster runs NVIDIA's MPS.
 #SBATCH --job-name=healmpi-gpu
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=4

@@ -30,6 +30,11 @@ per_rank="${PER_RANK:-4}"
 most_nodes=$((most * per_rank))
 dir="${DIR:-out/$job}"
 # Evaluation and audit are switched off, since they are not part of the algorithm.
+# Strong scaling has PER_RANK nodes (default 4) for each task of the job, on every number of ranks.
+# Weak scaling has PER_RANK nodes on each rank, and each makes 4 steps of 32 samples in a cycle. Above
+# 70 nodes the digits are too few for that, so all runs get fewer steps or smaller batches. With other
+# data or more than 9,000 nodes, check that each node has local_steps x batch_size samples.
+# Efficiency is the speed on R ranks divided by that on one, and for strong scaling also by R.
 options=(--set evaluation.every=0 --set results.audit=off --set run.cycles=20 --set data.dataset=mnist10k)
 # Hubs often have neighbouring ids, and would otherwise share a rank.
 options+=(--set run.placement=cyclic)

@@ -8,7 +8,8 @@
 # With a PeerCallback, each job of a Trainer or of Lightning continues the team's schedule.
 # The arguments are those of Python. Results: what your program writes, and the hub's checkpoint.
 # Before the time limit the program gets SIGTERM, and the job is requeued. If the program ends by
-# itself, with or without an error, so does the job.
+# itself, with or without an error, so does the job. A preempted job returns only with
+# PreemptMode=REQUEUE.
 #SBATCH --job-name=healmpi-team
 #SBATCH --nodes=1
 #SBATCH --ntasks=1
@@ -42,6 +43,7 @@ fi
 export OMP_NUM_THREADS=$((cpus < ranks ? 1 : cpus / ranks))
 
 # By default torchrun kills its ranks 30 s after SIGTERM, but a site may need a minute to save.
+# A torchrun without the option --shutdown-timeout ignores this variable.
 export TORCH_ELASTIC_SHUTDOWN_TIMEOUT="${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-90}"
 
 # SIGTERM ends Python without emptying its buffers. With SLURM_NTASKS, Lightning would expect srun

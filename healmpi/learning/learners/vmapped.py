@@ -10,6 +10,10 @@ checks the network and evaluates. The last bits differ, and so do the random num
 Libraries choose their algorithms by the shape and the alignment of arrays. So every node has a fixed
 slot in a chunk of a fixed width, both computed from the sizes of all nodes of the run. Slots without
 a job are computed too. The bits of a node thus do not depend on the rank or on which nodes train.
+
+Only nodes with equally many steps share a chunk; BatchNorm and custom tasks also need equal batch
+sizes. A half-empty chunk costs as much as a full one. `augment`, a task's own optimizer, nn.LSTM, and
+BERT and its relatives on padded texts are refused before the run.
 """
 
 from __future__ import annotations
