@@ -3,7 +3,8 @@
 In lockstep this happens at the end of each cycle. The records of the nodes (algorithms/records.py)
 say which models an average was made of, and the averaging rule says how to recompute it. With the
 other clocks a model may be averaged some cycles after it was sent, and with many ranks one cannot
-check for all. Then each average is recomputed where it is made (`Recomputed`).
+check for all. Then each average is recomputed where it is made (`Recomputed`). That checks the
+arithmetic, but not that the models are those that were sent.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Each rank is a process with one thread. Its id is the rank plus 1, since viewers take 0 for the
 kernel. Times are microseconds since the start of the run.
+
+`otherData.clock_error_us` bounds the error between the ranks' clocks. Perfetto 52 reads these files.
 """
 
 from __future__ import annotations

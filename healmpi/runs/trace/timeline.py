@@ -3,6 +3,10 @@
 A rank does one thing at a time, so a record says only what it does from a moment on. Slices that
 are made of such marks can neither overlap nor leave a gap. A piece has a line of JSON for each batch
 of records. Times are nanoseconds of the rank's `perf_counter`.
+
+The time for `transfer` is added up, and drawn as one bar at the end of each `wait`. The results read
+the clock separately, so they can count a preemption for another phase. Steps that a run in one process
+computes without messages have no arrows.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 An MPI_Allreduce shows what another protocol would take. The bare calls of a round show what this
 protocol takes without healmpi: they move and add the same bytes between the same ranks. They have
 their buffers already, agree on nothing, look for no NaN, and do not divide their sums.
+
+The all-reduce is timed before the cycles, and the bare calls after them. A run that was resumed, or
+has one rank, has no bare figures.
 """
 
 from __future__ import annotations

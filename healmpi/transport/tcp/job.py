@@ -8,6 +8,10 @@ MPICH has no fault tolerance.
 
 Nothing in a message is unpickled. A rank needs 5 open files for each other one. A power cut loses
 the end of that host's journal for `healmpi replay`.
+
+After an outage shorter than `--host-timeout`, all messages arrive late. With Linux before 6.15, that
+holds only for outages of up to half the timeout. The first live rank prints the output. In a suite,
+each experiment with another clock than real time runs on one rank.
 """
 
 from __future__ import annotations
