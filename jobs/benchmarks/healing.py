@@ -6,6 +6,8 @@ Six ranks host one node each, two of them hubs, under Open MPI with ULFM. Nodes 
 until a deadline (clock.slack_ms), and several deadlines pass one after another until new hubs
 average. Runs with two values of the option show how many deadlines these are. The rest is the time
 that detection, MPI and Python need.
+
+Give each rank an idle core. Otherwise the runs are INVALID, and their times only a rough guide.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ SETTINGS = (
         "run.nodes=6",
         "run.cycles=9",
         "elevator.hub_count=2",
+        # Without this, all of so few nodes act as hubs after the crash, and a whole cycle is lost.
+        "elevator.counts_itself=true",
         "data.dataset=synthetic",
         "data.samples=300",
         "model.name=logistic",
@@ -69,6 +73,8 @@ def healed_ms(slack_ms: float, seed: int, folder: Path) -> tuple[float, float] |
     )
     with h5py.File(path) as file:
         found = file["summary"]
+        if found.attrs["verdict"] != "VALID":
+            print(f"slack {slack_ms} ms, seed {seed}: the run is INVALID", file=sys.stderr)
         return (found["noticed_ms"][()], found["healed_ms"][()]) if "healed_ms" in found else None
 
 
