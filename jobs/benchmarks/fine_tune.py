@@ -1,4 +1,4 @@
-"""Three hosts fine-tune a language model with LoRA under failures, for docs/library.md.
+"""Three hosts fine-tune a language model with LoRA under failures.
 
     python jobs/benchmarks/fine_tune.py distilbert/distilgpt2 out/fine-tune
 

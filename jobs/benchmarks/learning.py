@@ -8,7 +8,7 @@ codec     Four peers on loopback, with float32 and with rule.codec = 'int8'.
 outer     Averages every 20 steps, with and without the outer optimizer of DiLoCo.
 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code has
-changed. docs/library.md explains the figures. Each team has a network namespace of its own.
+changed. Each team has a network namespace of its own.
 This needs Linux with user namespaces, `ip` and scipy.
 
 Each process trains on its part of the data, with batches of 8, a warm-up and a cosine. A peer's step

@@ -4,7 +4,7 @@
 
 A team of healmpi.Peer makes three quarters of its steps. Each case continues from there with the
 same batches, after one member or all have been replaced. The peers take turns in one process, and
-talk over loopback. docs/library.md explains the figures. This needs scipy.
+talk over loopback. This needs scipy.
 
 It takes 6 minutes of one core. Batches have 32 samples, and there is about one average for each
 step. The rate warms up to 0.008, and falls to 0 in the last 75 steps. The worst rise is the largest
