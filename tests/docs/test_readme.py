@@ -5,16 +5,13 @@ import re
 import runpy
 
 import h5py
-import matplotlib.pyplot as plt
 import pytest
 from support.docs.documents import ROOT, blocks
 from support.launch import healmpi_mpi
 from support.peer.launch.launched import neighbouring_ports, run_launcher
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-READING, COMPARISON, TRAINING = (
-    block.text for block in blocks(README) if block.language == "python"
-)
+READING, TRAINING = (block.text for block in blocks(README) if block.language == "python")
 
 
 @pytest.mark.mpi
@@ -28,13 +25,6 @@ def test_the_claim_runs_under_mpirun_and_its_file_is_read_as_shown(here, capsys)
     with h5py.File("out/claim/equal-heal-churn-s1.h5") as file:
         assert file["cycles/messages_dropped"][:].any()
         assert file["ranks/communicators_created"][:].all()
-
-
-def test_the_comparison_plots_three_valid_runs(here):
-    (here / "comparison.py").write_text(COMPARISON)
-    runs = runpy.run_path("comparison.py", run_name="__main__")["runs"]
-    plt.close("all")
-    assert [run.valid for run in runs] == 3 * [True] and (here / "curves.png").exists()
 
 
 def test_two_peers_learn_the_same_weights(tmp_path):
