@@ -418,4 +418,5 @@ def test_the_benchmark_compares_both_learners_with_a_torch_loop(device):
     assert found["uploads"] == 1 / 4, "four workers share the server's model"
     assert (found["bytes"] is None) == (device == "cpu")
     row = table({"small": found})[-1]
-    assert re.fullmatch(r"\| small \| \d+ (\| [\d.]+ \[[\d., ]+\] ){2}\| 0.25 \| \S+ \|", row)
+    ratio = r"\| [\d.]+ \([\d.]+ to [\d.]+\) "
+    assert re.fullmatch(rf"\| small \| \d+ {ratio}{ratio}\| 0.25 \| \S+ \|", row)
