@@ -42,7 +42,7 @@ LEAST_LATE_INTERVAL = 1.5
 
 ADVICE = {
     2: "use peers: such teams reach more than three quarters of DDP's gain",
-    5: "use peers: such teams reach about half of DDP's gain, and equal machines more",
+    5: "use peers: most such teams reach more than half of DDP's gain",
     16: "with unequal machines, such a team may trail the fastest: make steps longer if you can",
     math.inf: "expect about half of DDP's gain at best: make steps longer, or train fewer values",
 }
