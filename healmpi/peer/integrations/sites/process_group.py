@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
+import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -21,6 +22,9 @@ LOG = logging.getLogger("healmpi.peer")
 
 PIECE_VALUES = 2**22
 """An array travels in pieces of at most so many values, since each may need a copy on a GPU."""
+
+FREEING_S = 0.2
+"""Enough for gloo's threads to get a core on a busy machine. Nothing tells when they are idle."""
 
 WITH_GROUP = "process_group=torch.distributed.group.WORLD, or the group that trains the model"
 
@@ -48,7 +52,6 @@ class Ranks:
         self._group = group
         self.rank = group.rank()
         self.count = group.size()
-        self._last_work: Any = None
         self._device = device_for(distributed.get_backend_config(group), _devices_of(model))
 
     def select_device(self) -> None:
@@ -96,12 +99,11 @@ class Ranks:
     def conclude(self) -> None:
         """Wait for all ranks. The process may end right after this.
 
-        gloo's threads need the interpreter to free the tensors of a collective, and abort the
-        process if it is ending. They free the earlier ones during this wait, and never this one.
+        gloo's threads need the interpreter's lock to free the tensors of a collective, and abort
+        the process if it ends while they wait for it. So this thread leaves the lock to them.
         """
-        tensor = torch.zeros(1, device=self._device)
-        self._last_work = distributed.all_reduce(tensor, group=self._group, async_op=True)
-        self._last_work.wait()
+        self.sum(np.zeros(1, np.float32))
+        time.sleep(FREEING_S)
 
     def send(self, array: np.ndarray, receiver: int) -> None:
         for piece in _pieces(array):
