@@ -444,6 +444,16 @@ def test_the_manual_has_the_pages_and_the_tally_of_its_stored_runs():
     assert tally in " ".join((docs / "claim.md").read_text(encoding="utf-8").split())
 
 
+def test_a_claimed_upper_limit_holds_although_the_interval_reaches_below_all_runs():
+    """With staggered cycles, nine stored runs have a diameter of 2, and one has 3."""
+    text = make_pages([], ROOT / "docs" / "reproduction").whole
+    rows = claim_rows(text, "Elevator: the diameter stays below 3.25")
+    assert [row[1:4] for row in rows] == [
+        ["lockstep", "**holds**", "2.0 in all seeds"],
+        ["staggered", "**holds**", "2.1 [1.9, 2.3]"],
+    ]
+
+
 def test_omitted_files_are_reported(tmp_path, capsys):
     write(tmp_path / "a.h5", settings(), scenario=FAULT_FREE)
     write(tmp_path / "b.h5", settings(), scenario=FAULT_FREE, verdict="INVALID")
