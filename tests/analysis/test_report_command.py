@@ -174,19 +174,19 @@ def test_a_part_that_cannot_be_opened_is_an_error_and_not_a_missing_rank(tmp_pat
 
 @pytest.mark.skipif(
     shutil.which("setpriv") is None or os.getuid() != 0,
-    reason="needs root and setpriv to be another user",
+    reason="needs root and setpriv to drop capabilities",
 )
 def test_a_part_without_permission_is_an_error_that_names_it(tmp_path):
     parts = write_parts(tmp_path / "a.h5")
     (parts / "rank-00001.h5").chmod(0)
-    for folder in (tmp_path, *tmp_path.parents[:-2]):
-        folder.chmod(0o755)
     script = (
         "import healmpi_analysis as a\n"
         f"try: a.load({str(parts)!r})\n"
         "except a.AnalysisError as error: print(error)"
     )
-    run = ["setpriv", "--reuid=65534", "--clear-groups", sys.executable, "-c", script]
+    # Without these capabilities, root obeys a file's mode, but still reads its own private clone.
+    dropped = ["--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"]
+    run = ["setpriv", *dropped, sys.executable, "-c", script]
     done = subprocess.run(run, capture_output=True, text=True, timeout=280)
     assert "rank-00001.h5 cannot be read (Permission denied)" in done.stdout, done.stderr
 
