@@ -5,7 +5,6 @@
 Each name is loaded when it is first used, so the import needs neither numpy nor torch.
 """
 
-from healmpi import aliases as aliases
 from healmpi.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`

@@ -28,7 +28,6 @@ ROOT, TESTS = TOP / "healmpi", TOP / "tests"
 
 COMPUTED_IMPORTS = {
     "__init__.py": "the module of a public name, when that is first used",
-    "aliases.py": "the module that a program asks for by an earlier name",
     "bench/benchmarks/__init__.py": "the files of its own folder",
     "cli/dispatch.py": "the file of the command, in its own folder",
     "ledger/optional_packages.py": "packages that may not be installed",
@@ -166,7 +165,7 @@ def test_the_library_needs_nothing_that_runs_a_benchmark():
     assert_none(
         " imports ".join(chain)
         for name, chain in chains.items()
-        if package_of(name) in ("api", "runs", "clocks", "engine")
+        if package_of(name) in ("api", "suites", "runs", "clocks", "engine")
     )
 
 
@@ -196,14 +195,6 @@ def test_only_the_listed_files_compute_what_they_import():
         if packages.is_import_call(node) and not isinstance(node.args[0], ast.Constant)
     }
     assert computing == set(COMPUTED_IMPORTS)
-
-
-def test_no_module_uses_an_earlier_name():
-    assert_none(
-        f"{path} imports {name}"
-        for path, name in all_imports()
-        if name.startswith("healmpi.") and name not in packages.modules()
-    )
 
 
 def test_the_diagram_shows_all_packages_and_their_imports():

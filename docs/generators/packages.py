@@ -20,10 +20,12 @@ PICTURE = ROOT / "docs" / "packages.svg"
 LAYERS = {
     "What users call": [
         ("", "__main__: python -m healmpi", "__init__: import healmpi"),
-        ("", "cli: one file for each command", "aliases: names of earlier versions"),
+        ("", "cli: one file for each command", ""),
         ("", "", "peer: the library, with Peer"),
         ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", ""),
-        ("", "runs: prepare, execute, resume", "option_tables: options from Python"),
+        ("finished_runs: export, replay, check", "suites: sets of runs, tuning", "option_tables: options from Python"),
+        ("", "runs: prepare, execute, resume", ""),
+        ("", "job: this process among the ranks", ""),
     ],
     "What runs the nodes": [
         ("", "clocks: lockstep, simulated, real time", ""),

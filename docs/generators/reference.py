@@ -23,8 +23,8 @@ from healmpi.config.sections import SECTIONS
 from healmpi.faults.plan import FaultEvent
 from healmpi.network import profiles
 from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
-from healmpi.runs import suite_file
 from healmpi.settings import RENAMED_VALUES, Section, hints_of, shown_value, toml_value
+from healmpi.suites import suite_file
 
 DOCUMENT = Path(__file__).resolve().parents[1] / "reference.md"
 

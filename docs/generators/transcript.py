@@ -20,9 +20,9 @@ from transcripts.watching import Named, Notes, Tap, Watched
 
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.results.rows import FaultRow
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 FOLDER = Path(__file__).resolve().parents[1] / "transcripts"
 

@@ -17,10 +17,10 @@ from typing import Any
 from healmpi.api import hygiene, running, world
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.job import process
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.option_tables import File
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 ARGUMENTS = {

@@ -12,17 +12,17 @@ from healmpi.api.result import Result
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.finished_runs.model_export import KeptNetwork
+from healmpi.job.process import note
+from healmpi.job.ranks import Ranks, refresh
 from healmpi.plugins.objects import is_of_session
 from healmpi.results import baselines
 from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_one
-from healmpi.runs.model_export import KeptNetwork
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import note
 from healmpi.runs.progress import RunBar, Show
-from healmpi.runs.ranks import Ranks, refresh
 
 
 class Experiment:

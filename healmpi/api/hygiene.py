@@ -16,10 +16,10 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.job.process import SIGNALS
 from healmpi.machine import allocator, blas
 from healmpi.plugins import global_generators
 from healmpi.plugins.finding import search_here
-from healmpi.runs.process import SIGNALS
 
 
 @contextlib.contextmanager

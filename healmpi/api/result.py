@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
     from torch import nn
 
-    from healmpi.runs.model_export import KeptNetwork
+    from healmpi.finished_runs.model_export import KeptNetwork
 
 Runs: TypeAlias = "Result | Iterable[Result] | pandas.DataFrame"
 
@@ -145,7 +145,7 @@ class Result:
         return network
 
     def _final_network(self, node: int | None) -> Any:
-        from healmpi.runs.model_export import network_of
+        from healmpi.finished_runs.model_export import network_of
 
         with call.alone(), self._file() as path:
             if self._network is not None:

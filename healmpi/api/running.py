@@ -15,11 +15,12 @@ from healmpi.config.effects.notes import notes_on
 from healmpi.config.sections import REALTIME
 from healmpi.engine import stop_conditions
 from healmpi.engine.stop_conditions import Limits
-from healmpi.runs import process, unused_options
+from healmpi.job import process
+from healmpi.job.ranks import Ranks
+from healmpi.runs import unused_options
 from healmpi.runs.options import Options
-from healmpi.runs.ranks import Ranks
-from healmpi.runs.suite_file import Suite, with_local_files
 from healmpi.settings import UsageError
+from healmpi.suites.suite_file import Suite, with_local_files
 
 if TYPE_CHECKING:
     from healmpi.runs.output_path.owner import OutputPath

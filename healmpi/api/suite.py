@@ -14,12 +14,12 @@ from healmpi.api.call import File
 from healmpi.api.inputs import Offering, Table
 from healmpi.api.result import Result, require
 from healmpi.engine.stop_conditions import Limits
+from healmpi.job.process import note
+from healmpi.job.ranks import Refused, refresh
 from healmpi.results import ResultsError, baselines
-from healmpi.runs import run_suite, suite_axes, suite_file
-from healmpi.runs.process import note
 from healmpi.runs.progress import Show
-from healmpi.runs.ranks import Refused, refresh
 from healmpi.settings import UsageError
+from healmpi.suites import run_suite, suite_axes, suite_file
 
 if TYPE_CHECKING:
     import pandas

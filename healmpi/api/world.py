@@ -8,9 +8,9 @@ import os
 import sys
 
 from healmpi.engine.guard import RunFailed
+from healmpi.job import process
+from healmpi.job.ranks import Ranks
 from healmpi.machine.launchers import given_rank, is_started_by_hand
-from healmpi.runs import process
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 from healmpi.transport.interface import StepTimeout
 

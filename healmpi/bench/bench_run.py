@@ -20,11 +20,11 @@ from typing import Any, NamedTuple
 from healmpi.bench import machine, summary
 from healmpi.bench.case import Case, with_needs
 from healmpi.bench.measuring import GRACE_S, Measurement, Watchdog
+from healmpi.job import process
+from healmpi.job.process import FAULT, INVALID, VALID
+from healmpi.job.ranks import Ranks
 from healmpi.machine import allocator, cores
 from healmpi.results import bench_file
-from healmpi.runs import process
-from healmpi.runs.process import FAULT, INVALID, VALID
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import plural, wrapped
 from healmpi.version import __version__
 

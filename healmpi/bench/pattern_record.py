@@ -19,14 +19,14 @@ from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
 from healmpi.engine.guard import RunFailed
 from healmpi.files.atomic import write_whole
+from healmpi.finished_runs.stored_config import rebuilt
+from healmpi.job import process
+from healmpi.job.process import FAULT, INVALID, USAGE, VALID
+from healmpi.job.ranks import Ranks
 from healmpi.messages import GROUP_REDUCTION
 from healmpi.results import final_models, info, preflight
 from healmpi.results.schema import ResultsError
-from healmpi.runs import process
 from healmpi.runs.preparation import prepare
-from healmpi.runs.process import FAULT, INVALID, USAGE, VALID
-from healmpi.runs.ranks import Ranks
-from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError, plural, shown_value
 from healmpi.transport.interface import Transport
 

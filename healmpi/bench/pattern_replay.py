@@ -12,9 +12,9 @@ from healmpi.bench import pattern
 from healmpi.bench.pattern import Player
 from healmpi.clocks.choose import transport_of
 from healmpi.clocks.lockstep.clock import Lockstep
+from healmpi.job.process import INVALID, VALID
+from healmpi.job.ranks import Ranks
 from healmpi.machine import allocator
-from healmpi.runs.process import INVALID, VALID
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, plural
 
 

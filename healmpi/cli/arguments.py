@@ -10,8 +10,8 @@ from pathlib import Path
 
 from healmpi.api import running
 from healmpi.engine.stop_conditions import Limits
+from healmpi.job import process
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
 from healmpi.settings import UsageError
 
 AS_WRITTEN = argparse.RawDescriptionHelpFormatter

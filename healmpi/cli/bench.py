@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from healmpi.cli.arguments import AS_WRITTEN, add_exit_file
+from healmpi.job import process
+from healmpi.job.process import INVALID, USAGE, VALID, complain
+from healmpi.job.ranks import Ranks
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
-from healmpi.runs.process import INVALID, USAGE, VALID, complain
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from healmpi.cli.arguments import AS_WRITTEN
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.finished_runs.reference_file import SHIPPED, Unusable, read
+from healmpi.job.process import INVALID, VALID, say
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import INVALID, VALID, say
-from healmpi.runs.reference_file import SHIPPED, Unusable, read
 from healmpi.settings import UsageError, plural
 
 MARGIN = 0.02
@@ -53,7 +53,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    from healmpi.runs import reference_check
+    from healmpi.finished_runs import reference_check
 
     files = _files(options.paths)
     if options.margin is not None and not (options.write and 0 <= options.margin < math.inf):

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import VALID, say
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import VALID, say
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

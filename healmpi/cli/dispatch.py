@@ -21,12 +21,12 @@ from typing import Any
 
 from healmpi.api.hygiene import borrowed_process
 from healmpi.engine.stop_conditions import Rejoining
+from healmpi.job import process
+from healmpi.job.process import STOPPED, USAGE, VALID, complain
+from healmpi.job.ranks import Refused
+from healmpi.job.standard_streams import guard_output
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
-from healmpi.runs import process
-from healmpi.runs.process import STOPPED, USAGE, VALID, complain
-from healmpi.runs.ranks import Refused
-from healmpi.runs.standard_streams import guard_output
 from healmpi.settings import UsageError
 from healmpi.version import __version__
 

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import VALID
 from healmpi.settings import UsageError
 
 
@@ -41,7 +41,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    from healmpi.runs.model_export import export
+    from healmpi.finished_runs.model_export import export
 
     write = _export_team if options.file.is_dir() else export
     print(write(options.file, options.out, options.node, options.force))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 
-from healmpi.runs import process
-from healmpi.runs.process import VALID, complain
+from healmpi.job import process
+from healmpi.job.process import VALID, complain
 
 Command = Callable[[argparse.Namespace], int]
 

@@ -9,8 +9,8 @@ import signal
 from collections.abc import Iterator
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import FAULT, VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import FAULT, VALID
 from healmpi.settings import UsageError
 from healmpi.transport.identity import Role
 

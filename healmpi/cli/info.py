@@ -6,8 +6,8 @@ import argparse
 
 from healmpi.cli.arguments import add_no_verify
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import VALID
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 import shlex
 
+from healmpi.cli import job_scripts
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs import job_scripts
-from healmpi.runs.process import VALID
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:

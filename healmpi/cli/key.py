@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import VALID
 from healmpi.transport.tcp.key import write_key
 
 

@@ -11,8 +11,8 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from healmpi.job.process import say
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import say
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job import process
+from healmpi.job.process import FAULT, INVALID, VALID
 from healmpi.ledger.optional_packages import require
 from healmpi.network import urls
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
-from healmpi.runs.process import FAULT, INVALID, VALID
 from healmpi.settings import UsageError, plural, wrapped
 
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job import process
+from healmpi.job.process import VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
-from healmpi.runs.process import VALID
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
@@ -24,9 +24,9 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
+    from healmpi.cli.final_lines import print_verdict
     from healmpi.results import info, merge
     from healmpi.results.folder import PartsFolder
-    from healmpi.runs.final_lines import print_verdict
 
     folder = PartsFolder(options.file)
     folder.refuse_running()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from healmpi.cli.arguments import AS_WRITTEN, add_exit_file
+from healmpi.job import process
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
 from healmpi.settings import UsageError
 
 RECORD, SIMGRID = "record", "simgrid"

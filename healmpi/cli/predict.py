@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from healmpi.cli.first_rank import by_first_rank
-from healmpi.runs.process import VALID
+from healmpi.job.process import VALID
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import INVALID, VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import INVALID, VALID
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:
@@ -26,7 +26,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    from healmpi.runs.replay_run import replay
+    from healmpi.finished_runs.replay_run import replay
 
     found = replay(options.file)
     print(found.text)

@@ -6,6 +6,7 @@ import argparse
 from pathlib import Path
 
 from healmpi.api import running
+from healmpi.cli import job_scripts
 from healmpi.cli.arguments import (
     AS_WRITTEN,
     add_exit_file,
@@ -19,11 +20,12 @@ from healmpi.config.configuration import Config
 from healmpi.config.effects.notes import notes_on
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Stopped
+from healmpi.job import process
+from healmpi.job.process import FAULT, STOPPED, VALID
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.plugins.finding import path_of
-from healmpi.runs import job_scripts, process, unused_options
+from healmpi.runs import unused_options
 from healmpi.runs.options import Options
-from healmpi.runs.process import FAULT, STOPPED, VALID
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.trace.request import request_of
 from healmpi.settings import UsageError
 from healmpi.transport.placement import placed
@@ -119,8 +121,8 @@ def execute(options: argparse.Namespace) -> int:
         return _dry_run(config, Ranks())
     key_file = key_file_of(options, lambda out: out.with_name(f".{out.name}.key"))
     ranks = process.join(options, lambda: _left(options.out), key_file=key_file)
+    from healmpi.cli.final_lines import conclude
     from healmpi.runs import run_one
-    from healmpi.runs.final_lines import conclude
     from healmpi.runs.output_path.owner import OutputPath
     from healmpi.runs.progress import RunBar
 

@@ -12,7 +12,7 @@ import time
 from typing import TYPE_CHECKING
 
 from healmpi.cli.first_rank import by_first_rank
-from healmpi.runs.process import FAULT, VALID, say
+from healmpi.job.process import FAULT, VALID, say
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:

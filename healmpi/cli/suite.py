@@ -16,12 +16,12 @@ from healmpi.cli.arguments import (
     limits_of,
 )
 from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.job import process
+from healmpi.job.process import STOPPED, VALID
+from healmpi.job.ranks import Ranks
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
-from healmpi.runs import suite_file as suites
-from healmpi.runs.process import STOPPED, VALID
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file as suites
 
 HELP = """Runs a set of experiments and writes FOLDER/NAME.h5 for each. Experiments that
 are done are skipped, so the same command continues a suite that was stopped. If
@@ -104,7 +104,7 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
         )
     first = (trials.experiment(key, {}) for key in trials.steps)
     ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
-    from healmpi.runs.run_tuning import tune
+    from healmpi.suites.run_tuning import tune
 
     spread = options.spread or suites.AUTO
     code = tune(trials, ranks, options.out, options.force, limits, options.verify, spread)
@@ -124,8 +124,8 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
     suite = running.loaded_suite(lambda: _load(options, ranks.size), ranks)
     if options.list:
         return _list(suite, options) if ranks.rank == 0 else VALID
-    from healmpi.runs import run_suite
-    from healmpi.runs.final_lines import conclude_suite
+    from healmpi.cli.final_lines import conclude_suite
+    from healmpi.suites import run_suite
 
     outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
     code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
@@ -133,7 +133,7 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
 
 
 def _list(suite: suites.Suite, options: argparse.Namespace) -> int:
-    from healmpi.runs.final_lines import listing
+    from healmpi.cli.final_lines import listing
 
     for text in suite.notes():
         process.note(text)

@@ -7,8 +7,8 @@ import contextlib
 from pathlib import Path
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job.process import FAULT, VALID, say
 from healmpi.plugins.finding import path_of
-from healmpi.runs.process import FAULT, VALID, say
 from healmpi.settings import plural
 from healmpi.transport.identity import Role, name_in
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank
+from healmpi.job import process
+from healmpi.job.process import INVALID, USAGE, VALID
 from healmpi.plugins.finding import path_of
-from healmpi.runs import process
-from healmpi.runs.process import INVALID, USAGE, VALID
 
 
 def add_parser(commands: argparse._SubParsersAction) -> None:

@@ -2,8 +2,3 @@
 
 It builds on protocol/, the part that a Peer has too.
 """
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:  # aliases.py supplies it on first use, so that a Peer does not load it
-    from healmpi.config.configuration import Config as Config

@@ -1,6 +1,6 @@
 """What becomes of a node's training: its last averaged model, and the steps that others have used.
 
-This is bookkeeping of the benchmark. Rules report to it (node/__init__.py:Rule.record_update). They use it
+This is bookkeeping of the benchmark. Rules report to it (node/rule.py:Rule.record_update). They use it
 only to hand their last averaged model to a node that restarts.
 """
 

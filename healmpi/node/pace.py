@@ -8,6 +8,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+TICKS_IN_S = 1_000_000
+"""Ticks in a second, in simulated and real time."""
+
+NEVER = 2**62
+"""A tick that is never reached."""
+
 
 class Pace(NamedTuple):
     """Expected durations in ticks. The defaults are those of lockstep.

@@ -62,6 +62,9 @@ _MOVED = {
     "healmpi.files.text_tables": "healmpi.text_tables",
     "healmpi.machine.launchers": "healmpi.runs.launchers",
     "healmpi.node.capacities": "healmpi.capacities",
+    **dict.fromkeys(
+        [f"healmpi.node.{name}" for name in ("events", "node", "overlay", "rule")], "healmpi.node"
+    ),
     "healmpi.node.lineage": "healmpi.lineage",
     "healmpi.node.pace": "healmpi.pace",
     "healmpi.option_tables": "healmpi.api.option_tables",

@@ -24,6 +24,8 @@ from healmpi.clocks.realtime import journal
 from healmpi.engine.checkpoints import checkpoint, migrations, redistribution
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
 from healmpi.engine.checkpoints.redistribution import Source, has_died
+from healmpi.job.process import note
+from healmpi.job.ranks import Ranks, refresh
 from healmpi.results import hosting, rewriting
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import RANK_OF_NODES
@@ -32,8 +34,6 @@ from healmpi.results.parts import Part, open_part, plain_attributes
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, DIFFERENT_FROM, EARLIER, SCHEMA_VERSION
 from healmpi.runs import computation, rank_part
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import note
-from healmpi.runs.ranks import Ranks, refresh
 from healmpi.settings import plural
 from healmpi.transport.interface import blocks
 from healmpi.version import __version__

@@ -9,6 +9,7 @@ from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.datasets.pretrained_folders import Folder
+from healmpi.job.process import note
 from healmpi.learning import footprint
 from healmpi.learning.footprint import Footprint
 from healmpi.learning.models.huggingface.model import HuggingFace
@@ -16,7 +17,6 @@ from healmpi.ledger import optional_packages
 from healmpi.network.machines import ABSENCES, traced_absences
 from healmpi.plugins import global_generators
 from healmpi.runs import trackers
-from healmpi.runs.process import note
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 

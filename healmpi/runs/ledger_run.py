@@ -10,6 +10,7 @@ from healmpi.algorithms.outer_optimizers import NONE
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
 from healmpi.files.atomic import write_whole
+from healmpi.job.ranks import Ranks
 from healmpi.ledger import blocks, records
 from healmpi.ledger.blocks import Damaged
 from healmpi.ledger.folder import LedgerFolder, read
@@ -19,7 +20,6 @@ from healmpi.results.folder import PartsFolder, refusal, refusing
 from healmpi.results.preflight import size_text
 from healmpi.results.reader import allow_open_files
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, table_of
 from healmpi.transport.interface import Facts
 

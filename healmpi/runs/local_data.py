@@ -15,13 +15,13 @@ from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import WITH_LOCAL
 from healmpi.datasets.data import Dataset
 from healmpi.files.nesting import parse_json
+from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import files
 from healmpi.learning.task import Task
 from healmpi.results import hosting
 from healmpi.results.final_models import NETWORK_FACTS
 from healmpi.results.scores import OWN_SAMPLES, TESTED_ON
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 from healmpi.transport.placement import Placement
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress, Watch
-from healmpi.runs.process import note
+from healmpi.job.process import note
 
 LEAST_S = 1.0
 """Evaluations get no note before they have taken this time, since the first is often slow."""

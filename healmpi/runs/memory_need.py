@@ -18,12 +18,12 @@ from healmpi.clocks.realtime.deferred_evaluation import MOST_KEPT_BYTES
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP, REALTIME, VIRTUAL
 from healmpi.faults.kinds import Bursts, Crash, Trace
+from healmpi.job.process import note
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.learning.footprint import Footprint
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.machine import allocator, memory
 from healmpi.network.machines import ALWAYS
-from healmpi.runs.process import note
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError, plural
 from healmpi.transport.clock import TICKS_IN_S
 

@@ -38,6 +38,8 @@ from healmpi.engine import budget, provenance
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.end_of_cycle import audits_in_place, wants_audit
 from healmpi.faults import plan
+from healmpi.job.process import note, say
+from healmpi.job.ranks import Ranks
 from healmpi.learning import footprint, lack_of_memory, share
 from healmpi.learning.augmentation import augmented
 from healmpi.learning.footprint import Footprint
@@ -52,8 +54,6 @@ from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.results import hosting
 from healmpi.runs import dry_run, local_data, memory_need, trackers
-from healmpi.runs.process import note, say
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock
 from healmpi.transport.placement import Placement, cyclic, placed

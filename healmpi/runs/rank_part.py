@@ -19,6 +19,7 @@ from healmpi.engine import provenance, spending
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
 from healmpi.faults.kinds import ASK, NEW, REUSED, TRAIN
+from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.privacy.options import SEED, SYSTEM
 from healmpi.results.caveats import HANDICAPS, NEWCOMER_IDS, NEWCOMER_START
@@ -29,7 +30,6 @@ from healmpi.results.schema import PRIVACY_PLAN
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.ranks import Ranks
 
 Facts = Mapping[str, str | int | float]
 

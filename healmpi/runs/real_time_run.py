@@ -13,14 +13,14 @@ from healmpi.clocks.realtime.host import state_of_dead
 from healmpi.clocks.realtime.incidents import Death, Observations
 from healmpi.clocks.realtime.journal import Code, Journal, entries, length_of, write_head
 from healmpi.faults.boundary import CRASH
+from healmpi.job.process import say
+from healmpi.job.ranks import Ranks
 from healmpi.results.folder import PartsFolder
 from healmpi.results.parts import examine
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import ResultsError
 from healmpi.results.writer import DeadPart, PartWriter
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import say
-from healmpi.runs.ranks import Ranks
 from healmpi.transport.clock import TICKS_IN_S
 
 RankFacts = dict[str, int | float | str]

@@ -32,6 +32,8 @@ from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
 from healmpi.engine.joint_end_of_cycle import JointEndOfCycle
 from healmpi.engine.recorder import Sink
+from healmpi.job.process import note
+from healmpi.job.ranks import Ranks
 from healmpi.ledger import optional_packages
 from healmpi.machine import memory
 from healmpi.machine.cores import CoreWait
@@ -42,8 +44,6 @@ from healmpi.runs.long_evaluation import noting_long_evaluation
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
-from healmpi.runs.process import note
-from healmpi.runs.ranks import Ranks
 from healmpi.runs.real_time_run import RealTimeRun
 from healmpi.runs.state_saver import State, StateSaver
 from healmpi.transport.interface import Transport

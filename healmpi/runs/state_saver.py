@@ -15,11 +15,11 @@ from typing import Any
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopper
+from healmpi.job.ranks import Ranks
 from healmpi.results.writer import PartWriter
 from healmpi.runs import computation
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.ranks import Ranks
 from healmpi.version import __version__
 
 State = dict[str, Any]

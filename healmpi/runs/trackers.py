@@ -70,7 +70,7 @@ def following(config: Config, parts: PartsFolder, run_id: str, watch: Watch) -> 
     if not config.results.trackers:
         yield watch
         return
-    from healmpi.runs.process import note
+    from healmpi.job.process import note
 
     environment = DEFAULTS | os.environ
     if not SERVERS_OF_WANDB & environment.keys():

@@ -111,7 +111,7 @@ def main() -> None:
 
     cycles = Cycles(mpi_meter.install())
 
-    from healmpi.runs import process
+    from healmpi.job import process
     from healmpi.transport.mpi import transport
 
     for place, value in plan["limits"].items():

@@ -39,8 +39,8 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import healmpi
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 NODES, CYCLES, RATE, FANOUT = 12, 15, 0.02, 3
 PIXELS, DIGITS = 784, 10

@@ -17,9 +17,9 @@ from collections import Counter
 from pathlib import Path
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.runs import run_one
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 OPTIONS = (
     *("run.algorithm=heal", "run.warmup_cycles=6", "run.cycles=3", "ledger.kind=log"),

@@ -28,7 +28,7 @@ from racing.tuning import best_choice
 
 from healmpi.config.configuration import Config
 from healmpi.files.atomic import replacing
-from healmpi.runs import suite_file, tuning_file
+from healmpi.suites import suite_file, tuning_file
 
 FOLDER = Path(__file__).parent / "racing"
 SETTINGS = tomllib.loads((FOLDER / "peers.toml").read_text(encoding="utf-8"))

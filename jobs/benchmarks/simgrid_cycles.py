@@ -30,8 +30,8 @@ from healmpi.bench import pattern, pattern_export, pattern_record
 from healmpi.bench.pattern import Row
 from healmpi.bench.simgrid import Trace, Transfer
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.messages import HEADER_BYTES, PACKET_IDS
-from healmpi.runs.ranks import Ranks
 
 ALGORITHMS = ("heal", "federated", "allreduce")
 LENET_BYTES = 246_824

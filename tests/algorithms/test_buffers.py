@@ -19,8 +19,8 @@ from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES
 from healmpi.config.configuration import Config
 from healmpi.engine.checkpoints.migrations import migrated
 from healmpi.engine.guard import RunFailed
+from healmpi.finished_runs.model_export import export
 from healmpi.learning.model import CustomModel
-from healmpi.runs.model_export import export
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 

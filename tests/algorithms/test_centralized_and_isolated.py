@@ -13,12 +13,13 @@ from support.runs.simulate import execute, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
-from healmpi.runs import run_one, run_suite
-from healmpi.runs import suite_file as suites
+from healmpi.job.ranks import Ranks
+from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
+from healmpi.suites import run_suite
+from healmpi.suites import suite_file as suites
 
 
 def test_centralized_training_is_one_node_with_all_samples():

@@ -34,8 +34,8 @@ from support.analysis.analysis_sample import CYCLES, NODES, config, write
 from support.results.digests import unseal
 from support.runs.simulate import execute
 
+from healmpi.cli.final_lines import Row, table
 from healmpi.results.schema import SINCE
-from healmpi.runs.final_lines import Row, table
 
 WORDS = "all hubs crash at 3"
 QUIET = (40.0, 20.0, 12.0, 10.0, 9.0, 8.0)

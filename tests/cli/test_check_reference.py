@@ -14,7 +14,8 @@ from support.launch import ROOT, finish, healmpi, healmpi_mpi, sets, start
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
-from healmpi.runs import reference_check, reference_file, suite_file
+from healmpi.finished_runs import reference_check, reference_file
+from healmpi.suites import suite_file
 
 SMALL = sets("data.dataset=synthetic", "data.samples=200", "model.name=logistic", "run.cycles=4")
 CRASH = sets("faults.crash_cycle=2", "faults.crash_hubs=all")

@@ -6,8 +6,8 @@ import pytest
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
-from healmpi.runs import suite_file
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file
 
 EARLIER = """
 [run]

@@ -25,8 +25,8 @@ from healmpi.config.sections import SECTIONS
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.boundary import TABLES as TRAFFIC
 from healmpi.faults.plan import FaultEvent
+from healmpi.job.ranks import Refused
 from healmpi.peer.options import plan_of
-from healmpi.runs.ranks import Refused
 from healmpi.settings import RESULTS, UsageError, field_names, toml_value
 
 TINY = (

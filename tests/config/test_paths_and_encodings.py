@@ -14,8 +14,8 @@ from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
 from healmpi.plugins.finding import PREFIX, find, path_of
 from healmpi.results.integrity import storable
-from healmpi.runs import suite_file as suites
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file as suites
 
 RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycles=2"
 """A run of the overlay alone, which does not load torch."""

@@ -11,8 +11,8 @@ from healmpi_analysis import cli, scenario
 from support.runs.simulate import execute, until
 
 from healmpi.config.configuration import Config
-from healmpi.runs import suite_file
 from healmpi.settings import RENAMED_VALUES, UsageError
+from healmpi.suites import suite_file
 
 SMALL = ["run.nodes=8", "run.cycles=4", "data.dataset=spambase", "model.name=logistic"]
 EARLIER = ["clock.kind=virtual", "network.profile=peers", "elevator.backward_contacts=peers"]

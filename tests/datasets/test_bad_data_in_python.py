@@ -12,7 +12,7 @@ from torch.utils.data import ChainDataset, DataLoader, Subset, TensorDataset
 
 from healmpi.datasets.formats.in_python import data_of
 from healmpi.engine.guard import RunFailed
-from healmpi.runs.ranks import Refused
+from healmpi.job.ranks import Refused
 from healmpi.settings import UsageError
 
 X, Y = table()

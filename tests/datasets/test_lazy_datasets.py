@@ -18,8 +18,8 @@ from torch.utils.data import ConcatDataset, Subset
 from healmpi.config.configuration import Config
 from healmpi.datasets import lazy_rows
 from healmpi.datasets.formats.in_python import data_of
+from healmpi.job.ranks import Refused
 from healmpi.runs.preparation import load
-from healmpi.runs.ranks import Refused
 
 X, Y = table()
 FACTORIES = Path(__file__).parents[1] / "support" / "extensions" / "torch_data.py"

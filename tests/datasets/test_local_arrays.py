@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from support.datasets.fake_ranks import Folder
 
-from healmpi.config import Config
+from healmpi.config.configuration import Config
 from healmpi.datasets.formats.arrays import FileReader, Npz
 from healmpi.learning.tasks.regression import Regression
 from healmpi.runs import preparation

@@ -22,7 +22,7 @@ def test_two_files_outside_the_package_import_a_reader():
         importer for importer, module in module_graph().edges if module.startswith(READERS)
     }
     outside = {name for name in importers if not name.startswith("healmpi.datasets.")}
-    assert outside == {"healmpi.config.resolution.readers", "healmpi.runs.model_export"}
+    assert outside == {"healmpi.config.resolution.readers", "healmpi.finished_runs.model_export"}
 
 
 def test_a_configuration_that_names_its_format_loads_no_reader(tmp_path):

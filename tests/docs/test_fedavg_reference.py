@@ -4,7 +4,7 @@ from pathlib import Path
 
 import torch
 
-from healmpi.runs import suite_file
+from healmpi.suites import suite_file
 
 SUITE = Path(__file__).parents[2] / "docs/findings/fedavg_reference.toml"
 

@@ -9,12 +9,12 @@ from support.results.compare import assert_same, tables
 from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info
 from healmpi.results.schema import ResultsError
-from healmpi.runs.progress import BEGUN, CYCLES, ENDED, SuiteBar
-from healmpi.runs.ranks import Ranks, Refused
-from healmpi.runs.suite_file import Suite
 from healmpi.settings import UsageError
+from healmpi.suites.progress import BEGUN, CYCLES, ENDED, SuiteBar
+from healmpi.suites.suite_file import Suite
 
 SMALL = ["data.dataset=synthetic", "run.nodes=6", "run.algorithm=federated", "evaluation.every=50"]
 TIMED = ["clock.kind=virtual", "clock.period_s=2", "network.profile=lan", "compute.sample_ms=1"]

@@ -9,10 +9,10 @@ from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Refused
 from healmpi.results import info
-from healmpi.runs import run_suite
-from healmpi.runs.ranks import Refused
-from healmpi.runs.suite_file import Experiment
+from healmpi.suites import run_suite
+from healmpi.suites.suite_file import Experiment
 
 SMALL = ["data.dataset=synthetic", "data.samples=600", "model.name=logistic", "run.nodes=6"]
 SMALL += ["run.algorithm=gossip", "learner.learning_rate=0.002", "run.cycles=30"]

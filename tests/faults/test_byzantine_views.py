@@ -19,7 +19,6 @@ from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import ONCE_HUB, AttackGroup
 from healmpi.messages import ASKERS, VIEW, Message
 from healmpi.overlay.elevator.lift import GENERATORS, successors
-from healmpi.overlay.elevator.node import ElevatorNode
 from healmpi.overlay.elevator.topology import CACHE_REPLY, CACHE_REQUEST
 from healmpi.results import verdict
 from healmpi.settings import UsageError
@@ -86,18 +85,6 @@ def test_members_of_a_bloc_always_name_the_same_nodes_and_themselves():
 def test_only_answers_are_altered():
     ask, answer = Message(CACHE_REQUEST, 7, 1, 1, 0), Message(CACHE_REPLY, 7, 1, 1, 0, (1, 2, 4))
     assert behaviour("bloc")([ask, answer]) == [ask, answer._replace(payload=(3, 5, 7))]
-
-
-def test_a_custom_overlay_can_use_the_earlier_name_of_set_byzantine():
-    calls = []
-
-    class Custom(ElevatorNode):
-        def lie(self, lies):
-            calls.append(lies)
-
-    overlay = Custom.__new__(Custom)
-    overlay.set_byzantine(True)
-    assert calls == [True] and not overlay.lifts
 
 
 def test_a_combined_attack_that_began_as_a_hub_continues_after_a_checkpoint():

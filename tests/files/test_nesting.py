@@ -13,8 +13,8 @@ from healmpi.clocks.realtime import journal
 from healmpi.datasets.pretrained_folders import Folder
 from healmpi.files import nesting
 from healmpi.files.nesting import TooDeep, parse_json, parse_toml
+from healmpi.finished_runs import reference_file
 from healmpi.results import integrity
-from healmpi.runs import reference_file
 from healmpi.settings import UsageError
 
 ROOT = Path(__file__).parents[2]

@@ -14,9 +14,9 @@ from racing.trainer import Trainer
 from support.runs.simulate import simulate_config
 
 from healmpi.peer.protocol.environment import LARGE
-from healmpi.runs import suite_file
 from healmpi.runs.preparation import without_clock
-from healmpi.runs.tuning_file import Step
+from healmpi.suites import suite_file
+from healmpi.suites.tuning_file import Step
 
 PLAIN = Entrant(rate=0.3, momentum=0.0, waits=False, options={})
 SMALL = "run.nodes=4", "network.model_mb=0.3", "data.test_samples=100"

@@ -7,9 +7,9 @@ import pytest
 import torch
 from support.datasets.image_files import configured, loaded
 
+from healmpi.job.ranks import Ranks
 from healmpi.learning.augmentation import augmented, cropped, flipped
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError
 
 

@@ -10,9 +10,9 @@ import pytest
 from support.runs.simulate import simulate
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Refused
 from healmpi.machine import allocator
 from healmpi.runs.preparation import preview, without_clock
-from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError
 
 SHORT = ["run.algorithm=federated", "run.nodes=4", "run.cycles=1", "learner.local_steps=2"]

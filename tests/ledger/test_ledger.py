@@ -37,6 +37,7 @@ from support.runs.simulate import execute, in_pieces
 
 from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config
+from healmpi.finished_runs.replay_run import replay
 from healmpi.ledger import blocks, proofs, records
 from healmpi.ledger.blocks import LEAF_FLOATS, Damaged
 from healmpi.ledger.folder import LedgerFolder
@@ -46,7 +47,6 @@ from healmpi.ledger.verify import verify
 from healmpi.messages import MODEL
 from healmpi.node import EnterGroup
 from healmpi.runs.ledger_run import estimate_bytes
-from healmpi.runs.replay_run import replay
 
 HEAL = [*TINY, "run.nodes=12", "elevator.hub_count=3", "run.warmup_cycles=6", "run.cycles=8"]
 

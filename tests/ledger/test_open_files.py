@@ -16,11 +16,11 @@ from support.runs.drawn import TINY
 from support.runs.simulate import until
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.ledger.folder import LedgerFolder
 from healmpi.ledger.open_files import OpenFiles
 from healmpi.runs import run_one
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 HEAL = [*TINY, "ledger.kind=log", "elevator.hub_count=3", "run.warmup_cycles=6", "run.cycles=3"]
 

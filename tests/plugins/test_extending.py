@@ -13,12 +13,13 @@ from support.runs.simulate import bits, execute, in_pieces, simulate
 
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import RunFailed
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.plugins.finding import find, source_of
 from healmpi.results import info
-from healmpi.runs import run_one, suite_file
+from healmpi.runs import run_one
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file
 
 FLAVOURS = ["openmpi", "mpich"]
 EXAMPLES = ROOT / "docs" / "examples"

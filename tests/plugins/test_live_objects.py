@@ -19,11 +19,11 @@ from support.runs.simulate import bits, execute, until
 
 from healmpi import cli
 from healmpi.config.configuration import Config
+from healmpi.finished_runs.model_export import network_of
+from healmpi.job.ranks import Refused
 from healmpi.messages import named
 from healmpi.plugins.objects import is_of_session, offered
-from healmpi.runs.model_export import network_of
 from healmpi.runs.preparation import without_clock
-from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError
 
 EXAMPLES = ROOT / "docs" / "examples"
@@ -145,7 +145,7 @@ sys.path.append({str(SUPPORT.parent)!r})
 from pathlib import Path
 from support.plugins.cells import naming
 from support.runs.simulate import until
-from healmpi.runs.ranks import Ranks, Refused
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.transport.mpi import transport as mpi
 ranks = Ranks(*mpi.place(), mpi)
 with naming({{"model.factory": Net}}) as chosen:

@@ -15,7 +15,7 @@ from healmpi.results.commit import commit
 
 SOURCE = (
     *(".gitattributes", "LICENSE", "README.md", "pyproject.toml", "setup.py"),
-    *("healmpi/__init__.py", "healmpi/aliases.py", "healmpi/data/commit.txt"),
+    *("healmpi/__init__.py", "healmpi/version.py", "healmpi/data/commit.txt"),
     *("healmpi/results/__init__.py", "healmpi/results/commit.py"),
     "analysis/healmpi_analysis/__init__.py",
 )

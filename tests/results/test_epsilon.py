@@ -14,8 +14,8 @@ from support.runs.simulate import bits, execute, in_pieces, simulate, until
 
 from healmpi.engine.recorder import Recorder
 from healmpi.engine.spending import shares_of
+from healmpi.job.ranks import Refused
 from healmpi.results import baselines, merge
-from healmpi.runs.ranks import Refused
 
 accountants = pytest.importorskip("opacus.accountants")
 

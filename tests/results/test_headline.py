@@ -20,8 +20,8 @@ from healmpi.machine.cores import CoreWait
 from healmpi.results import info, merge
 from healmpi.results.schema import HEADLINE_FIGURES, PHASES
 from healmpi.results.writer import FaultRow
-from healmpi.runs import suite_file
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file
 
 SECONDS = [50, 2, 4, 9, 10, 20, 40]
 FACTS = {

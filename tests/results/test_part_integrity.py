@@ -39,6 +39,7 @@ from healmpi.config.configuration import Config, hash_of
 from healmpi.config.identity import text_of
 from healmpi.engine import stop_conditions
 from healmpi.engine.guard import RunFailed
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder
@@ -55,10 +56,9 @@ from healmpi.results.parts import check_part, read_parts
 from healmpi.results.schema import COMMITTED, GROWING, PHASES, ROBUST, SIMULATED, ResultsError
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
 from healmpi.runs import run_one
-from healmpi.runs import suite_file as suites
 from healmpi.runs.options import Options
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks, Refused
+from healmpi.suites import suite_file as suites
 
 KINDS = (messages.kind("part_ask"), messages.MODEL)
 CYCLES, FLUSH_EVERY, COUNT = 7, 2, 2

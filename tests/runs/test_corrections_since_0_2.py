@@ -4,9 +4,9 @@ import pytest
 from support.launch import ROOT
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.runs import computation
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 OF_0_2 = 3
 

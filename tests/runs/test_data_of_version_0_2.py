@@ -9,9 +9,9 @@ from support.datasets.typed_tables import patients
 from support.runs.simulate import until
 
 from healmpi.datasets import uncorrected_data
+from healmpi.finished_runs.model_export import export
+from healmpi.finished_runs.replay_run import replay
 from healmpi.runs import computation
-from healmpi.runs.model_export import export
-from healmpi.runs.replay_run import replay
 
 pytest.importorskip("pyarrow")
 pytestmark = pytest.mark.usefixtures("here")

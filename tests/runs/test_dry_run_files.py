@@ -7,8 +7,8 @@ import torch
 
 from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.runs import preparation
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 DATA = "data.dataset=spambase", "model.name=logistic"

@@ -17,9 +17,9 @@ from support.runs.simulate import execute
 
 import healmpi
 from healmpi.datasets.local_files import shared_out
+from healmpi.finished_runs import model_export
+from healmpi.job.ranks import Refused
 from healmpi.results import info
-from healmpi.runs import model_export
-from healmpi.runs.ranks import Refused
 from healmpi.settings import UsageError
 
 BASE = {"run.cycles": 4, "data.test_fraction": 0.2, "elevator.hub_count": 3, "model.name": "mlp"}

@@ -12,6 +12,7 @@ from support.runs import drawn
 from support.runs.simulate import simulate_config
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.learning.models.cnn import Cnn
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.lenet5 import Lenet5
@@ -20,7 +21,6 @@ from healmpi.learning.models.mlp import Mlp
 from healmpi.learning.models.resnet20 import Resnet20
 from healmpi.machine import cgroups, memory
 from healmpi.runs import memory_need, preparation
-from healmpi.runs.ranks import Ranks, Refused
 
 HUGE = ["data.dataset=spambase", "model.name=mlp", "model.hidden=[4096,4096]", "run.nodes=2000"]
 """2,000 models of 68 MB with Adam's moments: over 400 GB."""

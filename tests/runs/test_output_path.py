@@ -14,6 +14,7 @@ from support.runs.simulate import until
 from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.merge import state_of_parts
@@ -21,7 +22,6 @@ from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks, Refused
 
 RUN = ["run.algorithm=elevator", "run.cycles=6"]
 """Without run.nodes, so that the command also asks the checkpoint for the number of nodes."""

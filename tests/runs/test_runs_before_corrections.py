@@ -15,14 +15,15 @@ from healmpi.datasets import uncorrected_data
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
+from healmpi.finished_runs.model_export import export
+from healmpi.finished_runs.replay_run import replay
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
-from healmpi.runs import computation, run_suite, suite_file
-from healmpi.runs.model_export import export
-from healmpi.runs.ranks import Ranks, Refused
-from healmpi.runs.replay_run import replay
+from healmpi.runs import computation
 from healmpi.settings import UsageError
+from healmpi.suites import run_suite, suite_file
 
 RUN = ["run.algorithm=federated", "run.nodes=4", "run.cycles=2", "results.save_models=true"]
 TOKENS = ["model.name=gpt", "task.name=next-token"]

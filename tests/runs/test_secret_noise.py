@@ -8,10 +8,10 @@ from support.results.compare import tables
 from support.runs.simulate import execute, in_pieces
 
 from healmpi.config.configuration import Config
+from healmpi.finished_runs.replay_run import replay
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.results import info
 from healmpi.runs.preparation import without_clock
-from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
 pytest.importorskip("opacus")

@@ -17,11 +17,11 @@ from support.runs import counted_time
 from healmpi.clocks.lockstep.hub_groups import LockstepGroups
 from healmpi.config.configuration import Config
 from healmpi.engine.stop_conditions import Limits, Stopped
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.results.schema import GROUP_OUTCOMES, PHASES
 from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.owner import OutputPath
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.runs.trace import alignment, timeline
 from healmpi.runs.trace.request import request_of
 from healmpi.settings import UsageError

@@ -13,7 +13,8 @@ from support.runs.simulate import execute, until
 from healmpi.config.configuration import Config
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.results.folder import PartsFolder
-from healmpi.runs import preparation, suite_file
+from healmpi.runs import preparation
+from healmpi.suites import suite_file
 from healmpi.transport.placement import cyclic
 
 CYCLIC = "run.placement=cyclic"

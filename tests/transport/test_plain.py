@@ -63,7 +63,7 @@ def framed(tree, rest=b""):
     [
         pickle.dumps([1]),
         framed(["other", "builtins.dict"]),
-        framed(["other", "healmpi.runs.ranks.Ranks"]),
+        framed(["other", "healmpi.job.ranks.Ranks"]),
         framed(["other", "dtype", "|O8"]),
         framed(["array", "|O8", [1], "C", True], bytes(8)),
         framed(["array", "<f8", [2**40], "C", True]),

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from healmpi.files.atomic import replacing
-from healmpi.runs.ranks import Ranks, Refused, refresh
+from healmpi.job.ranks import Ranks, Refused, refresh
 from healmpi.settings import UsageError
 from healmpi.transport.interface import FOLDER_S
 

@@ -28,6 +28,8 @@ from healmpi.config.sections import REALTIME
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.stop_conditions import stop_path
+from healmpi.job.process import note
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import merge, preflight
 from healmpi.results.folder import PartsFolder, refusal, refusing
 from healmpi.results.parts import Part
@@ -38,8 +40,6 @@ from healmpi.runs.output_path import contents, disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.plan import Plan, to_resume
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import note
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
 
 State = dict[str, Any]

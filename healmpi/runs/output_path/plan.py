@@ -9,12 +9,12 @@ from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.config.sections import REALTIME
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index, TooOld, Unusable
+from healmpi.job.process import note
 from healmpi.results.folder import PartsFolder, refusal
 from healmpi.results.schema import SCHEMA_VERSION
 from healmpi.runs import conversion
 from healmpi.runs.options import Options
 from healmpi.runs.output_path.contents import Contents, Results
-from healmpi.runs.process import note
 from healmpi.settings import UsageError
 from healmpi.state import record
 

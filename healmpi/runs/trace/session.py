@@ -14,10 +14,10 @@ from pathlib import Path
 from healmpi.config.sections import REALTIME
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Rejoining, Stopped
+from healmpi.job.process import note, say
+from healmpi.job.ranks import Ranks, refresh
 from healmpi.messages import KIND_OF
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.process import note, say
-from healmpi.runs.ranks import Ranks, refresh
 from healmpi.runs.trace.alignment import Anchor, aligned
 from healmpi.runs.trace.chrome import Head, Joiner, heads_in
 from healmpi.runs.trace.request import Request, name_of_stopped, pieces_of

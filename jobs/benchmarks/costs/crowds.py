@@ -16,8 +16,8 @@ from healmpi.clocks.lockstep.host import LockstepHost
 from healmpi.clocks.lockstep.transport import LocalTransport
 from healmpi.config.configuration import Config
 from healmpi.engine.overlay_only import OverlayOnlyHost
+from healmpi.job.ranks import Ranks
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 from .common import spread
 

@@ -10,9 +10,9 @@ from torch import nn
 
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.learning.convolutions import PooledConv2d
 from healmpi.runs.preparation import Prepared, prepare
-from healmpi.runs.ranks import Ranks
 
 from .common import COMMON
 

@@ -60,8 +60,8 @@ def _on_rank(overrides: list[str]) -> None:
     from healmpi.clocks.lockstep.host import LockstepHost
     from healmpi.clocks.lockstep.mpi import MpiTransport
     from healmpi.config.configuration import Config
+    from healmpi.job.ranks import Ranks
     from healmpi.runs.preparation import prepare
-    from healmpi.runs.ranks import Ranks
     from healmpi.transport.mpi import transport as mpi
 
     ends_s = []

@@ -14,10 +14,10 @@ import time
 from pathlib import Path
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 from healmpi.runs.trace.request import Request
 
 from .common import MODELS, spread

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from healmpi.config.configuration import Config
-from healmpi.runs.tuning_file import Choice, sections_of
+from healmpi.suites.tuning_file import Choice, sections_of
 
 
 class Entrant(NamedTuple):

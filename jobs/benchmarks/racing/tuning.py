@@ -9,8 +9,8 @@ from racing import race
 from racing.entrant import Entrant
 
 from healmpi.config.configuration import Config
-from healmpi.runs.run_tuning import Standing
-from healmpi.runs.tuning_file import Choice, Step
+from healmpi.suites.run_tuning import Standing
+from healmpi.suites.tuning_file import Choice, Step
 
 
 def best_choice(trial: Config, start: Choice, steps: Sequence[Step]) -> Choice:

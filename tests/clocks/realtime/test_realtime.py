@@ -31,14 +31,14 @@ from healmpi.clocks.realtime.round_trips import RoundTrips, Trip
 from healmpi.config.configuration import Config
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.stop_conditions import Stopper
+from healmpi.finished_runs.replay_run import replay
+from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import TrainJob, run_to_end
 from healmpi.messages import Message
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.node.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
-from healmpi.runs.replay_run import replay
 from healmpi.transport.hub_groups import GuardedAverage
 from healmpi.transport.realtime_groups import RealTimeGroups
 

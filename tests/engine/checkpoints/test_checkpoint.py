@@ -29,15 +29,15 @@ from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
+from healmpi.job.ranks import Ranks, Refused
 from healmpi.learning.learners.batched import BatchedLearner
 from healmpi.results import info, merge, merged_file
 from healmpi.results.folder import PartsFolder
 from healmpi.runs import run_one
-from healmpi.runs import suite_file as suites
 from healmpi.runs.options import Options
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks, Refused
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file as suites
 
 FLAVOURS = ["openmpi", "mpich"]
 EXTENSIONS = SUPPORT / "extensions"

@@ -28,11 +28,11 @@ from support.runs.simulate import until
 
 from healmpi import state
 from healmpi.engine.checkpoints import checkpoint
+from healmpi.finished_runs.replay_run import replay
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.part_integrity import chain_again
 from healmpi.runs import computation
-from healmpi.runs.replay_run import replay
 from healmpi.settings import UsageError
 
 ARCHIVES = {path.name.partition(".")[0]: path for path in (SUPPORT / "checkpoints").iterdir()}

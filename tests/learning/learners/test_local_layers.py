@@ -16,11 +16,12 @@ from support.runs.simulate import bits, check_valid, execute, simulate, simulate
 
 import healmpi
 from healmpi.config.configuration import Config
+from healmpi.finished_runs import model_export, replay_run
+from healmpi.job.ranks import Refused
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.learning.local_names import local_names
 from healmpi.results import info
-from healmpi.runs import model_export, preparation, replay_run
-from healmpi.runs.ranks import Refused
+from healmpi.runs import preparation
 from healmpi.settings import UsageError
 
 DATA = ["data.dataset=synthetic", "data.samples=400", "data.features=6", "data.classes=4"]

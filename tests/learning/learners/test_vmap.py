@@ -20,6 +20,7 @@ from support.runs.simulate import bits, execute, simulate
 from torch import nn
 
 from healmpi.datasets.data import dataset
+from healmpi.finished_runs.model_export import export
 from healmpi.learning.learners.device import Resident
 from healmpi.learning.learners.kinds import Serial, Vmap
 from healmpi.learning.learners.learner import TrainJob, run_to_end
@@ -32,7 +33,6 @@ from healmpi.learning.tasks.classification import Classification
 from healmpi.learning.tasks.multi_label import MultiLabel
 from healmpi.learning.tasks.next_token import NextToken
 from healmpi.learning.tasks.regression import Regression
-from healmpi.runs.model_export import export
 from healmpi.settings import UsageError
 
 SIZES = (14, 11, 16, 14, 5, 14, 20)

@@ -41,9 +41,9 @@ from support.runs.simulate import execute
 
 from healmpi.clocks.realtime.journal import Code, entries
 from healmpi.config.catalogue import ALGORITHMS
+from healmpi.finished_runs.replay_run import replay
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import conclusion
-from healmpi.runs.replay_run import replay
 
 PATIENT = ("clock.kind=realtime", "clock.period_s=0.05", "clock.slack_ms=600000")
 """Options with which no machine is too busy: a deadline may be missed by a minute.

@@ -15,9 +15,9 @@ from healmpi.clocks.simulated.mpi import SimulatedMpiTransport
 from healmpi.config.configuration import Config
 from healmpi.engine.guard import Guard
 from healmpi.engine.recorder import Recorder
+from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 from healmpi.transport.mpi import transport as mpi
 
 OVERRIDES = [

@@ -24,8 +24,8 @@ from support.results.digests import digests, probe
 from support.runs import drawn, simulate
 
 from healmpi.engine.provenance import TRANSPORT_PREFIXES
+from healmpi.job.ranks import Ranks
 from healmpi.runs import computation
-from healmpi.runs.ranks import Ranks
 
 STOP = 4
 

@@ -11,10 +11,11 @@ import pytest
 import torch
 
 from healmpi.config.configuration import Config
+from healmpi.finished_runs import model_export
+from healmpi.job.ranks import Ranks
 from healmpi.results import info
-from healmpi.runs import model_export, preparation, run_one
+from healmpi.runs import preparation, run_one
 from healmpi.runs.preparation import Prepared
-from healmpi.runs.ranks import Ranks
 
 if not (find_spec("transformers") and find_spec("peft")):
     pytest.skip("transformers and peft are extra packages", allow_module_level=True)

@@ -10,9 +10,9 @@ from mpi4py import MPI
 from support.runs.simulate import simulate_config
 
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
+from healmpi.job.ranks import Ranks
 from healmpi.messages import MODEL
-from healmpi.runs import suite_file
-from healmpi.runs.ranks import Ranks
+from healmpi.suites import suite_file
 from healmpi.transport.mpi import baseline
 from healmpi.transport.mpi import transport as mpi
 

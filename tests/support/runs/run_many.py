@@ -19,9 +19,9 @@ sys.path.append(str(Path(__file__).resolve().parents[2]))  # tests/
 from support.runs import simulate
 
 from healmpi.config.configuration import Config
+from healmpi.job.ranks import Ranks
 from healmpi.runs import run_one
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 from healmpi.transport.mpi import transport as mpi
 
 

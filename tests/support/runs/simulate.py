@@ -22,13 +22,13 @@ from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
 from healmpi.engine.host import Host
+from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import Learner
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import SIMULATED
 from healmpi.runs import run_one
 from healmpi.runs.options import Options
 from healmpi.runs.preparation import prepare
-from healmpi.runs.ranks import Ranks
 
 
 @dataclass

@@ -7,7 +7,7 @@ import pytest
 from support.learning import tiny_models as tiny
 from support.learning.tiny_models import CAUSAL, CLASSIFIER
 
-from healmpi.runs.ranks import Refused
+from healmpi.job.ranks import Refused
 
 
 @pytest.fixture(autouse=True)

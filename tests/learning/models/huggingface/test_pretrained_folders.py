@@ -14,8 +14,9 @@ from support.learning import tiny_models as tiny
 from support.learning.tiny_models import CAUSAL, CLASSIFIER
 
 from healmpi.config.configuration import Config
-from healmpi.runs import model_export, preparation
-from healmpi.runs.ranks import Ranks, Refused
+from healmpi.finished_runs import model_export
+from healmpi.job.ranks import Ranks, Refused
+from healmpi.runs import preparation
 from healmpi.settings import UsageError
 
 safetensors = pytest.importorskip("safetensors.torch", reason="an extra package")

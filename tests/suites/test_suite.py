@@ -21,17 +21,17 @@ from support.launch import (
 from support.runs import drawn
 from support.runs.simulate import simulate_config
 
+from healmpi.cli.final_lines import Row, summarise, table
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset
 from healmpi.engine.host import Host
 from healmpi.engine.stop_conditions import Limits
+from healmpi.job.ranks import Ranks
 from healmpi.results.folder import PartsFolder
-from healmpi.runs import run_suite
-from healmpi.runs import suite_file as suites
-from healmpi.runs.final_lines import Row, summarise, table
-from healmpi.runs.ranks import Ranks
-from healmpi.runs.run_suite import Outcome, result_path
 from healmpi.settings import UsageError
+from healmpi.suites import run_suite
+from healmpi.suites import suite_file as suites
+from healmpi.suites.run_suite import Outcome, result_path
 
 FLAVOURS = ["openmpi", "mpich"]
 

@@ -23,8 +23,8 @@ from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from healmpi.job.ranks import Ranks
 from healmpi.machine.launchers import given_rank, in_notebook, launched_size
-from healmpi.runs.ranks import Ranks
 from healmpi.settings import UsageError, installing, read_toml
 from healmpi.transport.interface import Job, StepTimeout, WireFault, is_of_mpi
 from healmpi.version import __version__

@@ -6,8 +6,8 @@ from support.launch import ROOT
 from support.runs.simulate import until
 
 from healmpi.datasets import uncorrected_data
+from healmpi.finished_runs.model_export import export
 from healmpi.results.integrity import seal
-from healmpi.runs.model_export import export
 
 ANIMALS = ROOT / "tests/support/extensions/animals.py"
 

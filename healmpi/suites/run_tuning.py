@@ -15,17 +15,17 @@ from healmpi.config.sections import LOCKSTEP, SECTIONS
 from healmpi.engine.goal import hardest_goal
 from healmpi.engine.stop_conditions import STOP_FILE, Limits
 from healmpi.files.atomic import replacing
+from healmpi.job.process import FAULT, VALID, note, say
+from healmpi.job.ranks import Ranks
 from healmpi.results import info
 from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import StoredScore, all_goals
-from healmpi.runs import run_suite, tuning_file
-from healmpi.runs.process import FAULT, VALID, note, say
-from healmpi.runs.ranks import Ranks
-from healmpi.runs.run_suite import Outcome, result_path
-from healmpi.runs.suite_file import AUTO, Experiment, Suite, Trials
-from healmpi.runs.tuning_file import Choice
 from healmpi.settings import UsageError, toml_value, wrapped
+from healmpi.suites import run_suite, tuning_file
+from healmpi.suites.run_suite import Outcome, result_path
+from healmpi.suites.suite_file import AUTO, Experiment, Suite, Trials
+from healmpi.suites.tuning_file import Choice
 
 FOLDER = "tuning"
 """The subfolder for the results of the trials."""

@@ -56,9 +56,10 @@ from healmpi.config.configuration import Config, overridden
 from healmpi.config.effects.notes import notes_on
 from healmpi.config.resolution.local import Allgather
 from healmpi.plugins.finding import path_of
-from healmpi.runs import tuning_file, unused_options
-from healmpi.runs.suite_axes import Axis, Value, axes_of, labels_under, options_in, replaced_in
+from healmpi.runs import unused_options
 from healmpi.settings import UsageError, read_toml, toml_value
+from healmpi.suites import tuning_file
+from healmpi.suites.suite_axes import Axis, Value, axes_of, labels_under, options_in, replaced_in
 
 SHIPPED = resources.files("healmpi") / "suites"
 

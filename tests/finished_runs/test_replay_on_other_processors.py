@@ -8,7 +8,7 @@ from support.runs.simulate import execute
 
 from healmpi.cli.dispatch import main
 from healmpi.engine import provenance
-from healmpi.runs.replay_run import Processor, other_processor_lines, replay
+from healmpi.finished_runs.replay_run import Processor, other_processor_lines, replay
 
 RUN = (
     *("data.dataset=synthetic", "data.samples=120", "data.features=3", "model.name=logistic"),

@@ -19,22 +19,24 @@ from healmpi.config.sections import REALTIME
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, why_stop
+from healmpi.job import process
+from healmpi.job.process import note
+from healmpi.job.ranks import Ranks, Refused, refresh
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
 from healmpi.results.schema import ResultsError
-from healmpi.runs import computation, process, run_one
-from healmpi.runs.free_ranks import Claims, Report, Reports, remove_claims
+from healmpi.runs import computation, run_one
 from healmpi.runs.memory_need import NeedsMoreRanks
 from healmpi.runs.options import Options
 from healmpi.runs.output_path import contents, disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
-from healmpi.runs.process import note
-from healmpi.runs.progress import BEGUN, CYCLES, ENDED, SAID, Show, SuiteBar
-from healmpi.runs.ranks import Ranks, Refused, refresh
-from healmpi.runs.suite_file import ALWAYS, AUTO, NEVER, Experiment, Suite
+from healmpi.runs.progress import Show
 from healmpi.settings import UsageError, plural
+from healmpi.suites.free_ranks import Claims, Report, Reports, remove_claims
+from healmpi.suites.progress import BEGUN, CYCLES, ENDED, SAID, SuiteBar
+from healmpi.suites.suite_file import ALWAYS, AUTO, NEVER, Experiment, Suite
 from healmpi.transport.interface import LONGEST_WAIT_S
 
 OPEN, DONE, OTHER, RUNNING = "open", "done", "other", "running"

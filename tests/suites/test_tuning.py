@@ -11,8 +11,8 @@ from healmpi_analysis.records import read_record
 from support.launch import finish, healmpi, healmpi_mpi, python, start_forked
 
 from healmpi.results import info
-from healmpi.runs import suite_file as suites
 from healmpi.settings import UsageError
+from healmpi.suites import suite_file as suites
 
 SUITE = """
 [base.run]

@@ -18,12 +18,12 @@ from healmpi.config.configuration import hash_of
 from healmpi.config.identity import Identity, changed, decides
 from healmpi.config.sections import REALTIME
 from healmpi.files.atomic import write_whole
+from healmpi.finished_runs.reference_file import Reference, Unusable, encoded
+from healmpi.job.process import INVALID, VALID
 from healmpi.results import info
 from healmpi.results.integrity import damage_of
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import scores_of
-from healmpi.runs.process import INVALID, VALID
-from healmpi.runs.reference_file import Reference, Unusable, encoded
 from healmpi.settings import NOTHING, UsageError, plural, wrapped
 
 FREE = ("learner.kind", "learner.device", "data.file", "data.folder")

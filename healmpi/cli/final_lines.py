@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import settings
+from healmpi.job.process import FAULT, INVALID, USAGE, VALID, say
 from healmpi.results import baselines, info, printable
 from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
-from healmpi.runs.process import FAULT, INVALID, USAGE, VALID, say
-from healmpi.runs.run_suite import OPEN, Outcome, result_path, state
-from healmpi.runs.suite_file import Experiment, Suite
+from healmpi.suites.run_suite import OPEN, Outcome, result_path, state
+from healmpi.suites.suite_file import Experiment, Suite
 
 
 def conclude(done: Path, new: bool = False) -> int:

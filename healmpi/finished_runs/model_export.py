@@ -13,6 +13,8 @@ from healmpi.datasets import uncorrected_data
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.pretrained_folders import Folder
 from healmpi.datasets.sentences.tokenizer import OWN, Tokenizer
+from healmpi.finished_runs.stored_config import rebuilt
+from healmpi.job.process import note
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface import pad_tokens
@@ -21,8 +23,6 @@ from healmpi.plugins import global_generators
 from healmpi.results import final_models
 from healmpi.runs import local_data
 from healmpi.runs.preparation import without_clock
-from healmpi.runs.process import note
-from healmpi.runs.stored_config import rebuilt
 from healmpi.settings import UsageError
 
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}

@@ -12,10 +12,10 @@ from support.datasets import hospitals
 from support.launch import SUPPORT, healmpi, healmpi_mpi
 from support.results.compare import assert_same, tables
 
-from healmpi.runs import free_ranks, run_suite, suite_file
-from healmpi.runs.free_ranks import Claims, Reports, remove_claims
-from healmpi.runs.ranks import Ranks
+from healmpi.job.ranks import Ranks
 from healmpi.settings import UsageError
+from healmpi.suites import free_ranks, run_suite, suite_file
+from healmpi.suites.free_ranks import Claims, Reports, remove_claims
 from healmpi.transport.interface import StepTimeout
 
 NAMES = sorted(hospitals.SIZES)[:3]

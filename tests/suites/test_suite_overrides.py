@@ -4,7 +4,7 @@ import h5py
 import pytest
 
 from healmpi.cli.dispatch import main
-from healmpi.runs import suite_file
+from healmpi.suites import suite_file
 
 BASE = '[base]\nrun = {nodes = 6, cycles = 10}\ndata.dataset = "synthetic"\n[axes]\n'
 LISTS = 'algorithm = ["heal", "gossip"]\nseed = [1, 2]\n'

@@ -1,0 +1,127 @@
+"""The events that a host passes to a node, and the actions that the node returns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.messages import Message
+
+# Events, which the host passes to a node.
+
+
+class CycleStarted(NamedTuple):
+    """A cycle begins at this tick.
+
+    - learn: False in a warm-up cycle, in which only the overlay runs
+    - stepped: the overlay has already made its step (Topology.advance_all), so the round begins
+    """
+
+    tick: int
+    cycle: int
+    learn: bool = True
+    stepped: bool = False
+
+
+class Step(NamedTuple):
+    """A tick, with the messages that have arrived, by ascending source."""
+
+    tick: int
+    messages: Sequence[Message]
+
+
+class Trained(NamedTuple):
+    """Local training has ended.
+
+    - model: the trained model, float32 [size]
+    - steps: number of optimizer steps
+    """
+
+    tick: int
+    model: np.ndarray
+    steps: int = 0
+
+
+class GroupAveraged(NamedTuple):
+    """A hub group has averaged.
+
+    - vector: the average, float32 [size]; None: no member had a model
+    - members: number of members
+    - refused: number of members whose models were rejected
+    - packed: that of the members' `EnterGroup`
+    """
+
+    tick: int
+    epoch: int
+    vector: np.ndarray | None
+    members: int = 0
+    refused: int = 0
+    packed: int = 0
+
+
+class GroupAbandoned(NamedTuple):
+    """A hub group was abandoned, because a member did not take part.
+
+    Members that failed to enter the group also get this event.
+    """
+
+    tick: int
+    epoch: int
+
+
+Event = CycleStarted | Step | Trained | GroupAveraged | GroupAbandoned
+
+
+# Actions, which a node returns. The host sends each `Message` among them.
+
+
+class Train(NamedTuple):
+    """Train a model on the node's own shard.
+
+    - model: float32 [size]
+    - correction: added to each gradient, float32 [size], or None; ignored for buffers
+    - poison: how to alter the samples, see learning/poisoning.py; '': not at all
+    """
+
+    model: np.ndarray
+    correction: np.ndarray | None = None
+    poison: str = ""
+
+
+class EnterGroup(NamedTuple):
+    """Average with a hub group.
+
+    - epoch: id of the group
+    - members: ascending ids; vectors are added in this order
+    - weights: one for each member
+    - vector: float32 [size]
+    - reused: the same members averaged successfully in the previous cycle
+    - checked: begin only when all members have entered
+    - packed: floats that a vector takes on links and in counters, if the rule has rounded it and
+      will round the average; otherwise 0. The same for all members
+    """
+
+    epoch: int
+    members: tuple[int, ...]
+    weights: tuple[int, ...]
+    vector: np.ndarray
+    reused: bool
+    checked: bool = False
+    packed: int = 0
+
+
+class GroupReport(NamedTuple):
+    """The outcome of an attempt to average among hubs, for /groups in the results."""
+
+    attempt: int
+    epoch: int
+    coordinator: int
+    outcome: str
+    reused: bool
+    weight: int
+    members: tuple[int, ...]
+
+
+Action = Message | Train | EnterGroup | GroupReport

@@ -1,0 +1,259 @@
+"""A node, which passes each event to its overlay or its rule, and schedules both."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, ClassVar, cast
+
+import numpy as np
+
+from healmpi.messages import Message
+from healmpi.node.events import (
+    Action,
+    CycleStarted,
+    Event,
+    GroupAbandoned,
+    GroupAveraged,
+    Step,
+    Train,
+    Trained,
+)
+from healmpi.node.overlay import Overlay
+from healmpi.node.pace import LOCKSTEP, NEVER, Pace
+from healmpi.node.rule import Rule
+from healmpi.state import Stateful
+
+
+class Node(Stateful):
+    """A participant of the learning algorithm.
+
+    - id: its place in the run. Under true churn its overlay and rule have another id, see
+      faults/node_ids.py
+    - wake: the next tick in which it must be called even if nothing arrives
+    - training: it is training. The host sets this if training takes time.
+    """
+
+    __slots__ = (
+        "_cycle",
+        "_learns",
+        "_offset",
+        "_pace",
+        "_round",
+        "_step_at",
+        "id",
+        "overlay",
+        "rule",
+        "training",
+        "wake",
+    )
+
+    unsaved: ClassVar[frozenset[str]] = frozenset(
+        ("_learns", "_offset", "_pace", "_round", "_step_at", "training")
+    )
+    not_owned: ClassVar[frozenset[str]] = frozenset(("_pace",))
+
+    def __init__(self, node: int, overlay: Overlay, rule: Rule | None, pace: Pace = LOCKSTEP):
+        self.id, self.overlay, self.rule, self._pace = node, overlay, rule, pace
+        self.wake, self._cycle = NEVER, 0
+        # Index of the overlay's next offset, and the latest tick for it. Before the first cycle
+        # there is none.
+        self._offset = len(overlay.offsets)
+        self._step_at = NEVER
+        # The tick in which the next round starts, once the overlay has made its step.
+        self._round = NEVER
+        self._learns = False  # whether there is a round in this cycle
+        self.training = False
+
+    # Properties for the host.
+
+    @property
+    def view(self) -> tuple[int, ...]:
+        """The ids that the node knows."""
+        return self.overlay.view
+
+    @property
+    def is_hub(self) -> bool:
+        """Whether the node considers itself a hub or server."""
+        return self.overlay.is_hub()
+
+    @property
+    def model(self) -> np.ndarray | None:
+        """The model, float32 [size]; None if nothing is learnt."""
+        return None if self.rule is None else self.rule.model
+
+    @property
+    def updated_in(self) -> int | None:
+        """The last cycle in which the node used models of others."""
+        return None if self.rule is None else self.rule.updated_in
+
+    @property
+    def cycle(self) -> int:
+        """The cycle that began last."""
+        return self._cycle
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the node has nothing to do until its next cycle or message."""
+        return self.wake == NEVER and not self.training
+
+    @property
+    def is_stepping(self) -> bool:
+        """Whether the overlay has not ended the step of this cycle."""
+        return self._step_at != NEVER
+
+    def set_pace(self, pace: Pace) -> None:
+        """Use other durations for the deadlines that are set from now on."""
+        self._pace = pace
+        if self.rule is not None:
+            self.rule.set_pace(pace)
+
+    def restart(self) -> None:
+        """End the round in which the node has crashed. Called after `restore`."""
+        self.wake = NEVER
+        if self.rule is not None:
+            self.rule.wake = NEVER
+            self.rule.restart()
+
+    def take_ages(self) -> list[tuple[int, int]]:
+        """Return the ages, in ticks and cycles, of the models used since the last call.
+
+        The list is empty in lockstep.
+        """
+        ages: list[tuple[int, int]] = []
+        if self.rule is not None and self._pace.asynchronous:
+            ages, self.rule.model_ages = self.rule.model_ages, ages
+        return ages
+
+    def skip_to_round(self, tick: int, cycle: int) -> Rule:
+        """Begin a cycle in which the host calls the rule itself. Returns the rule.
+
+        An overlay step that takes no ticks is made now. Any other must have been made already.
+        """
+        self._cycle, self._learns, overlay = cycle, True, self.overlay
+        if overlay.offsets and not overlay.ticks:
+            overlay.advance(0, tick, cycle)
+        assert self.rule is not None
+        return self.rule
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        """Handle messages that arrive before `wake`.
+
+        Equivalent to `handle` with a `Step`, but twice as fast for a single message, the usual
+        case.
+        """
+        if len(messages) > 1 or self.rule is None:
+            return self._step(Step(tick, messages))
+        if messages[0][0] in self.overlay.kinds:
+            actions: list[Action] = [*self.overlay.receive(tick, messages)]
+            return actions if actions or not self._can_continue() else self._step(Step(tick, ()))
+        actions = self.rule.receive(tick, messages)
+        self._set_wake()
+        return actions + self._step(Step(tick, ())) if self.wake <= tick else actions
+
+    def handle(self, event: Event) -> list[Action]:
+        """Handle an event, and return the node's actions. Ticks must not decrease."""
+        kind = type(event)
+        if kind is Step:
+            return self._step(cast(Step, event))
+        if kind is CycleStarted:
+            return self._begin(cast(CycleStarted, event))
+        rule: Any = self.rule
+        actions = {
+            Trained: rule.end_training,
+            GroupAveraged: rule.averaged,
+            GroupAbandoned: rule.abandoned,
+        }[kind](event)
+        self._set_wake()
+        return actions
+
+    def _begin(self, event: CycleStarted) -> list[Action]:
+        tick, self._cycle, learn, stepped = event
+        offsets, self._learns = self.overlay.offsets, learn and self.rule is not None
+        self._offset, self._step_at, self._round = len(offsets), NEVER, NEVER
+        rule = self.rule
+        if learn and rule is not None and (rule.follows_rounds or rule.all_reduces):
+            rule.busy = self.training
+            rule.begin_cycle(self._cycle)
+        if offsets and not stepped:
+            self._offset, self._step_at = 0, tick + offsets[0] * self._pace.hop
+        elif self._learns:
+            self._round = tick
+        return self._step(Step(tick, ()))
+
+    def _step(self, event: Step) -> list[Action]:
+        tick, messages = event
+        overlay, rule = self.overlay, self.rule
+        actions: list[Action] = []
+
+        # Deliver messages to the overlay and to the rule.
+        if messages:
+            kinds = overlay.kinds
+            mine = [message for message in messages if message.kind in kinds]
+            if mine:
+                actions += overlay.receive(tick, mine)
+            if rule is not None and len(mine) < len(messages):
+                actions += rule.receive(
+                    tick, [message for message in messages if message.kind not in kinds]
+                )
+
+        # Then handle what is due: the overlay's next step, the start of the round,
+        # the rule's deadlines.
+        if tick >= self._step_at or (self._step_at != NEVER and self._can_continue()):
+            actions += self._advance_overlay(tick)
+        if rule is not None:
+            if self._pace.asynchronous:
+                actions += self._run_rule(rule, tick)
+            elif tick == self._round:
+                self._round = NEVER
+                actions += rule.begin(tick, self._cycle)
+            elif tick >= rule.wake:
+                actions += rule.alarm(tick)
+        self._set_wake()
+        return actions
+
+    def _run_rule(self, rule: Rule, tick: int) -> list[Action]:
+        """Handle the rule's deadline and the start of a round, when there are no common cycles.
+
+        A round can then last longer than a cycle, in which case the next round is skipped.
+        """
+        actions = rule.alarm(tick) if tick >= rule.wake else []
+        if tick < self._round:
+            return actions
+        self._round = NEVER
+        if rule.waits_in_vain():
+            actions = actions + rule.alarm(tick)
+        rule.busy = self.training
+        if not (rule.follows_rounds or rule.all_reduces) and (
+            (self.training and not (rule.trains_as_hub and self.is_hub))
+            or rule.wake != NEVER
+            or any(type(one) is Train for one in actions)
+        ):
+            return actions
+        return actions + rule.begin(tick, self._cycle)
+
+    def _can_continue(self) -> bool:
+        """Whether the overlay can take its next step early, because it waits for nothing.
+
+        Never in lockstep.
+        """
+        return self._pace.hop > 1 and self._offset > 0 and self.overlay.has_all()
+
+    def _advance_overlay(self, tick: int) -> list[Message]:
+        """Call the overlay at its next offset, then schedule another offset or the round."""
+        overlay, hop = self.overlay, self._pace.hop
+        offsets, now = overlay.offsets, self._offset
+        actions = overlay.advance(offsets[now], tick, self._cycle)
+        self._offset += 1
+        if self._offset < len(offsets):
+            self._step_at = tick + (offsets[self._offset] - offsets[now]) * hop
+            return actions + self._advance_overlay(tick) if self._can_continue() else actions
+        self._step_at = NEVER
+        if self._learns:
+            self._round = tick + (overlay.ticks - offsets[now]) * hop
+        return actions
+
+    def _set_wake(self) -> None:
+        wake = self._step_at if self._step_at < self._round else self._round
+        if self.rule is not None and self.rule.wake < wake:
+            wake = self.rule.wake
+        self.wake = wake

@@ -1,0 +1,91 @@
+"""The base class of overlays, shipped and custom (docs/extending.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import ClassVar
+
+from healmpi.messages import Kind, Message
+from healmpi.state import Stateful
+
+
+class Overlay(Stateful):
+    """The overlay of one node: its view of other nodes, updated by messages.
+
+    - view: ids that the node knows
+    - offsets: ticks after the start of a cycle in which `advance` must be called
+    - ticks: length of the step in a cycle
+    - kinds: kinds of messages for the overlay
+    - head_start: by how many messages' latencies a hub ends the step before its clients
+
+    By default an overlay sends nothing and has no hubs.
+    """
+
+    __slots__ = ()
+
+    offsets: ClassVar[Sequence[int]] = ()
+    ticks: ClassVar[int] = 0
+    kinds: ClassVar[frozenset[Kind]] = frozenset()
+    head_start: ClassVar[int] = 0
+    view: tuple[int, ...]
+
+    def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
+        """Act at one of `offsets`. Returns the messages to send."""
+        return []
+
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
+        """Handle the messages of a tick, by ascending source. Returns the messages to send."""
+        return []
+
+    def has_all(self) -> bool:
+        """Whether all messages that the overlay needs for its next offset have arrived.
+
+        If messages take longer than a tick, the node then moves on to the next offset immediately.
+        """
+        return False
+
+    def set_view(self, view: Sequence[int]) -> None:
+        """Take a view in which live nodes replace dead ones. Only `healmpi.Peer` calls this."""
+        self.view = tuple(view)  # type: ignore[misc]  # subclasses have the slot
+
+    def set_byzantine(self, byzantine: bool) -> None:
+        """Called when a Byzantine behaviour starts (True) or stops (False) altering messages.
+
+        The node continues to run the protocol, but without steps that only honest nodes take,
+        such as Lift.
+        """
+
+    def hubs(self) -> tuple[int, ...]:
+        """Return the ids that the node considers hubs or servers, its own included if it is one."""
+        return ()
+
+    def confirmed_hubs(self) -> tuple[int, ...]:
+        """The hubs or servers that a client sends its model to; see `elevator.confirms_hubs`."""
+        return self.hubs()
+
+    def is_hub(self) -> bool:
+        """Whether the node considers itself a hub or server."""
+        return False
+
+    def has_replaced(self, servers: Collection[int]) -> bool:
+        """Whether another server has taken the place of these, so that no answer will come."""
+        return False
+
+    def followers(self) -> int:
+        """Return the number of clients if this node is a fixed server, otherwise 0."""
+        return 0
+
+    def peers(self) -> tuple[int, ...]:
+        """Return the ids that the node can exchange models with, without itself."""
+        return self.view
+
+    def weights(self) -> Mapping[int, int] | None:
+        """Return the weights in this cycle's average, by id, the node's own included.
+
+        They are integers, for the rule `dsgd`. None: the links have no weights.
+        """
+        return None
+
+    def trees(self) -> Sequence[Sequence[int]]:
+        """Return the node's neighbours in two fixed spanning trees, if the topology has TREES."""
+        return ()
