@@ -8,6 +8,4 @@ These serve several scripts:
 costs/       the groups of run.py, and how a cost is measured and printed
 learners/    real teams that learn: their workloads, networks, runs and tables
 testbed/     processes, hosts and teams on this machine
-
-rivals.py and gpu_loop.py only run their successors, and peers.py is a link to beside_c.py.
 """

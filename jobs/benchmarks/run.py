@@ -11,7 +11,7 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - floor: cycles of 100 nodes in one process, compared with a plain torch loop.
 - device: the same for the learners 'serial' and 'vmap', on the CPU or a GPU (--device).
 - scaling: two ranks, compared with one, and the share of each phase.
-- algorithms (or presets): a cycle of each algorithm, compared with its training.
+- algorithms: a cycle of each algorithm, compared with its training.
 - clock: simulated time, compared with lockstep.
 - messaging: models between two ranks, compared with mpi4py's Send and Recv.
 - crowds: time and memory of Elevator with up to a million nodes.
@@ -40,19 +40,16 @@ GROUPS = (
     "estimates",
 )
 
-KEYS = {name: name for name in GROUPS} | {"algorithms": "presets"}
-"""Group -> its key in the JSON file, which `--only` accepts, too."""
-
 
 def main() -> None:
     options = _options()
-    report: dict = {"machine": machine(options.device)} | {key: {} for key in KEYS.values()}
+    report: dict = {"machine": machine(options.device)}
     print(f"Machine: {report['machine']}. Medians, with the range of the ratios.")
     for name in [options.only] if options.only else GROUPS:
         # The processes of `crowds` import this file again, and torch would add to their memory.
         group = importlib.import_module(f"costs.{name}")
         device = [options.device] if name == "device" else []
-        report[KEYS[name]] = found = group.measure(options.rounds, *device)
+        report[name] = found = group.measure(options.rounds, *device)
         print("", *group.table(found), sep="\n", flush=True)
     if options.json:
         options.json.write_text(json.dumps(report, indent=1))
@@ -63,7 +60,7 @@ def _options() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each kind")
-    parser.add_argument("--only", type=_group, choices=GROUPS, help="only this group")
+    parser.add_argument("--only", choices=GROUPS, help="only this group")
     parser.add_argument(
         "--device", choices=("cpu", "cuda"), default="cpu", help="of group `device`"
     )
@@ -78,10 +75,6 @@ def _options() -> argparse.Namespace:
             found = f"torch {torch.__version__} finds no GPU"
             parser.error(f"--device = 'cuda' is not allowed: {found}; use 'cpu'")
     return options
-
-
-def _group(word: str) -> str:
-    return next((name for name, key in KEYS.items() if key == word), word)
 
 
 if __name__ == "__main__":

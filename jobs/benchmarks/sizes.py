@@ -67,8 +67,8 @@ LIMITS = {
 }
 
 
-def main(words: list[str] | None = None) -> None:
-    options = arguments(words)
+def main() -> None:
+    options = arguments()
     prepare()
     columns: dict[str, dict[str, str]] = {}
     trials = {}
@@ -123,7 +123,7 @@ def markdown(columns: dict[str, dict[str, str]]) -> str:
     return "\n".join(lines)
 
 
-def arguments(words: list[str] | None) -> argparse.Namespace:
+def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -143,7 +143,7 @@ def arguments(words: list[str] | None) -> argparse.Namespace:
     add("--blocks", type=int, default=3, help="for loop: number of blocks with a Peer")
     add("--least-s", type=float, default=5.0, help="least time of a measurement of peers")
     add("--json", type=Path, help="a file for the table and the figures of each process")
-    options = parser.parse_args(words)
+    options = parser.parse_args()
 
     for name, (least, most) in LIMITS.items():
         given = getattr(options, name.replace("-", "_"))

@@ -53,8 +53,8 @@ TUNING_SEED = -1
 """Rates are chosen on a seed that is not measured."""
 
 
-def main(words: list[str] | None = None) -> None:
-    options, machines, results = arguments(words)
+def main() -> None:
+    options, machines, results = arguments()
     base = Run(
         MODEL,
         options.steps,
@@ -114,7 +114,7 @@ def row(series: Series, by_method: dict[str, Series | None]) -> Row:
     }
 
 
-def arguments(words: list[str] | None) -> tuple[argparse.Namespace, list[trace.Machine], Results]:
+def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -133,7 +133,7 @@ def arguments(words: list[str] | None) -> tuple[argparse.Namespace, list[trace.M
     add("--local-steps", type=int, default=0, help="between averages of peers; 0: they choose")
     add("--side-by-side", type=int, default=3, help="number of runs at a time")
     add("--results", type=Path, help="by default out/spot-TRACE.jsonl")
-    options = parser.parse_args(words)
+    options = parser.parse_args()
 
     for name in ("processes", "seeds", "steps", "step-ms", "side-by-side"):
         if (value := getattr(options, name.replace("-", "_"))) < 1:

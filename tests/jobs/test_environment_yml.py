@@ -94,6 +94,8 @@ def test_the_conda_recipe_has_the_version_packages_and_commands_of_pyproject():
     text = text.replace("- matplotlib-base ", "- matplotlib ")
     assert dict(re.findall(r"- (\S+) >=(\S+)", text)) == lowest("mpi")
     assert f'version: "{healmpi.__version__}"' in text
+    (source,) = re.findall(r"^  path: (.*)$", text, re.MULTILINE)
+    assert (ROOT / "jobs/packaging/conda" / source).resolve() == ROOT
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert dict(re.findall(r"- (\S+) = (\S+)", text)) == scripts
 

@@ -25,7 +25,7 @@ transport/     programs that send over MPI and TCP
 extensions/    files of custom code, which configurations name by path
 checkpoints/, member_keys/, peer_logs/, team_checkpoints/    files that earlier versions have stored
 
-The other modules here are two tests, and released paths that lead to today's.
+The other modules here are two tests.
 
 A script that imports `support` first appends tests/ to `sys.path`. Give the folders that are named
 like the source no `__init__.py`: a script in this folder would take datasets/ for the installed package.

@@ -18,7 +18,6 @@ class Network(SimulatedTeam):
     ):
         super().__init__(options or {}, seed, size, fragments, learn=self._pull)
         self.target = 1
-        self.posts = self.transports  # the name in scripts for the released version
 
     def _pull(self, number: int) -> None:
         model = self.models[number]

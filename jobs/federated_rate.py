@@ -1,1 +1,0 @@
-benchmarks/federated_rate.py

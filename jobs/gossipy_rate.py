@@ -1,1 +1,0 @@
-benchmarks/gossipy_rate.py

@@ -1,1 +1,0 @@
-benchmarks/beside_c.py

@@ -1,1 +1,0 @@
-../jobs/benchmarks/on_hosts.py

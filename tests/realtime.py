@@ -1,1 +1,0 @@
-support/clocks/realtime_runs.py

@@ -1,1 +1,0 @@
-../jobs/slurm/local-cluster.sh

@@ -1,1 +1,0 @@
-clocks/realtime_runs.py

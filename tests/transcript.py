@@ -1,1 +1,0 @@
-../docs/generators/transcript.py
