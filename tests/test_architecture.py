@@ -45,6 +45,7 @@ SHARED = {
         "reader",
         "part_integrity",
         "parts",
+        "upgrade",
         "scores",
         "caveats",
         "commit",

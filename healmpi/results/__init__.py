@@ -3,6 +3,7 @@
     schema          declares every dataset of a results file (docs/results.md)
     integrity       checks objects and SHA-256 of an HDF5 file
     reader          opens results files, and checks whether they match their schema version
+    upgrade         shows a file of any schema version in today's form
     part_integrity  finds how much of a rank's part is undamaged
     parts           reads the parts of a run
     hosting         records which rank has hosted which node
@@ -29,8 +30,8 @@
 Only this package imports h5py. It imports neither torch nor MPI.
 
 The analysis loads this folder as `healmpi_analysis.results`, so that it can read results where
-healmpi is not installed. It uses `scores`, `caveats`, `commit`, `peer_log`, `peer_events` and the first
-five modules. These use relative imports and import nothing else from healmpi but `files`.
+healmpi is not installed. The modules that it uses are SHARED in tests/test_architecture.py. They use
+relative imports and import nothing else from healmpi but `files`.
 """
 
 from __future__ import annotations

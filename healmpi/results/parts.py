@@ -66,6 +66,7 @@ from .schema import (
     fact_column,
     minor_of,
 )
+from .upgrade import EARLIER_KINDS
 
 FINISHED, UNFINISHED, MISSING, UNREADABLE = range(len(RANK_STATES))
 
@@ -396,13 +397,6 @@ SCORE_ATTRIBUTES = ("scores", "score_units", "scores_to_maximize")
 """Attributes of a part: names and units of its scores, and the scores where higher is better."""
 
 MOST_SCORES = 1000
-
-EARLIER_KINDS = {
-    "cache_request": False, "cache_reply": False, "backward_request": False, "backward_reply": False, "model": True, "global_model": True,
-    "group_propose": False, "group_promise": False, "group_commit": False, "group_reduction": True, "news_request": False,
-    "news_reply": False,
-}  # fmt: skip
-"""Message kinds in files before schema 1.2, and whether they carry models. Parts do not name them."""
 
 
 def _add_earlier_attributes(found: Found, attrs: dict[str, Any], minor: int) -> None:
