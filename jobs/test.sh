@@ -3,9 +3,7 @@
 #   bash jobs/test.sh                           linter and short tests: the quick ones, and each promise
 #   bash jobs/test.sh gate [--commit=HASH]      what .ci/run adds: types, a case of each cheap test, and
 #                                               the commit's share of the costly ones
-#   bash jobs/test.sh rest                      all tests but the short ones
 #   bash jobs/test.sh all [--store-durations]   everything; the option renews tests/durations.txt
-#   bash jobs/test.sh fast                      only linter, types and quick tests
 #   bash jobs/test.sh soak [MINUTES]            random runs; failures are printed with their seed
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
 #   bash jobs/test.sh soak peers [MINUTES]      peers that are killed, frozen and replaced at random
@@ -38,13 +36,11 @@ case "${1:-}" in
     documents) shift; exec "$python" tests/support/docs/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.
     lowest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" -W ignore::DeprecationWarning "$@" ;;
-    rest) shift; exec "$python" -m pytest -n 3 "${by_file[@]}" --tier=rest "$@" ;;
 esac
 .venv/bin/ruff check .
 case "${1:-}" in
     "") exec "$python" -m pytest -n 2 "${by_file[@]}" --tier=short ;;
     gate) shift; set -- -n 3 "${by_file[@]}" --tier=gate --commit="$(git rev-parse HEAD 2> /dev/null)" "$@" ;;
-    fast) shift; set -- -n 2 "${by_file[@]}" --tier=fast "$@" ;;
     all) shift; set -- -n 3 "${by_file[@]}" "$@" ;;
 esac
 # mypy takes half a minute in a new checkout. Meanwhile the tests start.

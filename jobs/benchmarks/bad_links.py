@@ -1,6 +1,6 @@
-"""Measures what bad links, crashes and crowds cost a team.
+"""Measures what bad links, crashes and newcomers cost a team.
 
-    python jobs/benchmarks/bad_links.py outage slow crashes crowd newcomer
+    python jobs/benchmarks/bad_links.py outage slow crashes newcomer
     python jobs/benchmarks/bad_links.py real real-newcomer  # needs root
 
 outage   Four peers with 80 million values, steps of 1.2 s and 100 Mbit/s. In each of four minutes
@@ -9,7 +9,6 @@ outage   Four peers with 80 million values, steps of 1.2 s and 100 Mbit/s. In ea
 slow     The same team, once the link of one peer has had 20 Mbit/s for a minute.
 crashes  16 peers with 10 MB, steps of 0.5 s and 30 Mbit/s, as in the contest. A random one crashes
          every 2 s on average, and restarts after 6 s. The interval is that of all steps of all lives.
-crowd    128 peers start together. It counts the leader's messages without values, against 100 Mbit/s.
 newcomer A fifth peer joins the first team, also through a member with a quarter of the bandwidth, and
          with an outer optimizer. Or one of the four restarts from a checkpoint that is 6 s old.
 real     `outage` and `slow` with real peers on test hosts, with a tenth of the model and the links.
@@ -43,8 +42,6 @@ CONTEST_VALUES = 2_500_000
 CRASH_S = 2
 DOWN_S = 6
 
-CROWD = EXAMPLE._replace(peers=128)
-CROWD_S = 10
 
 OUTER = {"rule": {"outer": "nesterov"}, "learner": {"local_steps": 2}}
 ASKED_FACTOR = 0.25
@@ -100,19 +97,6 @@ def crashes(seed: int) -> str:
     return f"usual interval {usual:.2f}; with crashes {steps / rounds / usual:.2f} times that"
 
 
-def crowd(seed: int) -> str:
-    team = ShrunkTeam(seed, CROWD)
-    for number in range(CROWD.peers):
-        team.add(number, through=[0][:number], step_s=CROWD.step_s, start=1.0)
-        team.transports[number].bytes_in_s *= team.scale  # so that all have the model at once
-    team.run(CROWD_S)
-    view = team.node(0).view
-    part = team.transports[0].other_bytes / CROWD_S / CROWD.bytes_in_s
-    return (
-        f"{part:.1%} of its link; {view.number} views, the last with {view.total_weight} trainers"
-    )
-
-
 def newcomer(seed: int) -> str:
     cases = {
         "default": arrival(ShrunkTeam(seed)),
@@ -161,7 +145,7 @@ def real(seed: int) -> str:
 
 PARTS = {
     part.__name__.replace("_", "-"): part
-    for part in (outage, slow, crashes, crowd, newcomer, real, real_newcomer)
+    for part in (outage, slow, crashes, newcomer, real, real_newcomer)
 }
 
 

@@ -23,7 +23,6 @@ import argparse
 import functools
 import os
 import shutil
-import signal
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
@@ -34,8 +33,7 @@ import torch
 from costs.common import machine
 from learners.runs import ALONE, IDEAL, PEER, Results, Run
 from learners.tables import TEAM, Row, Series, markdown, share_of_gain
-from learners.team import carry_out
-from learning import prepare
+from learners.team import carry_out, prepare
 from recipes_parts import loops
 from recipes_parts.team import Outcome, Script, outcome_of
 
@@ -132,10 +130,10 @@ def main() -> None:
         rows()
         return [*results.missing]
 
-    prepare(["transformer", "cnn"])
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too
+    loops.split_digits()
+    prepare()
     conduct = functools.partial(outcome_of, scripts)
-    failed = carry_out(wanted, results, options.side_by_side, conduct, needs=lambda run: 1)
+    failed = carry_out(wanted, results, options.side_by_side, conduct)
     print(f"Machine: {machine()}.\n\nHeld-out losses, and their rates:\n\n{markdown(rows())}")
     if failed:
         sys.exit(f"Runs that have failed, and whose rows are left out: {len(failed)}.")

@@ -9,9 +9,7 @@ without acknowledgements, and added for each tick; --whole simulates everything.
 The built cycle leaves out HEAL's requests to neighbours that are no hubs. The all-reduce is SMPI's
 own collective, without the time to add the models and to create the communicator. It survives
 crashes, and spends most of its time agreeing on its members, so a plain MPI_Allreduce is faster.
-
-simgrid_check.py compares such predictions with real replays. Take those for the all-reduce as lower
-bounds.
+Take the predictions for the all-reduce as lower bounds.
 """
 
 from __future__ import annotations

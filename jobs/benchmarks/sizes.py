@@ -1,32 +1,24 @@
 """Measures what healmpi.Peer costs with models of up to GPT-2's size, as ratios to baselines.
 
     python jobs/benchmarks/sizes.py
-    python jobs/benchmarks/sizes.py --millions 30 --measures loopback step --json out/sizes.json
+    python jobs/benchmarks/sizes.py --millions 30 --measures bytes loopback --json out/sizes.json
 
-memory      The peak of a process above its bare model, from joining to closing.
 bytes       What a peer sends in a round, against the least that an average in float32 needs.
-loopback    A round without pauses, against gloo's all-reduce, and torchft 0.2.0 if it is installed.
-processor   The processor time of that round in all threads, against gloo's. Means of the processes.
-encryption  The same round among ranks of mpirun, and the processor time of CURVE for it in float32.
-link        A round on slow links, against its bytes divided by their rate.
-close       `close` on slow links, against the bytes of an all-reduce in float32 divided by their rate.
-step        The longest call of `peer.step()`, against a clone of the model into new memory.
-loop        A loop that computes, with the default options, against the same loop without a Peer.
+loopback    A round without pauses, against gloo's all-reduce.
 gpu         A loop that sleeps as if for a GPU, with the default options: its pace and what that costs.
 prediction  The pace that `healmpi predict` expects of that loop.
 
 docs/library.md explains the figures. Each team has a network namespace of its own. This needs
-Linux with user namespaces, `ip` and `tc`. Leave the cores idle.
+Linux with user namespaces and `ip`. Leave the cores idle.
 
 Times and bytes of rounds are means after a warm-up. If the peers' mean of the bytes is below 1
-in float32, some rounds have lacked a peer. gloo sums one vector in place, without encryption,
-and torchft runs its LocalSGD (spot.py says how to install it). Packet headers count against the
-rate of a link. The wall clock of `step()` includes waits for a core. The loop trains with SGD on 32
-tokens, in three blocks with a Peer that alternate with bare ones.
+in float32, some rounds have lacked a peer. gloo sums one vector in place, without encryption.
 
 In `gpu` the model is in bfloat16, so its tensors take the path of a GPU's, block by block. A step of
 SGD changes all values, and then sleeps until 0.3 s are over. The time in `peer.step()` is added to
-that. To measure another version, put its checkout, with its C kernel, into PYTHONPATH.
+that. Further memory is the peak of a process above its bare model, from joining to closing.
+
+To measure another version, put its checkout, with its C kernel, into PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -36,7 +28,6 @@ import gc
 import importlib
 import json
 import math
-import os
 import shutil
 import signal
 import sys
@@ -61,8 +52,6 @@ LIMITS = {
     "peers": (2, 64),
     "rounds": (1, 10_000),
     "step-ms": (0, 10_000),
-    "link-mbit": (0.1, 10_000),
-    "blocks": (1, 1000),
     "least-s": (0, 1000),
 }
 
@@ -93,7 +82,6 @@ def main() -> None:
 
 def prepare() -> None:
     """Import here what would otherwise count as the memory of a peer."""
-    os.environ["OMP_NUM_THREADS"] = "1"  # for the ranks of mpirun
     torch.set_num_threads(1)
     importlib.import_module(healmpi.Peer.__module__)
     torch.optim.SGD([torch.zeros(1)])
@@ -111,7 +99,7 @@ def study_of(millions: float, options: argparse.Namespace) -> Study:
         step_s=options.step_ms / 1000,
         least_s=options.least_s,
     )
-    return Study(base, options.codecs, options.link_mbit, options.blocks)
+    return Study(base, options.codecs)
 
 
 def markdown(columns: dict[str, dict[str, str]]) -> str:
@@ -131,16 +119,10 @@ def arguments() -> argparse.Namespace:
     add("--millions", nargs="+", type=float, default=[3.7, 30, 124], help="of parameters")
     add("--peers", type=int, default=2)
     add("--measures", nargs="+", choices=MEASURES, default=[*MEASURES])
-    codecs_help = "for memory, bytes and processor; gpu has the default, and the others the first"
+    codecs_help = "for bytes; loopback has the first, and gpu the default"
     add("--codecs", nargs="+", choices=CODECS, default=USUAL_CODECS, help=codecs_help)
-    add(
-        "--rounds",
-        type=int,
-        help="least number that is measured; by default 5 to 40, fewer on slow links",
-    )
-    add("--step-ms", type=float, default=1.0, help="sleep of a step that does not compute")
-    add("--link-mbit", type=float, default=100.0, help="for each peer and direction")
-    add("--blocks", type=int, default=3, help="for loop: number of blocks with a Peer")
+    add("--rounds", type=int, help="least number that is measured; by default 5 to 40")
+    add("--step-ms", type=float, default=1.0, help="sleep of a step, for bytes and loopback")
     add("--least-s", type=float, default=5.0, help="least time of a measurement of peers")
     add("--json", type=Path, help="a file for the table and the figures of each process")
     options = parser.parse_args()
@@ -150,9 +132,8 @@ def arguments() -> argparse.Namespace:
         for value in given if isinstance(given, list) else [given]:
             if value is not None and not least <= value <= most:
                 parser.error(f"--{name} = {value} is not allowed: expected {least} to {most}")
-    for program in ("ip", "tc"):
-        if not shutil.which(program):
-            parser.error(f"this script needs the program {program}")
+    if not shutil.which("ip"):
+        parser.error("this script needs the program ip")
     if options.json:
         try:
             options.json.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Replays a trace of spot machines with healmpi.Peer, torchft and torchrun, and compares the losses.
+"""Replays a trace of spot machines with healmpi.Peer and torchft, and compares the losses.
 
     pip install torchft==0.2.0 opentelemetry-sdk==1.39.1
     python jobs/benchmarks/spot.py healmpi/data/bamboo-p3-trace.csv 2> spot.log
@@ -6,23 +6,20 @@
 The trace has rows of `milliseconds,add|remove,name`, like those of Bamboo (Thorpe et al., NSDI 2023;
 MIT licence). It is compressed to the time of --steps, and thinned to --processes machines.
 
-peer            healmpi.Peer, without any process that outlives its machine.
-peer-wait       The same with `wait=True`.
-torchft         Averages gradients at every step. It is left out if it is not installed.
-torchft-mortal  Its lighthouse dies with one of the first machines, which the seed chooses. It restarts
-                at the same address on the next machine that arrives, and dies with that one.
-torchrun        Restarts DDP from the checkpoint of the last step.
-ideal           What DDP would learn if arrivals and deaths took no time, computed in one process.
+peer       healmpi.Peer, without any process that outlives its machine.
+peer-wait  The same with `wait=True`.
+torchft    Averages gradients at every step. Its lighthouse never dies. It is left out if it is not
+           installed.
 
 Finished runs are kept in the file of --results and are not repeated, so delete it when the code or
-the trace has changed. docs/library.md explains the figures. The rivals listen on all addresses,
-so each run has a network with only loopback. This needs Linux with user namespaces, `ip` and scipy.
+the trace has changed. docs/library.md explains the figures. torchft listens on all addresses,
+so each run has a network with only loopback. This needs Linux with user namespaces and `ip`.
 
 All train on the same batches, with AdamW and --beta1 0.7, which helps peers and DDP alike. A step
 sleeps for 0.5 s, as if for a GPU, and exchanges overlap with the next sleep. The learning rate
 follows the clock, so every method finishes its schedule. Without --rate, each has the best of three
 rates on a further seed. torchft notices a death after 0.3 s, and gives newcomers the optimizer's state.
-torchrun polls every 50 ms, and notices a death after 0.6 s. A kill closes connections at once.
+A kill closes connections at once.
 """
 
 from __future__ import annotations
@@ -34,16 +31,14 @@ import importlib.util
 import math
 import os
 import shutil
-import signal
 import sys
 from dataclasses import replace
 from pathlib import Path
 
 from costs.common import machine
-from learners.runs import IDEAL, PEER, PEERS, WAITING_PEER, Results, Run
+from learners.runs import PEER, PEERS, WAITING_PEER, Results, Run
 from learners.tables import Row, Series, Study, excess, interval, markdown
-from learners.team import carry_out
-from learning import prepare
+from learners.team import carry_out, prepare
 from spot_parts import trace
 from spot_parts.methods import METHODS
 from spot_parts.replay import Outcome, replay
@@ -72,15 +67,13 @@ def main() -> None:
         """Take one seed at a time, so that its methods run side by side and meet the same load."""
         results.missing.clear()
         measured()
-        return sorted(results.missing, key=lambda run: (run.sleeps, run.seed, run.rate))
+        return sorted(results.missing, key=lambda run: (run.seed, run.rate))
 
     os.environ["TORCHFT_USE_OTEL"] = "false"
-    for method in METHODS.keys() & options.methods:
+    for method in options.methods:
         importlib.import_module(METHODS[method].module)
-    prepare([MODEL])
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that temporary files go too
-    places = options.side_by_side * options.processes
-    failed = carry_out(wanted, results, places, functools.partial(replay, machines))
+    prepare()
+    failed = carry_out(wanted, results, options.side_by_side, functools.partial(replay, machines))
 
     by_method = measured()
     rows = [row(series, by_method) for series in by_method.values() if series]
@@ -90,10 +83,10 @@ def main() -> None:
 
 
 def series_of(study: Study, base: Run, method: str, options: argparse.Namespace) -> Series | None:
-    run = replace(base, method=method, kills=method != IDEAL)
+    run = replace(base, method=method)
     if method in PEERS:
         run = replace(run, period=options.local_steps)
-    usual_rate = METHODS["torchrun" if method == IDEAL else method].usual_rate
+    usual_rate = METHODS[method].usual_rate
     if options.rate or options.usual_rate:
         return study.series(replace(run, rate=options.rate or usual_rate))
     return study.tuned_around(run, usual_rate)
@@ -109,7 +102,6 @@ def row(series: Series, by_method: dict[str, Series | None]) -> Row:
         "steps made, %": f"{100 * series.mean('steps_share'):.1f}",
         "pace, %": f"{100 * series.mean('pace'):.1f}",
         "kills": f"{series.mean('kills'):.1f}",
-        "coordinators killed": f"{series.mean('coordinator_kills'):.1f}",
         "crashes": f"{series.mean('crashes'):.1f}",
     }
 
@@ -119,7 +111,6 @@ def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     methods = [name for name, method in METHODS.items() if importlib.util.find_spec(method.module)]
-    methods.append(IDEAL)
     add = parser.add_argument
     add("trace", type=Path, metavar="TRACE")
     add("--methods", nargs="+", choices=methods, default=methods)

@@ -2,34 +2,18 @@
 
 from __future__ import annotations
 
-import os
 import runpy
-import subprocess
-import sys
 from dataclasses import replace
 
 import pytest
 from gain_parts import picture
-from gain_parts.comparisons import Comparisons, Point
+from gain_parts.comparisons import Point, compare
 from gain_parts.settings import on_link, values_of, variants
 from learners.runs import Results, Run
 from learners.tables import Study
 from support.jobs.benchmark_scripts import FOLDER, OUTCOME, needs_slow_links, run_script, tables
 
 TEAM = Run("half-million", steps=300, step_s=0.1, processes=4)
-ROUND_TRIP = """
-import socket, time
-from learners.network import Network
-
-network = Network(processes=2, link_mbit=8, round_trip_ms=40)
-network.enter(0)
-server = socket.create_server((network.hosts[0], 0))
-network.enter(1)
-for _ in range(2):  # the first connection also waits for ARP
-    began_at = time.monotonic()
-    socket.create_connection(server.getsockname(), timeout=30).close()
-print(time.monotonic() - began_at)
-"""
 
 
 def invented_loss(run: Run) -> float:
@@ -38,11 +22,11 @@ def invented_loss(run: Run) -> float:
     return loss + run.seed + abs(run.rate - 0.008)
 
 
-def invented_points(part, folder) -> list[Point]:
-    results = Results(folder / "results.jsonl")
-    comparisons = Comparisons(Study(results, seeds=2), [128], changes={}, is_thorough=False)
+@pytest.fixture
+def points(tmp_path) -> list[Point]:
+    results = Results(tmp_path / "results.jsonl")
     while True:
-        points = list(part(comparisons))
+        points = compare(Study(results, seeds=2), TEAM, divisors=[128])
         if not results.missing:
             return points
         while results.missing:
@@ -50,15 +34,10 @@ def invented_points(part, folder) -> list[Point]:
             results.add(run, replace(OUTCOME, loss=invented_loss(run)))
 
 
-@pytest.fixture
-def points(tmp_path) -> list[Point]:
-    return invented_points(Comparisons.bandwidth, tmp_path)
-
-
-def test_four_workers_with_a_million_values_and_ten_steps_a_second_need_480_mbit():
-    million = replace(TEAM, ballast=1_000_000 - values_of(TEAM))
-    rates = [on_link(million, divisor).link_mbit for divisor in (1, 32, 0)]
-    assert rates == pytest.approx([480, 15, 0])
+def test_four_workers_with_ten_steps_a_second_need_480_mbit_for_a_million_values():
+    rates = [on_link(TEAM, divisor).link_mbit for divisor in (1, 32)]
+    millions = values_of(TEAM) / 1e6
+    assert rates == pytest.approx([480 * millions, 15 * millions])
 
 
 def test_powersgd_tries_the_highest_rank_that_fits_the_link():
@@ -77,29 +56,15 @@ def test_each_method_gets_its_best_rate_and_settings(points):
     ]
 
 
-def test_the_part_rates_tries_four_multiples_of_the_rate_of_one_process_on_two_links(tmp_path):
-    part = runpy.run_path(str(FOLDER / "gain.py"))["PARTS"]["rates"]
-    tried = [(point.divisor, point.series.run.rate) for point in invented_points(part, tmp_path)]
-    assert tried == [(link, rate) for link in (32, 128) for rate in (0.004, 0.008, 0.016, 0.032)]
-
-
 def test_all_methods_have_the_same_steps_and_link(points):
     runs = [point.series.run for point in points]
-    assert len({(run.steps, run.step_s, run.link_mbit, run.round_trip_ms) for run in runs}) == 1
+    assert len({(run.steps, run.step_s, run.link_mbit) for run in runs}) == 1
 
 
 def test_a_bar_that_is_cut_off_still_shows_its_figure(points):
     (axes,) = picture.draw(points).axes
     assert [bar.get_height() for bar in axes.patches] == pytest.approx([80, 60, 40, 10, -25])
     assert [text.get_text() for text in axes.texts] == ["80", "60", "40", "10", "-200"]
-
-
-def test_a_connection_takes_at_least_the_round_trip():
-    needs_slow_links()
-    if not os.access("/dev/net/tun", os.W_OK):
-        pytest.skip("a round trip needs /dev/net/tun")
-    printed = subprocess.check_output([sys.executable, "-c", ROUND_TRIP], cwd=FOLDER, timeout=120)
-    assert float(printed) >= 0.04
 
 
 def test_all_installed_methods_train_and_a_second_call_repeats_no_run(tmp_path):

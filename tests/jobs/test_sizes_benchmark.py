@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
-import subprocess
 from pathlib import Path
 
 import numpy as np
@@ -12,29 +10,20 @@ import pytest
 import torch
 from sizes_parts.loops import bytes_in_round
 from sizes_parts.model import Transformer
-from support.launch import ROOT, Done, python, run_command
+from support.jobs.benchmark_scripts import needs_slow_links, run_script, tables
+from support.launch import Done
 
-TINY = "--millions 0.1 --rounds 20 --least-s 1 --blocks 1"
+TINY = "--millions 0.1 --rounds 20 --least-s 1"
 
 
 def sizes(folder: Path, arguments: str) -> Done:
-    if not all(map(shutil.which, ("unshare", "ip", "tc"))):
-        pytest.skip("sizes.py needs ip and tc")
-    link = (
-        "ip link add name switch type bridge && ip link add name port type veth"
-        " && tc qdisc add dev port root tbf rate 1mbit burst 4kb latency 100ms"
-    )
-    if subprocess.call(["unshare", "-rn", "sh", "-c", link], timeout=60):
-        pytest.skip("sizes.py needs the permission to create namespaces and slow links")
-    command = [python(), ROOT / "jobs/benchmarks/sizes.py", *arguments.split()]
-    return run_command(command, folder, FORK_SERVER_IMPORTS="torch._dynamo")
+    needs_slow_links()
+    return run_script(folder, f"sizes.py {arguments}")
 
 
 def cells(done: Done) -> dict[str, float]:
-    """Return the first number of each row of the table."""
-    assert done.code == 0, done.err
-    rows = [line.strip("| ").split(" | ") for line in done.out.splitlines() if line[:2] == "| "]
-    return {label: float(cell.split()[0]) for label, cell in rows[1:]}
+    (rows,) = tables(done)
+    return {row["parameters"]: float(row["0.1 million"]) for row in rows}
 
 
 @pytest.mark.parametrize("parameters", [50_000, 3_700_000, 30_000_000, 124_000_000])
@@ -55,7 +44,6 @@ def test_the_bytes_of_a_row_are_shared_among_the_rounds_that_it_covers():
     assert bytes_in_round(rows[1:], first_round=1, last_round=4) == 200 / 2
 
 
-@pytest.mark.mpi
 def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
     table = cells(sizes(tmp_path, f"{TINY} --codecs none --json out/sizes.json"))
     results = json.loads((tmp_path / "out/sizes.json").read_text())
@@ -63,18 +51,11 @@ def test_all_measures_give_their_rows_and_the_figures_of_each_process(tmp_path):
     assert len(results["trials"]["0.1 million"]["peers, none"]) == 2
     assert table.keys() >= {
         "round on loopback / gloo",
-        "round under mpirun, not encrypted / gloo",
-        "processor time of CURVE for a round / gloo",
-        "round at 100 Mbit/s / (bytes sent / rate)",
-        "longest `step()` / copy, processor time",
-        "processor time of a round / gloo's, codec none",
-        "`close` at 100 Mbit/s / all-reduce in float32",
-        "loop with a Peer / bare loop",
         "a GPU's loop: steps between averages",
         "a GPU's loop: predicted steps between averages",
     }
     # A peer keeps at least the team's model, and sends about a whole one for an average of two.
-    assert table["further memory / model, codec none"] >= 1
+    assert table["a GPU's loop: further memory / model in float32"] >= 1
     assert table["bytes sent in a round / 2(n-1)/n models, codec none"] > 0.8
 
 

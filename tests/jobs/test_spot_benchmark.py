@@ -1,4 +1,4 @@
-"""jobs/benchmarks/spot.py replays a trace of spot machines with peers and their rivals."""
+"""jobs/benchmarks/spot.py replays a trace of spot machines with peers and torchft."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 from spot_parts import trace
-from support.launch import ROOT, python, run_command
+from support.jobs.benchmark_scripts import run_script, tables
 
 RELAY = "0,add,a\n0,add,b\n40,remove,a\n50,add,c\n100,remove,b\n"
 
@@ -20,13 +20,6 @@ def test_a_newcomer_takes_the_free_slot_and_a_thinned_fleet_is_never_empty(tmp_p
     assert [machine.lifetime for machine in machines] == [0.4, 1, 0.5]
     for seed in range(10):
         assert trace.thinned(machines, processes=1, seed=seed) == [machines[1]]
-
-
-def test_a_mortal_coordinator_moves_to_the_first_machine_that_arrives_after_its_death(tmp_path):
-    path = tmp_path / "trace.csv"
-    path.write_text("0,add,a\n1,add,b\n2,remove,a\n3,add,c\n4,add,d\n5,remove,c\n6,add,e\n")
-    hosts = trace.succession(trace.read(path), seed=0)
-    assert [host.number for host in hosts] == [0, 2, 4]
 
 
 @pytest.mark.parametrize(
@@ -53,13 +46,8 @@ def test_all_installed_methods_learn_in_a_replay_with_a_kill(tmp_path):
         pytest.skip("spot.py needs ip and the permission to create namespaces")
     (tmp_path / "trace.csv").write_text(RELAY)
     arguments = "trace.csv --processes 2 --seeds 1 --steps 70 --step-ms 100 --rate 0.008"
-    command = [python(), ROOT / "jobs/benchmarks/spot.py", *arguments.split()]
-    done = run_command(command, tmp_path, FORK_SERVER_IMPORTS="torch._dynamo")
-    assert done.code == 0, done.err
-
-    lines = [line.strip("| ").split(" | ") for line in done.out.splitlines() if line[:1] == "|"]
-    rows = [dict(zip(lines[0], line, strict=True)) for line in lines[2:]]
-    assert {row["method"] for row in rows} >= {"peer", "peer-wait", "torchrun", "ideal"}
+    (rows,) = tables(run_script(tmp_path, f"spot.py {arguments}"))
+    assert {row["method"] for row in rows} >= {"peer", "peer-wait"}
     for row in rows:
         assert float(row["loss"]) < 4.2, row  # guessing among 70 letters has 4.25
         assert float(row["kills"]) == 1

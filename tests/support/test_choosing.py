@@ -91,7 +91,6 @@ def test_each_tier_has_its_cases_and_the_gate_names_all_others(root):
     everything, _ = run_pytest(root)
     assert len(everything) == 14
     assert sorted([*short, *gate, *left_out]) == sorted(everything)
-    assert run_pytest(root, "--tier=rest")[0] == everything - short
 
 
 def test_a_renewal_keeps_what_it_has_not_measured_and_drops_what_is_gone(root):

@@ -77,9 +77,8 @@ long for eight. With Open MPI the all-to-all exchange is always faster.
 MOST_COUNTING = 32
 """Up to this number of ranks a step is closed by StepCounts, and beyond it by Consensus.
 
-On one machine the two cost the same between 32 and 64 ranks (jobs/benchmarks/tick_cost.py); on a
-network that is not measured. To force a way, tests and benchmarks set it on all ranks before they
-create a transport.
+On one machine the two cost the same between 32 and 64 ranks; on a network that is not measured. To
+force a way, tests and benchmarks set it on all ranks before they create a transport.
 """
 
 UNKNOWN = 2**30 - 1

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import os
 import platform
-import re
 import statistics
-import subprocess
 import sys
-from pathlib import Path
 
 # name -> (options, cycles of a measurement)
 MODELS = {
@@ -52,17 +49,6 @@ def machine(device: str = "cpu") -> str:
     import torch
 
     return f"{machine}, {torch.cuda.get_device_name()}"
-
-
-def figures_of_run(ranks: int, overrides: list[str], out: Path) -> dict[str, float]:
-    """Run healmpi under mpirun and return its figures of merit."""
-    command = [*mpirun(ranks), "-m", "mpi4py", "-m", "healmpi", "run", "-o", str(out)]
-    command += [part for override in overrides for part in ("--set", override)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=True)
-    return {
-        name: float(value)
-        for name, value in re.findall(r"^FOM (\S+) (\S+)", done.stdout, re.MULTILINE)
-    }
 
 
 def mpirun(ranks: int, prefix: str = sys.prefix) -> list[str]:

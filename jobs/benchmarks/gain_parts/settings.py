@@ -27,7 +27,7 @@ def _shapes(model: str) -> list[torch.Size]:
 
 
 def values_of(run: Run) -> int:
-    return run.ballast + sum(shape.numel() for shape in _shapes(run.model))
+    return sum(shape.numel() for shape in _shapes(run.model))
 
 
 def ddp_mbit(run: Run) -> float:
@@ -37,8 +37,8 @@ def ddp_mbit(run: Run) -> float:
 
 
 def on_link(run: Run, divisor: int) -> Run:
-    """Give each process DDP's bandwidth divided by this. 0 stands for loopback."""
-    return replace(run, link_mbit=ddp_mbit(run) / divisor if divisor else 0.0)
+    """Give each process DDP's bandwidth divided by this."""
+    return replace(run, link_mbit=ddp_mbit(run) / divisor)
 
 
 def variants(run: Run) -> list[Run]:

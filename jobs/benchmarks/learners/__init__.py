@@ -1,1 +1,1 @@
-"""What learning.py and the other benchmarks of real teams share: workloads, networks, runs and tables."""
+"""What the benchmarks of real teams share: workloads, networks, runs and tables."""

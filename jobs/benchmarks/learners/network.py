@@ -7,13 +7,9 @@ from __future__ import annotations
 
 import ctypes
 import os
-import signal
 import socket
 import subprocess
 from pathlib import Path
-
-from learners import delay
-from testbed.supervisor import FORK, end_with_parent
 
 CLONE_NEWUTS = 0x04000000
 CLONE_NEWUSER = 0x10000000
@@ -69,38 +65,23 @@ def isolate() -> None:
 class Network:
     """Moves the process that creates it into a new network. Its children then call `enter`."""
 
-    def __init__(self, processes: int, link_mbit: float, round_trip_ms: float = 0) -> None:
+    def __init__(self, processes: int, link_mbit: float) -> None:
         _become_root()
         self._switch = _new_namespace()
         self._namespaces: list[int] = []
-        self._other_ends: dict[int, int] = {}
         self.hosts = ["127.0.0.1"] * processes
         if link_mbit:
             _execute("ip link add name switch up type bridge")
-            self.hosts = [self._add_host(index, round_trip_ms > 0) for index in range(processes)]
+            self.hosts = [self._add_host(index) for index in range(processes)]
             self.limit(link_mbit)
-        if self._other_ends:
-            FORK.Process(target=self._delay, args=(round_trip_ms,), daemon=True).start()
         self.addresses = [f"{host}:{FIRST_PORT + index}" for index, host in enumerate(self.hosts)]
 
-    def _delay(self, round_trip_ms: float) -> None:
-        """Be all cables. A round trip passes four: to the switch, from it, and both again."""
-        end_with_parent()
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        delay.forward(self._other_ends, round_trip_ms / 1000 / 4)
-
-    def _add_host(self, index: int, has_delay: bool) -> str:
+    def _add_host(self, index: int) -> str:
         host = f"10.0.0.{index + 1}"
         switch = f"/proc/{os.getpid()}/fd/{self._switch}"
 
         self._namespaces.append(_new_namespace())
-        if has_delay:
-            uplink = delay.open_tap("uplink")
-            port = delay.open_tap(f"port{index}")
-            self._other_ends |= {uplink: port, port: uplink}
-            _execute(f"ip link set port{index} netns {switch}")
-        else:
-            _execute(f"ip link add name uplink type veth peer name port{index} netns {switch}")
+        _execute(f"ip link add name uplink type veth peer name port{index} netns {switch}")
         _execute(f"ip address add {host}/24 dev uplink")
         _execute("ip link set uplink up")
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 ALONE = "alone"
 DDP = "ddp"
-LOCAL = "local"
 PEER = "peer"
 WAITING_PEER = "peer-wait"
 IDEAL = "ideal"
@@ -24,15 +23,10 @@ class Run:
 
     - steps, step_s: the steps of each process, and the least time of one
     - link_mbit: the rate of each process's link in each direction, or 0 for loopback
-    - round_trip_ms: what such links add to a round trip
     - is_timed: whether the run lasts for `steps * step_s`, however many steps fit into that time
     - period: steps between averages. With 0, peers choose
-    - outer_momentum: that of Nesterov's outer optimizer, or 0 for a plain average
-    - kills: whether processes are killed: each once in learning.py, and by a trace in spot.py
-    - victims: how many of them are killed, if not all
-    - codec: the peers' `rule.codec`, if not the default
+    - outer_momentum: that of DiLoCo's outer optimizer, or 0 for a plain average
     - beta1: the momentum of AdamW
-    - ballast: the number of further values of a peer, which change at each step and only travel
     - rank: that of PowerSGD
     - delay: the steps that streaming DiLoCo makes while a fragment travels
     """
@@ -42,35 +36,20 @@ class Run:
     step_s: float
     method: str = ALONE
     processes: int = 1
-    optimizer: str = "adamw"
     rate: float = 0.0
     seed: int = 0
     link_mbit: float = 0.0
     period: int = 0
     outer_momentum: float = 0.0
-    kills: bool = False
-    codec: str = ""
     beta1: float = USUAL_BETA1
-    round_trip_ms: int = 0
     is_timed: bool = False
-    ballast: int = 0
     rank: int = 0
     delay: int = 0
-    victims: int = 0
-
-    @property
-    def sleeps(self) -> bool:
-        """Whether time affects the result. If not, steps follow each other without a pause."""
-        return self.method in PEERS or self.is_timed or self.kills
 
     @property
     def forks(self) -> int:
         """The number of processes that really run. One computes ideal DDP for all."""
         return 1 if self.method == IDEAL else self.processes
-
-    @property
-    def restarts(self) -> int:
-        return (self.victims or self.processes) if self.kills else 0
 
     @property
     def duration_s(self) -> float:
@@ -81,26 +60,20 @@ class Run:
 class Outcome:
     """What a run has yielded. Figures are means over its processes.
 
-    - loss, loss_range: on the held-out samples, and by how much the processes differ in it
+    - loss: on the held-out samples
     - averages: until the last step
-    - stepping_s: the time in steps, with the exchanges of DDP. A busy machine stretches it
     - training_s, closing_s: the time until the last step, and from then to the final model
     - bytes_sent: counted by the network interfaces, with headers, until the final model
-    - output: what the processes have printed, such as warnings
     - processor_s: of all threads, until the last step
     """
 
     loss: float
-    loss_range: float
     steps: float
     averages: float
-    stepping_s: float
     training_s: float
     closing_s: float
     bytes_sent: float
-    restarts: int
-    output: str
-    processor_s: float = 0.0
+    processor_s: float
 
 
 class Results:

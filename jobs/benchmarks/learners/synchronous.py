@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import torch
 import torch.distributed as dist
-from learners.process import OUTER_RATE, WAIT_S, Learner, join_group
+from learners.process import WAIT_S, Learner, join_group
 from learners.torchft_setup import LIGHTHOUSE_PORT, torchft_manager
 from torch import nn
 from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
@@ -18,6 +18,9 @@ UNCOMPRESSED_STEPS = 2
 
 ONE_BUCKET_MB = 1024
 """With several buckets, PowerSGD's hook can start its all-reduces in different orders."""
+
+OUTER_RATE = 0.7
+"""That of DiLoCo, and the default of a peer."""
 
 FRAGMENTS = 6
 LOCAL_WEIGHT = 0.5
@@ -33,7 +36,7 @@ def _step_together(learner: Learner, turn: int, wrapper: nn.Module | None = None
     last_step = learner.board.last_step
     learner.begin()
     while learner.steps < last_step.value:
-        if run.is_timed and learner.index == 0 and learner.steps and learner.steps % turn == 0:
+        if learner.index == 0 and learner.steps and learner.steps % turn == 0:
             fitting = round(learner.steps * run.duration_s / learner.elapsed_s)
             if fitting < learner.steps + 2 * turn:
                 last_step.value = min(last_step.value, max(fitting, learner.steps + turn))

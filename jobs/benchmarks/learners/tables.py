@@ -1,17 +1,16 @@
-"""The comparisons. Each asks the results for its runs, and has the rows whose runs are there.
+"""Looks up the runs of a comparison, and turns their outcomes into the cells of a table.
 
-So the same code says which runs are missing, and prints the tables.
+A lookup notes the runs that it lacks. So the same code says which runs are missing, and makes the rows.
 """
 
 from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from learners.runs import LOCAL, PEER, Outcome, Results, Run
+from learners.runs import Outcome, Results, Run
 from learners.workloads import WORKLOADS
 from scipy.special import stdtrit
 
@@ -20,10 +19,6 @@ Row = dict[str, str]
 TEAM = 4
 """The number of processes in all comparisons."""
 
-OUTER_PERIOD = 20
-OUTER_MOMENTA = (0.0, 0.5, 0.9)
-USUAL_SGD_RATE = 0.512
-TOO_SMALL_RATE = 0.0005
 MOST_RATES = 7
 
 
@@ -90,22 +85,6 @@ def share_of_gain(losses: list[float], alone: list[float], ddp: list[float]) -> 
     return _with_interval(share, margin, ".0f") if len(losses) > 1 else f"{share:.0f}"
 
 
-def _steps_per_average(series: Series | None) -> str:
-    if series is None or not series.mean("averages"):
-        return "-"
-    return f"{series.mean('steps') / series.mean('averages'):.1f}"
-
-
-def _row(series: Series) -> Row:
-    return {
-        "model": series.run.model,
-        "processes": str(series.run.processes),
-        "rate": series.rate_text,
-        "loss": interval(series.losses),
-        "steps per average": _steps_per_average(series),
-    }
-
-
 def excess(series: Series | None, reference: Series | None) -> str:
     if series is None or reference is None or series is reference:
         return "-"
@@ -126,11 +105,9 @@ class Study:
 
     def tuned(self, run: Run) -> Series | None:
         """Try three rates on the first seed, and further ones while the best is at an end."""
-        usual = USUAL_SGD_RATE if run.optimizer == "sgd" else WORKLOADS[run.model].usual_rate
+        usual = WORKLOADS[run.model].usual_rate
         if not self.searches_rate:
             return self.series(replace(run, rate=usual))
-        if run.method == PEER and run.processes >= TEAM and not run.link_mbit:
-            usual *= 2  # their best is usually higher, and their runs take the longest
         return self.tuned_around(run, usual)
 
     def tuned_around(self, run: Run, usual: float) -> Series | None:
@@ -145,67 +122,6 @@ class Study:
                 return self.series(replace(run, rate=best), note=" (the last one tried)")
             rates = [best / 2, *rates] if best == rates[0] else [*rates, best * 2]
         return None
-
-
-@dataclass(frozen=True, slots=True)
-class Tables:
-    """What learning.py compares. All runs are derived from `base`, which is that of one process."""
-
-    study: Study
-    base: Run
-
-    def kills(self) -> Iterator[Row]:
-        calm = self.study.tuned(replace(self.base, method=PEER, processes=TEAM))
-        killed = self.study.series(replace(calm.run, kills=True)) if calm else None
-        for series in filter(None, (calm, killed)):
-            yield _row(series) | {
-                "restarts": f"{series.mean('restarts'):.0f}",
-                "above no faults": excess(series, calm),
-            }
-
-    def codec(self) -> Iterator[Row]:
-        """8 bits get the rate that is best for float32."""
-        first_seed = replace(self.study, seeds=1).tuned(
-            replace(self.base, method=PEER, processes=TEAM)
-        )
-        if first_seed is None:
-            return
-        runs = [replace(first_seed.run, codec=codec) for codec in ("none", "int8")]
-        # In this order the two runs of a seed follow each other, and meet about the same load.
-        if self.study.results.of(
-            [replace(run, seed=seed) for seed in range(self.study.seeds) for run in runs]
-        ):
-            plain, packed = map(self.study.series, runs)
-            for series in filter(None, (plain, packed)):
-                yield _row(series) | {
-                    "codec": series.run.codec,
-                    "MB sent": f"{series.mean('bytes_sent') / 1e6:.1f}",
-                    "above float32": excess(series, plain),
-                }
-
-    def outer(self) -> Iterator[Row]:
-        """Peers get the rate of their synchronous counterpart, so that only the timing differs."""
-        team = replace(self.base, method=LOCAL, processes=TEAM, period=OUTER_PERIOD)
-        for inner in ("AdamW", "AdamW, small rate", "SGD"):
-            for momentum in OUTER_MOMENTA:
-                run = replace(team, outer_momentum=momentum)
-                if inner == "AdamW, small rate":
-                    synchronous = self.study.series(replace(run, rate=TOO_SMALL_RATE))
-                else:
-                    synchronous = self.study.tuned(replace(run, optimizer=inner.lower()))
-                if synchronous is None:
-                    continue
-                peers = self.study.series(replace(synchronous.run, method=PEER))
-                yield {
-                    "model": run.model,
-                    "inner optimizer": inner,
-                    "outer momentum": f"{momentum:g}" if momentum else "none",
-                    "rate": synchronous.rate_text,
-                    "synchronous": interval(synchronous.losses),
-                    "peers": interval(peers.losses) if peers else "-",
-                    "peers above synchronous": excess(peers, synchronous),
-                    "steps per average": _steps_per_average(peers),
-                }
 
 
 def markdown(rows: list[Row]) -> str:

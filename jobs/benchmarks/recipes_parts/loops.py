@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 from collections.abc import Callable, Sequence
+from importlib import resources
 
+import numpy as np
 import torch
-from learners.workloads import split_digits
 from recipes_parts.muon import Muon
 from recipes_parts.worker import Result, Worker
 from torch import nn, optim
 
 import healmpi
-from healmpi.peer.demo.workload import Split, Transformer, split_shakespeare
+from healmpi.peer.demo.workload import (
+    HELD_OUT_SAMPLES,
+    Samples,
+    Split,
+    Transformer,
+    split_shakespeare,
+)
 
 GPT_WARMUP_STEPS = 50
 MUON_DECAY_PART = 0.4
@@ -21,6 +29,16 @@ MUON_DECAY_PART = 0.4
 
 ADAMW_TO_MUON = 0.15
 """The ratio of their rates."""
+
+
+@functools.cache
+def split_digits() -> Split:
+    with np.load(resources.files("healmpi") / "data" / "mnist10k.npz") as file:
+        order = np.random.default_rng(0).permutation(len(file["labels"]))
+        images = torch.from_numpy(file["images"][order].reshape(-1, 784))
+        labels = torch.from_numpy(file["labels"][order])
+    samples = Samples(images.float() / 255, labels.long())
+    return Split(samples.at(slice(HELD_OUT_SAMPLES, None)), samples.at(slice(HELD_OUT_SAMPLES)))
 
 
 def gpt_with_adamw(worker: Worker) -> Result:

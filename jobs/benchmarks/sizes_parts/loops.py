@@ -1,4 +1,4 @@
-"""The loops around a Peer: those whose steps sleep, and one whose steps compute."""
+"""What the processes of a trial run: loops around a Peer, and gloo's all-reduce as a baseline."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import h5py
 import numpy as np
 import torch
-from learners.network import FAST_MBIT
 from sizes_parts.model import Transformer
 from sizes_parts.trial import DEFAULT_CODEC, Figures, Place, Trial
 
@@ -23,21 +22,25 @@ SHIFT_EVERY_S = 3.0
 """Also within a long round, since a peer whose model rests for 10 s loses its share."""
 
 WARM_UP_ROUNDS = 2
-"""Peers measure their links and their costs in these. A slow link gets only one."""
+"""Peers measure their links and their costs in these."""
 
 
 def _join(
     model: Transformer, trial: Trial, place: Place, options: dict[str, Any], log: Path | None = None
 ) -> healmpi.Peer:
-    arguments: dict[str, Any] = {"timeout": trial.deadline_s, "linger": trial.deadline_s}
     if trial.codec != DEFAULT_CODEC:
         options = options | {"rule.codec": trial.codec}
-    if place.network:
-        addresses = place.network.addresses
-        arguments["listen"] = addresses[place.index]
-        arguments["join"] = addresses[:1] if place.index else None
-        arguments["key"] = place.key
-    return healmpi.Peer(model, options=options, log=log, **arguments)
+    addresses = place.network.addresses
+    return healmpi.Peer(
+        model,
+        listen=addresses[place.index],
+        join=addresses[:1] if place.index else None,
+        key=place.key,
+        options=options,
+        log=log,
+        timeout=trial.deadline_s,
+        linger=trial.deadline_s,
+    )
 
 
 def _step_until_all_reach(point: str, place: Place, step: Callable[[], None]) -> None:
@@ -104,7 +107,7 @@ def _logged_rounds(place: Place) -> np.ndarray:
 
 
 class SleepingLoop:
-    """Changes all values once in each round with SGD, and times the calls of `peer.step`."""
+    """Changes all values once in each round with SGD."""
 
     def __init__(self, model: Transformer, peer: healmpi.Peer, shift: float, step_s: float) -> None:
         self._optimizer = torch.optim.SGD(model.parameters(), lr=shift)
@@ -114,72 +117,35 @@ class SleepingLoop:
         self._step_s = step_s
         self._shifted_round = -1
         self._shifted_at = -math.inf
-        self.shifting_processor_s = 0.0
-        self.longest_step_s = 0.0
-        self.longest_step_processor_s = 0.0
 
     def step(self) -> None:
         is_due = time.monotonic() > self._shifted_at + SHIFT_EVERY_S
         if is_due or self._peer.round > self._shifted_round:
             self._shifted_round = self._peer.round
             self._shifted_at = time.monotonic()
-            used_s = time.thread_time()
             self._optimizer.step()
-            self.shifting_processor_s += time.thread_time() - used_s
-
-        began_at = time.monotonic()
-        used_s = time.thread_time()
         self._peer.step()
-        processor_s = time.thread_time() - used_s
-        self.longest_step_s = max(self.longest_step_s, time.monotonic() - began_at)
-        self.longest_step_processor_s = max(self.longest_step_processor_s, processor_s)
         time.sleep(self._step_s)
 
 
 def sleeping(trial: Trial, place: Place) -> Figures:
-    """Average without pauses, and measure memory, bytes, rounds and steps."""
+    """Average without pauses, and measure the time and the bytes of a round."""
     model = Transformer(trial.parameters)
-    model.shift(SHIFT)  # so that all its pages are in memory
     log = place.folder / f"{place.index}-{{peer}}.h5"
     place.meet("built")
-    Path("/proc/self/clear_refs").write_text("5")  # forgets the peak so far
-    bare_bytes = _peak_bytes()
-
-    def limit(link_mbit: float) -> None:
-        if place.network and trial.link_mbit and place.index == 0:
-            place.network.limit(link_mbit)
-
     # Its constant gradients could pass for own data.
     options = {"learner.local_steps": 1, "rule.control_variates": False}
     with _join(model, trial, place, options, log) as peer:
         place.meet("joined")
-        joining_bytes = _peak_bytes() - bare_bytes
-        limit(trial.link_mbit)
-        place.meet("limited")
         loop = SleepingLoop(model, peer, SHIFT * (place.index + 1), trial.step_s)
-        if trial.link_mbit:  # the peers must notice that their links have become slow
-            _run(loop.step, peer, 1, 2 * trial.least_s)
-        else:
-            _run(loop.step, peer, WARM_UP_ROUNDS, trial.least_s / 2)
-        loop.shifting_processor_s = 0.0
+        _run(loop.step, peer, WARM_UP_ROUNDS, trial.least_s / 2)
         stretch = _run(loop.step, peer, trial.rounds, trial.least_s)
-        averaging_processor_s = stretch.processor_s - loop.shifting_processor_s
         _step_until_all_reach("measured", place, loop.step)
-        training_bytes = _peak_bytes() - bare_bytes
-        limit(FAST_MBIT)
-    peak_bytes = _peak_bytes() - bare_bytes
     rows = _logged_rounds(place)
     return {
         "rounds": stretch.rounds,
         "round_s": stretch.wall_s / stretch.rounds,
-        "round_processor_s": averaging_processor_s / stretch.rounds,
-        "steps_in_round": stretch.steps / stretch.rounds,
         "bytes_sent": bytes_in_round(rows, stretch.first_round, stretch.last_round),
-        "peak_bytes_after_joining": joining_bytes,
-        "peak_bytes_before_closing": training_bytes,
-        "peak_bytes": peak_bytes,
-        "longest_step_s": loop.longest_step_s,
-        "longest_step_processor_s": loop.longest_step_processor_s,
         "checksum": model.checksum(),
     }
 
@@ -226,89 +192,17 @@ def waiting_for_a_device(trial: Trial, place: Place) -> Figures:
     return figures | {"peak_bytes": _peak_bytes() - bare_bytes}
 
 
-def closing(trial: Trial, place: Place) -> Figures:
-    """Train on a link that is slow throughout, and time `close`, which all call at the same moment."""
-    assert place.network
-    torch.manual_seed(place.index)
-    model = Transformer(trial.parameters)
-    optimizer = torch.optim.SGD(model.parameters(), lr=SHIFT)
-    for parameter in model.parameters():  # equal values would leave a codec no error to carry
-        parameter.grad = torch.randn_like(parameter)
-    if place.index == 0:
-        place.network.limit(trial.link_mbit)
-    place.meet("limited")
-
-    with _join(model, trial, place, options={}) as peer:
-
-        def step() -> None:
-            time.sleep(trial.step_s)
-            optimizer.step()
-            peer.step()
-
-        place.meet("joined")
-        _run(step, peer, WARM_UP_ROUNDS, trial.least_s)
-        _step_until_all_reach("trained", place, step)
-        place.meet("closing")
-        began_at = time.monotonic()
-    return {"close_s": time.monotonic() - began_at, "checksum": model.checksum()}
-
-
-def _bare_block(trial: Trial, place: Place, name: str, train: Callable[[], None]) -> float:
-    """Return the time of a step."""
-    place.meet(f"{name}-ready")
-    train()
-    steps = 0
+def gloo(trial: Trial, place: Place) -> Figures:
+    """Sum one vector in place."""
+    vector = torch.zeros(trial.parameters)
+    torch.distributed.init_process_group(
+        "gloo", f"file://{place.folder}/store", world_size=trial.processes, rank=place.index
+    )
+    torch.distributed.all_reduce(vector)  # connects, and touches the memory
     began_at = time.monotonic()
-    while not steps or time.monotonic() < began_at + trial.least_s:
-        train()
-        steps += 1
-    step_s = (time.monotonic() - began_at) / steps
-    _step_until_all_reach(f"{name}-measured", place, train)
-    return step_s
-
-
-def _peer_block(
-    trial: Trial, place: Place, name: str, train: Callable[[], None], peer: healmpi.Peer
-) -> Stretch:
-    def step() -> None:
-        train()
-        peer.step()
-
-    place.meet(f"{name}-ready")
-    _run(step, peer, WARM_UP_ROUNDS, least_s=0)
-    stretch = _run(step, peer, rounds=1, least_s=trial.least_s)
-    _step_until_all_reach(f"{name}-measured", place, step)
-    return stretch
-
-
-def computing(trial: Trial, place: Place) -> Figures:
-    """Train in blocks with and without a Peer. The first and the last block are bare.
-
-    Each block has a new Peer: one that stayed would work and pause during the bare blocks.
-    """
-    torch.manual_seed(place.index)
-    model = Transformer(trial.parameters)
-    optimizer = torch.optim.SGD(model.parameters(), lr=1e-3)
-
-    def train() -> None:
-        optimizer.zero_grad(set_to_none=False)
-        model.loss().backward()
-        optimizer.step()
-
-    train()
-    bare_step_s = [_bare_block(trial, place, "bare", train)]
-    peer_step_s = []
-    steps_in_round = []
-    for turn in range(trial.rounds):
-        with _join(model, trial, place, options={}) as peer:
-            stretch = _peer_block(trial, place, f"peer-{turn}", train, peer)
-        peer_step_s.append(stretch.wall_s / stretch.steps)
-        steps_in_round.append(stretch.steps / stretch.rounds)
-        checksum = model.checksum()
-        bare_step_s.append(_bare_block(trial, place, f"bare-{turn}", train))
-    return {
-        "bare_step_s": bare_step_s,
-        "peer_step_s": peer_step_s,
-        "steps_in_round": steps_in_round,
-        "checksum": checksum,
-    }
+    for _ in range(trial.rounds):
+        torch.distributed.all_reduce(vector)
+    round_s = (time.monotonic() - began_at) / trial.rounds
+    place.meet("measured")
+    torch.distributed.destroy_process_group()
+    return {"round_s": round_s}

@@ -1,4 +1,4 @@
-"""A transformer with the tensors of GPT-2 (Radford et al., 2019), scaled to a number of parameters."""
+"""The tensors of GPT-2 (Radford et al., 2019), scaled to a number of parameters."""
 
 from __future__ import annotations
 
@@ -7,13 +7,11 @@ import zlib
 
 import torch
 from torch import nn
-from torch.nn import functional
 
 GPT2_PARAMETERS = 124_000_000
 GPT2_WIDTH = 768
 LAYERS = 12
-TOKENS = 32
-"""In a step that computes."""
+LEAST_POSITIONS = 32
 
 
 class Block(nn.Module):
@@ -27,12 +25,6 @@ class Block(nn.Module):
             nn.LayerNorm(width), nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width)
         )
 
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        query, key, value = self.attention(x).chunk(3, dim=-1)
-        attended = functional.scaled_dot_product_attention(query, key, value, is_causal=True)
-        x = x + self.projection(attended)
-        return x + self.perceptron(x)
-
 
 class Transformer(nn.Module):
     """Its embedding takes the parameters that the layers leave: about a third, as in GPT-2."""
@@ -40,23 +32,10 @@ class Transformer(nn.Module):
     def __init__(self, parameters: int) -> None:
         super().__init__()
         width = 8 * math.floor(GPT2_WIDTH / 8 * math.sqrt(parameters / GPT2_PARAMETERS))
-        self.positions = nn.Parameter(torch.zeros(max(TOKENS, 4 * width // 3), width))
+        self.positions = nn.Parameter(torch.zeros(max(LEAST_POSITIONS, 4 * width // 3), width))
         self.blocks = nn.Sequential(*(Block(width) for _ in range(LAYERS)), nn.LayerNorm(width))
         words = (parameters - sum(map(torch.numel, self.parameters()))) // width
         self.embedding = nn.Parameter(torch.empty(words, width).normal_(std=0.02))
-
-    def loss(self) -> torch.Tensor:
-        """Return the loss of predicting a random text."""
-        text = torch.randint(len(self.embedding), (TOKENS + 1,))
-        x = functional.embedding(text[:-1], self.embedding) + self.positions[:TOKENS]
-        logits = functional.linear(self.blocks(x), self.embedding)
-        return functional.cross_entropy(logits, text[1:])
-
-    @torch.no_grad()
-    def shift(self, amount: float) -> None:
-        """Change all values, in one pass and without further memory."""
-        for parameter in self.parameters():
-            parameter.add_(amount)
 
     def checksum(self) -> int:
         checksum = 0

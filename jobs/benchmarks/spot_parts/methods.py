@@ -11,7 +11,6 @@ import torch
 from learners.network import FIRST_PORT
 from learners.runs import PEER, WAITING_PEER
 from learners.torchft_setup import HOST, lighthouse, torchft_manager
-from spot_parts import elastic
 from spot_parts.student import Board, Student, ticks
 from spot_parts.trace import Machine
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
@@ -42,7 +41,7 @@ def train_as_peer(board: Board, machine: Machine) -> None:
         wait=board.run.method == WAITING_PEER,
     ) as peer:
         for tick in ticks(board, machine, student):
-            student.backward([machine], tick)
+            student.backward(machine, tick)
             student.update(tick)
             peer.step()
             if board.is_oldest(machine):
@@ -78,7 +77,7 @@ def train_with_torchft(board: Board, machine: Machine) -> None:
 
 def _try_step(manager: Any, student: Student, machine: Machine, tick: int) -> bool:
     manager.start_quorum()
-    student.backward([machine], tick)
+    student.backward(machine, tick)
 
     # The tick is averaged too, or replicas would drift apart with different rates.
     mean_tick = torch.tensor(float(tick))
@@ -99,16 +98,12 @@ class Method(NamedTuple):
     train: Callable[[Board, Machine], None]
     usual_rate: float
     coordinator: Callable[[], None] | None = None
-    is_coordinator_mortal: bool = False
 
 
-TORCHFT = Method(
-    "torchft", train_with_torchft, 0.004, functools.partial(lighthouse, TORCHFT_SILENCE_MS)
-)
 METHODS = {
     PEER: Method("healmpi.peer.peer", train_as_peer, 0.008),
     WAITING_PEER: Method("healmpi.peer.peer", train_as_peer, 0.008),
-    "torchft": TORCHFT,
-    "torchft-mortal": TORCHFT._replace(is_coordinator_mortal=True),
-    "torchrun": Method("torch.distributed.run", elastic.agent, 0.004, elastic.rendezvous_store),
+    "torchft": Method(
+        "torchft", train_with_torchft, 0.004, functools.partial(lighthouse, TORCHFT_SILENCE_MS)
+    ),
 }

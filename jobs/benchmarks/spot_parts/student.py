@@ -17,6 +17,8 @@ from testbed.supervisor import FORK
 from torch import nn
 from torch.nn.utils import parameters_to_vector
 
+from healmpi.peer.demo.workload import split_shakespeare
+
 
 class Board:
     """What the processes of a run share, without locks, which a kill would leave held.
@@ -28,7 +30,6 @@ class Board:
     def __init__(self, run: Run, machines: list[Machine], folder: Path) -> None:
         self.run = run
         self.machines = machines
-        self.folder = folder
         self.key = folder / "team.key"
         values = parameters_to_vector(first_model(run).parameters()).tolist()
         self.values = torch.frombuffer(FORK.RawArray("f", values), dtype=torch.float32)
@@ -69,20 +70,16 @@ class Student:
     def __init__(self, run: Run) -> None:
         self.run = run
         self.model = first_model(run)
-        self.optimizer = optimizer_for(self.model, run.optimizer, run.beta1)
+        self.optimizer = optimizer_for(self.model, run.beta1)
         self.updates = 0
 
-    def backward(
-        self, machines: list[Machine], tick: int, wrapper: nn.Module | None = None
-    ) -> None:
-        """Compute the mean gradient of the batches that these machines have in this tick."""
-        samples = WORKLOADS[self.run.model].split().training
-        batch = []
-        for machine in machines:
-            generator = random.Random(f"{self.run.seed} {machine.number} {tick}")
-            batch += generator.choices(range(len(samples.targets)), k=BATCH)
+    def backward(self, machine: Machine, tick: int) -> None:
+        """Compute the gradient of the batch that this machine has in this tick."""
+        samples = split_shakespeare().training
+        generator = random.Random(f"{self.run.seed} {machine.number} {tick}")
+        batch = generator.choices(range(len(samples.targets)), k=BATCH)
         self.optimizer.zero_grad()
-        samples.at(torch.tensor(batch)).loss(wrapper or self.model).backward()
+        samples.at(torch.tensor(batch)).loss(self.model).backward()
 
     def update(self, tick: float) -> None:
         factor = rate_factor((tick + 1) / self.run.steps)

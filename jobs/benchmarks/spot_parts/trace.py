@@ -55,15 +55,6 @@ def alive(machines: list[Machine], moment: float) -> list[Machine]:
     return [machine for machine in machines if machine.arrival <= moment < machine.death]
 
 
-def succession(machines: list[Machine], seed: int) -> list[Machine]:
-    """Return one of the first machines, the next one to arrive after its death, and so on."""
-    hosts = [random.Random(f"host {seed}").choice(alive(machines, 0))]
-    for machine in machines:
-        if machine.arrival >= hosts[-1].death:
-            hosts.append(machine)
-    return hosts
-
-
 def _is_never_empty(machines: list[Machine]) -> bool:
     covered = 0.0
     for machine in machines:

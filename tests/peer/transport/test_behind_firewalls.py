@@ -1,8 +1,14 @@
 """Peers on test hosts that drop all inbound connections, with `healmpi hub` on two others."""
 
 import pytest
-from firewalls import DEADLINE_S, INTERVAL_STEPS, PORT, both_runs, loss_alone
 from support import launch
+from support.peer.transport.firewalled_team import (
+    DEADLINE_S,
+    INTERVAL_STEPS,
+    PORT,
+    both_runs,
+    loss_alone,
+)
 from testbed.hosts import Hosts
 
 pytestmark = pytest.mark.hosts

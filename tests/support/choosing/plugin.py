@@ -22,8 +22,7 @@ REPORT = pytest.StashKey[tuple[list[str], list[str]]]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     add = parser.getgroup("choosing tests by their cost").addoption
-    tiers = "fast", "short", "gate", "rest"
-    add("--tier", choices=tiers, help="run only this tier; jobs/test.sh explains them")
+    add("--tier", choices=("short", "gate"), help="run only this tier; jobs/test.sh explains them")
     add("--commit", default="", help="the commit that chooses the gate's share of costly tests")
     add("--store-durations", "--slow-marks", action="store_true", help=f"renew {durations.FILE}")
     add("--processor-times", metavar="FILE", type=Path, help="write the durations there instead")
@@ -47,7 +46,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         chosen = _chosen(tiers, config)
         config.hook.pytest_deselected(items=[item for item in items if cases[item] not in chosen])
         items[:] = [item for item in items if cases[item] in chosen]
-        covered = chosen if config.option.tier == "fast" else chosen | tiers.short
+        covered = chosen | tiers.short
         left_out = {item.nodeid: case for item, case in cases.items() if case not in covered}
         config.stash[REPORT] = _summary(left_out, tiers, config), [*left_out]
         if hasattr(config, "workeroutput"):
@@ -74,13 +73,9 @@ def _case_of(
 
 
 def _chosen(tiers: Tiers, config: pytest.Config) -> set[Case]:
-    by_name = {
-        "fast": tiers.quick,
-        "short": tiers.short,
-        "gate": tiers.always | tiers.shares[tiers.turn_of(config.option.commit)],
-        "rest": tiers.always.union(*tiers.shares),
-    }
-    return by_name[config.option.tier]
+    if config.option.tier == "short":
+        return tiers.short
+    return tiers.always | tiers.shares[tiers.turn_of(config.option.commit)]
 
 
 def _summary(left_out: Mapping[str, Case], tiers: Tiers, config: pytest.Config) -> list[str]:

@@ -43,12 +43,12 @@ class Case(NamedTuple):
 
 
 class Tiers:
-    """The parts above, as sets of cases. `quick` is a part of `short`."""
+    """The parts above, as sets of cases."""
 
     def __init__(self, cases: Sequence[Case], durations: Mapping[Key, Duration]):
         self._durations = durations
-        self.quick = set(filter(self._is_quick, cases))
-        self.short = self.quick | {case for case in cases if "smoke" in case.marks}
+        self.short = set(filter(self._is_quick, cases))
+        self.short |= {case for case in cases if "smoke" in case.marks}
         self.short |= {test[0] for test in _tests_without(self.short, cases) if test[0].is_promised}
 
         self.always = {case for case in cases if "gate" in case.marks} - self.short

@@ -13,15 +13,12 @@ from support.launch import ROOT, Done, python, run_command
 FOLDER = ROOT / "jobs/benchmarks"
 OUTCOME = Outcome(
     loss=2.0,
-    loss_range=0.0,
     steps=200,
     averages=20,
-    stepping_s=10.0,
     training_s=19.5,
     closing_s=0.5,
     bytes_sent=4e6,
-    restarts=0,
-    output="",
+    processor_s=5.0,
 )
 
 

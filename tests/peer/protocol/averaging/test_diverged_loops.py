@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 import torch
-from divergence import (
+from support.peer.peers import Team
+from support.peer.protocol.diverging_teams import (
     LearningTeam,
     accuracy_after,
     accuracy_of,
@@ -11,7 +12,6 @@ from divergence import (
     trained_team,
     without_the_rule,
 )
-from support.peer.peers import Team
 from support.peer.protocol.peer_network import Network
 from torch import nn
 

@@ -1,8 +1,8 @@
 """A linear warm-up of the learning rate, for a fresh optimizer on a model that is far ahead of it.
 
 Without moments, Adam moves every value by the whole rate, however small its gradient is. A
-schedule's warm-up covers that at the start, but is over when a newcomer arrives
-(jobs/benchmarks/newcomer.py), or when a straggler has made a few steps.
+schedule's warm-up covers that at the start, but is over when a newcomer arrives, or when a
+straggler has made a few steps.
 
 With the plain mean, only newcomers get it, and only with optimizer_probe.py's TORCH_ADAMS.
 """

@@ -1,7 +1,5 @@
 """Six peers behind firewalls and two hubs, on test hosts: a run with faults beside one without.
 
-    python jobs/benchmarks/firewalls.py 1 2 3      a row of a table for each seed; needs root
-
 One hub is killed, then the other, which returns. Then all are killed. A peer and a hub return
 without their disks and train from zero, before the others return. Faults come at fixed steps, and
 the peers pause where they would get ahead of the next one.
@@ -9,22 +7,19 @@ the peers pause where they would get ahead of the next one.
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import json
-import os
 import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
+from support.peer.transport.firewalled_peer import BOARD, DEADLINE_S, INTERVAL_S, STEP_S, Learner
 from testbed import launching
-from testbed.firewalled_peer import BOARD, DEADLINE_S, INTERVAL_S, STEP_S, Learner
 from testbed.hosts import Hosts
 
 from healmpi.transport.tcp.key import write_key
@@ -72,7 +67,7 @@ class Team:
                 program += ["--checkpoint", f"disk-{place}", "--checkpoint-every", INTERVAL_S]
                 program += ["--key", "team.key", "--join"]
             else:
-                program = [launching.TESTBED / "firewalled_peer.py", place, self._seed]
+                program = [Path(__file__).with_name("firewalled_peer.py"), place, self._seed]
             command = [*self._python(place), *program, *self._addresses.values()]
             start = launching.start if place in HUBS else launching.start_forked
             self.running[place] = start(command, self._folder)
@@ -257,34 +252,3 @@ def loss_alone(seed: int) -> float:
     for _ in range(END_AT):
         learner.step()
     return learner.loss_of(learner.model)
-
-
-def _figures(seed: int) -> dict[str, object]:
-    with tempfile.TemporaryDirectory() as folder:
-        calm, faulty = both_runs(Path(folder), seed)
-    return {
-        "seed": seed,
-        "steps lost": faulty.made - faulty.resumed,
-        "progress lost": faulty.known - faulty.resumed,
-        "last progress": f"{faulty.end.progress} and {calm.end.progress}",
-        "loss with faults": f"{max(faulty.end.losses):.3f}",
-        "without": f"{max(calm.end.losses):.3f}",
-        "from zero": f"{calm.short_loss:.3f}",
-        "alone": f"{loss_alone(seed):.3f}",
-    }
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("seeds", nargs="+", type=int)
-    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as in jobs/test.sh, for the server that forks
-    rows = [_figures(seed) for seed in parser.parse_args().seeds]
-    titles = [*rows[0]]
-    for cells in titles, ["---"] * len(titles), *(row.values() for row in rows):
-        print("|", " | ".join(map(str, cells)), "|")
-
-
-if __name__ == "__main__":
-    main()

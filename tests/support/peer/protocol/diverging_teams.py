@@ -1,16 +1,12 @@
-"""Simulated teams that train a torch model on unequal data, with and without a loop that diverges.
-
-python jobs/benchmarks/divergence.py     prints false alarms and accuracies, in about six minutes
-"""
+"""Simulated teams that train a torch model on unequal data, with and without a loop that diverges."""
 
 from __future__ import annotations
 
-import logging
 import random
 from unittest import mock
 
 import torch
-from testbed.simulated import Network
+from support.peer.protocol.peer_network import Network
 from torch import nn
 
 from healmpi.peer.round import outliers
@@ -149,23 +145,3 @@ def accuracy_after(optimizer, factors, seed=0):
     team.run(5)
     team.close_all()
     return accuracy_of(team.nets[0])
-
-
-def main():
-    logging.disable()
-    print(f"nearest approach of 60 honest teams: {max(map(nearest_approach, range(60))):.3f}")
-    print_accuracies()
-
-
-def print_accuracies():
-    faults = {"none": [], "1e2": [1e2], "1e3": [1e3], "1e6": [1e6], "doubling": [2] * 20}
-    for optimizer in "sgd", "adam":
-        for name, factors in faults.items():
-            guarded = min(accuracy_after(optimizer, factors, seed) for seed in range(3))
-            with without_the_rule():
-                bare = min(accuracy_after(optimizer, factors, seed) for seed in range(3))
-            print(f"{optimizer} {name}: worst accuracy {guarded:.2f}, without the rule {bare:.2f}")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,4 +1,4 @@
-"""A peer of firewalls.py. It only dials out, and steps as far as a shared board allows.
+"""A peer of firewalled_team.py. It only dials out, and steps as far as a shared board allows.
 
     python firewalled_peer.py PLACE SEED HUB...
 
