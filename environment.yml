@@ -25,4 +25,6 @@ dependencies:
   - h5netcdf>=1.3
   - networkx>=3.2
   - scipy>=1.11.2
+  # the scripts in jobs/benchmarks
+  - tabulate>=0.9
   - pip

@@ -24,7 +24,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from costs.common import machine, mpirun, spread
+from costs.common import Row, machine, markdown, mpirun, spread
 
 HERE = Path(__file__).parents[2]
 
@@ -67,8 +67,8 @@ def class_c(tree: Path, folder: Path) -> Figures:
 MEASUREMENTS = {"main": main_job, "claim": claim, "C": class_c}
 
 
-def compare(name: str, earlier: Path, rounds: int) -> None:
-    """Print a line of Markdown, and for class C its other figures."""
+def compare(name: str, earlier: Path, rounds: int) -> Row:
+    """Return a row of the table. For class C, print its other figures."""
     found: dict[Path, list[Figures]] = {earlier: [], HERE: []}
     for number in range(rounds):
         for tree in (HERE, earlier) if number % 2 else (earlier, HERE):
@@ -77,9 +77,14 @@ def compare(name: str, earlier: Path, rounds: int) -> None:
     before, now = ([one["seconds"] for one in found[tree]] for tree in (earlier, HERE))
     ratios = [new / old for new, old in zip(now, before, strict=True)]
     digits = 3 if name == "C" else 1
-    print(f"| {name} | {spread(before, digits)} | {spread(now, digits)} | {spread(ratios)} |")
     for figure in found[HERE][0] if name == "C" else ():
-        print(f"    {figure}: {spread([one[figure] for one in found[HERE]], 3)}")
+        print(f"C, {figure}: {spread([one[figure] for one in found[HERE]], 3)}")
+    return {
+        "": name,
+        "earlier, s": spread(before, digits),
+        "now, s": spread(now, digits),
+        "ratio": spread(ratios),
+    }
 
 
 def main() -> None:
@@ -97,10 +102,9 @@ def main() -> None:
         parser.error(f"{options.earlier} is not allowed: expected the source of another version")
     for tree in (earlier, HERE):  # so that no run is timed while it compiles
         output_of([sys.executable, "-m", "compileall", "-q", "healmpi"], tree, tree)
-    print(f"Machine: {machine()}. Medians, with their ranges.\n")
-    print("| | earlier, s | now, s | ratio |\n|---|---:|---:|---:|")
-    for name in [options.only] if options.only else MEASUREMENTS:
-        compare(name, earlier, options.rounds)
+    names = [options.only] if options.only else MEASUREMENTS
+    rows = [compare(name, earlier, options.rounds) for name in names]
+    print(f"Machine: {machine()}. Medians, with their ranges.\n\n{markdown(rows)}")
 
 
 if __name__ == "__main__":

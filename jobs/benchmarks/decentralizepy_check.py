@@ -34,6 +34,7 @@ from typing import Any, NamedTuple
 import h5py
 import numpy as np
 import torch
+from costs.common import Row, markdown
 from healmpi_analysis.statistics import difference
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -223,18 +224,23 @@ def main() -> None:
     os.environ["PYTHONPATH"] = os.pathsep.join(
         sys.path
     )  # the fork server does not inherit sys.path
-    print("| | healmpi | decentralizepy | difference, points | weights differ by up to |")
-    print("|---|---:|---:|---:|---:|")
-    for name, case in CASES.items():
-        rows = []
-        for seed in range(1, options.seeds + 1):
-            with tempfile.TemporaryDirectory() as folder:
-                rows.append(compare(case, seed, Path(folder), options.port))
-        ours, theirs, distances = np.array(rows).T
-        gap = difference((100 * (ours - theirs)).tolist())
-        means = [f"{side.mean():.3f} (s.d. {side.std(ddof=1):.3f})" for side in (ours, theirs)]
-        interval = f"{gap.mean:+z.1f} [{gap.low:+z.1f}, {gap.high:+z.1f}]"
-        print(f"| {name} | {' | '.join(means)} | {interval} | {distances.max():.1g} |", flush=True)
+    print(markdown([row(name, options.seeds, options.port) for name in CASES]))
+
+
+def row(name: str, seeds: int, port: int) -> Row:
+    found = []
+    for seed in range(1, seeds + 1):
+        with tempfile.TemporaryDirectory() as folder:
+            found.append(compare(CASES[name], seed, Path(folder), port))
+    ours, theirs, distances = np.array(found).T
+    gap = difference((100 * (ours - theirs)).tolist())
+    return {
+        "": name,
+        "healmpi": f"{ours.mean():.3f} (s.d. {ours.std(ddof=1):.3f})",
+        "decentralizepy": f"{theirs.mean():.3f} (s.d. {theirs.std(ddof=1):.3f})",
+        "difference, points": f"{gap.mean:+z.1f} [{gap.low:+z.1f}, {gap.high:+z.1f}]",
+        "weights differ by up to": f"{distances.max():.1g}",
+    }
 
 
 if __name__ == "__main__":

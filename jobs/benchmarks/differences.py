@@ -18,6 +18,7 @@ from collections import defaultdict
 from pathlib import Path
 
 import healmpi_analysis as analysis
+from costs.common import Row, markdown
 from healmpi_analysis.statistics import difference
 
 
@@ -31,10 +32,10 @@ def figures(folder: Path, first_cycle: int = 1) -> dict[str, tuple[float, float,
     }
 
 
-def table(
+def rows_of(
     found: dict[str, tuple[float, float, float]], base: str, first_cycle: int = 1
-) -> list[str]:
-    """Return the lines of the table: one per group of runs with a counterpart in `base`."""
+) -> list[Row]:
+    """Return the rows of the table: one per group of runs with a counterpart in `base`."""
     pairs = defaultdict(list)
     for name, ours in found.items():
         parts = name.split("-")
@@ -43,15 +44,20 @@ def table(
             if reference is not None and parts[place] != base:
                 pairs["-".join(parts[:-1])].append((ours, reference))
     span = "of all cycles" if first_cycle <= 1 else f"from cycle {first_cycle}"
-    lines = [
-        f"| minus `{base}` | seeds | last cycle | mean {span} | bytes |",
-        "|---|---:|---|---|---:|",
-    ]
+    rows = []
     for name, both in sorted(pairs.items()):
         ends, means = ([ours[at] - theirs[at] for ours, theirs in both] for at in (0, 1))
         sent = sum(ours[2] for ours, _ in both) / sum(theirs[2] for _, theirs in both)
-        lines.append(f"| {name} | {len(both)} | {cell(ends)} | {cell(means)} | {sent:.2f} |")
-    return lines
+        rows.append(
+            {
+                f"minus `{base}`": name,
+                "seeds": str(len(both)),
+                "last cycle": cell(ends),
+                f"mean {span}": cell(means),
+                "bytes": f"{sent:.2f}",
+            }
+        )
+    return rows
 
 
 def cell(differences: list[float]) -> str:
@@ -70,4 +76,4 @@ if __name__ == "__main__":
         found = figures(Path(sys.argv[1]), first_cycle)
     except analysis.AnalysisError as error:
         sys.exit(f"differences.py: {error}")
-    print(*table(found, sys.argv[2], first_cycle), sep="\n")
+    print(markdown(rows_of(found, sys.argv[2], first_cycle)))

@@ -25,7 +25,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 
 import torch
-from costs.common import machine, spread
+from costs.common import machine, markdown, spread
 from costs.in_process import TorchLoop, host_rate, plain, prepared_run
 
 CYCLES, RATE, BATCH = 3, 0.1, 32
@@ -46,15 +46,21 @@ def main() -> None:
         parser.error(f"--rounds = {options.rounds} is not allowed: expected 1 or more")
     if options.device == "cuda" and not torch.cuda.is_available():
         parser.error("--device = 'cuda' is not allowed: torch finds no GPU; use 'cpu'")
-    print(f"Machine: {machine(options.device)}. Median and range of the turns.\n")
-    print("| model | program | trainings/s | divided by the torch loop | accuracy |")
-    print("|---|---|---:|---|---:|")
+    rows = []
     for model in ("mlp", "lenet5"):
         rates, accuracies = measured(model, options.device, options.rounds)
         for name, mine in rates.items():
             ratios = [one / loop for one, loop in zip(mine, rates["torch loop"], strict=True)]
-            cells = f"{statistics.median(mine):.0f} | {spread(ratios)}"
-            print(f"| {model} | {name} | {cells} | {accuracies.get(name, '')} |", flush=True)
+            rows.append(
+                {
+                    "model": model,
+                    "program": name,
+                    "trainings/s": f"{statistics.median(mine):.0f}",
+                    "divided by the torch loop": spread(ratios),
+                    "accuracy": accuracies.get(name, ""),
+                }
+            )
+    print(f"Machine: {machine(options.device)}. Median and range of the turns.\n\n{markdown(rows)}")
 
 
 def measured(model: str, device: str, rounds: int) -> tuple[dict[str, list[float]], dict[str, str]]:

@@ -31,12 +31,12 @@ import shutil
 import sys
 from pathlib import Path
 
-from costs.common import machine
+from costs.common import machine, markdown
 from gain_parts import picture
 from gain_parts.comparisons import NAMES, Point, compare
 from gain_parts.settings import ddp_mbit
 from learners.runs import ALONE, DDP, DILOCO, IDEAL, Results, Run
-from learners.tables import TEAM, Study, interval, markdown
+from learners.tables import TEAM, Study, interval
 from learners.team import carry_out, prepare
 
 LIMITS = {

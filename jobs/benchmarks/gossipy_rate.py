@@ -17,13 +17,12 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import statistics
 import sys
 import time
 from collections.abc import Callable
 
 import numpy as np
-from costs.common import MODELS, machine
+from costs.common import MODELS, Row, machine, markdown, spread
 from costs.in_process import host_rate, prepared_run
 
 ALGORITHMS = {
@@ -43,13 +42,20 @@ def main() -> None:
     import torch
 
     torch.set_num_threads(1)
-    print(f"| {machine()} | healmpi | gossipy | ratio | ratio by turn |\n|---|---|---|---|---|")
-    for name in ALGORITHMS:
-        ours, theirs = measured(name, options.rounds)
-        ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
-        best = max(ours), max(theirs)
-        print(f"| {name} | {best[0]:.0f} | {best[1]:.0f} | {best[0] / best[1]:.0f} | {statistics.median(ratios):.0f} "
-              f"({min(ratios):.0f} to {max(ratios):.0f}) |", flush=True)  # fmt: skip
+    rows = [row(name, options.rounds) for name in ALGORITHMS]
+    print(f"Machine: {machine()}.\n\n{markdown(rows)}")
+
+
+def row(name: str, rounds: int) -> Row:
+    ours, theirs = measured(name, rounds)
+    ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+    return {
+        "trainings/s": name,
+        "healmpi": f"{max(ours):.0f}",
+        "gossipy": f"{max(theirs):.0f}",
+        "ratio": f"{max(ours) / max(theirs):.0f}",
+        "ratio by turn": spread(ratios, 0),
+    }
 
 
 def measured(name: str, rounds: int) -> tuple[list[float], list[float]]:

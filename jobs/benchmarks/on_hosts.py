@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 import h5py
 import numpy as np
+from costs.common import Row, markdown
 from testbed.hosts import Hosts
 from testbed.launching import finish, healmpi, sets, wait_for_start
 
@@ -112,7 +113,7 @@ def numbers(path: Path) -> dict[str, float]:
     return found | {one.name: one.value for one in figures}
 
 
-def row(folder: Path, algorithm: str) -> list[str]:
+def row(folder: Path, algorithm: str) -> Row:
     both = [
         [numbers(folder / f"{algorithm}-{clock}-none-s{seed}.h5") for seed in SEEDS]
         for clock in ("virtual", "realtime")
@@ -124,17 +125,19 @@ def row(folder: Path, algorithm: str) -> list[str]:
             return "-"
         return f"{statistics.mean(values):.{digits}f} sd {statistics.stdev(values):.{digits}f}"
 
-    return [
-        "; ".join(
+    return {
+        "scenario": folder.name,
+        "algorithm": algorithm,
+        "s to 0.85": "; ".join(
             ", ".join(f"{one.get('seconds_to_0.85', np.nan):.0f}" for one in runs) for runs in both
         ),
-        "; ".join(spread(runs, "accuracy_mean", 3) for runs in both),
-        "; ".join(spread(runs, "updated", 2) for runs in both),
-        f"{max(one['late_share'] for one in both[1]):.3f}",
-        spread(both[1], "noticed_ms", 0),
-        spread(both[1], "healed_ms", 0),
-        f"{sum(one['valid'] for one in both[1]):.0f}",
-    ]
+        "accuracy": "; ".join(spread(runs, "accuracy_mean", 3) for runs in both),
+        "updated": "; ".join(spread(runs, "updated", 2) for runs in both),
+        "late": f"{max(one['late_share'] for one in both[1]):.3f}",
+        "noticed": spread(both[1], "noticed_ms", 0),
+        "healed": spread(both[1], "healed_ms", 0),
+        "valid": f"{sum(one['valid'] for one in both[1]):.0f}",
+    }
 
 
 def main() -> None:
@@ -153,11 +156,8 @@ def main() -> None:
         (out / name).mkdir(parents=True, exist_ok=True)
         simulate(name, algorithms, out / name)
         measure(name, algorithms, out / name)
-    print("Each pair is simulated; measured. sd is the standard deviation over the seeds.")
-    print("scenario | algorithm | s to 0.85 | accuracy | updated | late | noticed | healed | valid")
-    for name in names:
-        for algorithm in algorithms:
-            print(" | ".join([name, algorithm, *row(out / name, algorithm)]))
+    print("Each pair is simulated; measured. sd is the standard deviation over the seeds.\n")
+    print(markdown([row(out / name, algorithm) for name in names for algorithm in algorithms]))
 
 
 if __name__ == "__main__":

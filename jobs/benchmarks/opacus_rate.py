@@ -10,7 +10,6 @@ the ratios of all rounds.
 
 from __future__ import annotations
 
-import statistics
 import sys
 import time
 import warnings
@@ -18,6 +17,7 @@ from collections.abc import Callable
 
 import numpy as np
 import torch
+from costs.common import Row, markdown, spread
 from opacus import PrivacyEngine
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -79,23 +79,26 @@ def passes(options: tuple[str, ...]) -> list[Callable[[int], object]]:
 def main() -> None:
     rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 9
     warnings.filterwarnings("ignore", "Secure RNG turned off|Full backward hook is firing")
-    print("| steps per second | healmpi | Opacus | ratio | Opacus without DataLoader | ratio |")
-    print("|---|---:|---:|---|---:|---|")
-    for name, options in MODELS.items():
-        ways = passes(options)
-        rates = np.zeros((rounds + 1, len(ways)))
-        for cycle, row in enumerate(rates, 1):
-            for place, way in enumerate(ways):
-                begun = time.process_time()
-                way(cycle)
-                row[place] = STEPS / (time.process_time() - begun)
-        ours, *others = rates[1:].T  # the first round warms up
-        cells = [name, f"{ours.max():,.0f}"]
-        for other in others:
-            ratios = ours / other
-            spread = f"{statistics.median(ratios):.2f} ({ratios.min():.2f} to {ratios.max():.2f})"
-            cells += [f"{other.max():,.0f}", spread]
-        print("|", " | ".join(cells), "|", flush=True)
+    print(markdown([row(name, rounds) for name in MODELS]))
+
+
+def row(name: str, rounds: int) -> Row:
+    ways = passes(MODELS[name])
+    rates = np.zeros((rounds + 1, len(ways)))
+    for cycle, in_cycle in enumerate(rates, 1):
+        for place, way in enumerate(ways):
+            begun = time.process_time()
+            way(cycle)
+            in_cycle[place] = STEPS / (time.process_time() - begun)
+    ours, loader, indexed = rates[1:].T  # the first round warms up
+    return {
+        "steps per second": name,
+        "healmpi": f"{ours.max():,.0f}",
+        "Opacus": f"{loader.max():,.0f}",
+        "ratio": spread((ours / loader).tolist()),
+        "Opacus without DataLoader": f"{indexed.max():,.0f}",
+        "ratio to that": spread((ours / indexed).tolist()),
+    }
 
 
 if __name__ == "__main__":

@@ -30,9 +30,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import torch
-from costs.common import machine
+from costs.common import Row, machine, markdown
 from learners.runs import ALONE, IDEAL, PEER, Results, Run
-from learners.tables import TEAM, Row, Series, markdown, share_of_gain
+from learners.tables import TEAM, Series, share_of_gain
 from learners.team import carry_out, prepare
 from recipes_parts import loops
 from recipes_parts.team import Outcome, Script, outcome_of

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 import h5py
 import numpy as np
+from costs.common import Row, markdown
 from testbed.hosts import Hosts
 from testbed.launching import finish, healmpi, sets, wait_for_start
 
@@ -135,7 +136,7 @@ def round_s(path: Path) -> float:
     return float(np.mean([node_round_s(work_s[node], averaged_s[node]) for node in survivors]))
 
 
-def row(case: Case, seeds: list[int], folder: Path) -> list[str]:
+def row(case: Case, seeds: list[int], folder: Path) -> Row:
     real_paths = [case.path(folder, "realtime", seed) for seed in seeds]
     real_s = np.array([round_s(path) for path in real_paths])
     simulated_s = np.array([round_s(case.path(folder, "virtual", seed)) for seed in seeds])
@@ -143,12 +144,16 @@ def row(case: Case, seeds: list[int], folder: Path) -> list[str]:
     def compared(simulated: float, real: float) -> str:
         return f"{simulated:.2f}; {real:.2f} ({100 * (real / simulated - 1):+.0f} %)"
 
-    return [
-        compared(simulated_s.mean(), real_s.mean()),
-        ", ".join(f"{100 * (ratio - 1):+.0f}" for ratio in real_s / simulated_s),
-        compared(simulated_s.mean() - TRAINING_S, real_s.mean() - TRAINING_S),
-        str(sum(not conclusion(path)[0] for path in real_paths)),
-    ]
+    return {
+        "links": case.links,
+        "faults": case.faults,
+        "round": compared(simulated_s.mean(), real_s.mean()),
+        "% by seed": ", ".join(f"{100 * (ratio - 1):+.0f}" for ratio in real_s / simulated_s),
+        "beyond the training": compared(
+            simulated_s.mean() - TRAINING_S, real_s.mean() - TRAINING_S
+        ),
+        "valid": str(sum(not conclusion(path)[0] for path in real_paths)),
+    }
 
 
 def main() -> None:
@@ -163,10 +168,8 @@ def main() -> None:
         simulate(case, seed, folder)
     for case, seed in runs:
         measure(case, seed, folder)
-    print("Each pair is simulated; measured, in seconds, as the mean over the seeds.")
-    print("links | faults | round | % by seed | beyond the training | valid")
-    for case in cases:
-        print(" | ".join([*case, *row(case, seeds, folder)]))
+    print("Each pair is simulated; measured, in seconds, as the mean over the seeds.\n")
+    print(markdown([row(case, seeds, folder) for case in cases]))
 
 
 if __name__ == "__main__":

@@ -23,6 +23,8 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from costs.common import markdown
+
 from healmpi.algorithms.allreduce.quorum import COPIES, folded
 from healmpi.bench import pattern, pattern_export, pattern_record
 from healmpi.bench.pattern import Row
@@ -148,32 +150,41 @@ def on_platforms_s(folder: Path, trace: Trace, lines: Iterable[str], *more: str)
     return [simulated_s(command, one) for one in pattern_export.PLATFORMS]
 
 
-def predict(folder: Path, options: argparse.Namespace) -> None:
-    print("| algorithm | ranks | Ethernet, ms | fat tree, ms |\n|---|---|---|---|")
+def predicted_s(folder: Path, ranks: int, options: argparse.Namespace) -> dict[str, list[float]]:
+    """Return the time to close a tick, and of a cycle of each algorithm, on each platform."""
     out = folder / "trace"
-    for ranks in options.ranks:
-        exported(written(folder / "one.csv", ranks, [Row(1, 0, "ping", 0, 1, 32)]), ranks, 0.0)
-        plain = Trace(ranks, ranks)
-        closing_s = on_platforms_s(out, plain, [*plain.lines([]), *plain.consensus([])])
-        print(f"| closing a tick | {ranks} | {in_ms(closing_s)} |", flush=True)
-        for algorithm in options.algorithms:
-            rows = scaled(settled_cycle(algorithm, ranks, options.recorded), options.model_bytes)
-            chosen = ranks, ranks, 0.0, options.message_cost, algorithm == "allreduce"
-            if options.whole:
-                times_s = on_platforms_s(out, Trace(*chosen), Trace(*chosen).lines(rows))
-            else:
-                trace = OpenTicks(*chosen)
-                open_s = on_platforms_s(out, trace, trace.lines(rows), COARSE)
-                times_s = [a + trace.ticks * b for a, b in zip(open_s, closing_s, strict=True)]
-            if algorithm == "allreduce":
-                # A pattern lacks the tick in which all ranks tell each other that they have the group.
-                check_s = 2 * (ranks - 1) * options.message_cost
-                times_s = [a + b + check_s for a, b in zip(times_s, closing_s, strict=True)]
-            print(f"| {algorithm} | {ranks} | {in_ms(times_s)} |", flush=True)
+    exported(written(folder / "one.csv", ranks, [Row(1, 0, "ping", 0, 1, 32)]), ranks, 0.0)
+    plain = Trace(ranks, ranks)
+    closing_s = on_platforms_s(out, plain, [*plain.lines([]), *plain.consensus([])])
+    found = {"closing a tick": closing_s}
+    for algorithm in options.algorithms:
+        rows = scaled(settled_cycle(algorithm, ranks, options.recorded), options.model_bytes)
+        chosen = ranks, ranks, 0.0, options.message_cost, algorithm == "allreduce"
+        if options.whole:
+            times_s = on_platforms_s(out, Trace(*chosen), Trace(*chosen).lines(rows))
+        else:
+            trace = OpenTicks(*chosen)
+            open_s = on_platforms_s(out, trace, trace.lines(rows), COARSE)
+            times_s = [a + trace.ticks * b for a, b in zip(open_s, closing_s, strict=True)]
+        if algorithm == "allreduce":
+            # A pattern lacks the tick in which all ranks tell each other that they have the group.
+            check_s = 2 * (ranks - 1) * options.message_cost
+            times_s = [a + b + check_s for a, b in zip(times_s, closing_s, strict=True)]
+        found[algorithm] = times_s
+    return found
 
 
-def in_ms(times_s: list[float]) -> str:
-    return " | ".join(f"{1e3 * one:.2f}" for one in times_s)
+def table(ranks: int, times_s: dict[str, list[float]]) -> str:
+    rows = [
+        {
+            "algorithm": name,
+            "ranks": str(ranks),
+            "Ethernet, ms": f"{1e3 * ethernet_s:.2f}",
+            "fat tree, ms": f"{1e3 * fat_tree_s:.2f}",
+        }
+        for name, (ethernet_s, fat_tree_s) in times_s.items()
+    ]
+    return markdown(rows)
 
 
 def main() -> None:
@@ -188,7 +199,9 @@ def main() -> None:
     parser.add_argument("--recorded", type=int, metavar="WARMUP_CYCLES")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        predict(Path(folder), options)
+        for ranks in options.ranks:
+            times_s = predicted_s(Path(folder), ranks, options)
+            print(table(ranks, times_s), end="\n\n", flush=True)
 
 
 if __name__ == "__main__":

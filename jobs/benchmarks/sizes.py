@@ -34,7 +34,7 @@ import sys
 from pathlib import Path
 
 import torch
-from costs.common import machine
+from costs.common import machine, markdown
 from sizes_parts import loops
 from sizes_parts.study import MEASURES, Study, TrialFailed
 from sizes_parts.trial import Trial
@@ -75,7 +75,7 @@ def main() -> None:
             if options.json:
                 results = {"machine": machine(), "table": columns, "trials": trials}
                 options.json.write_text(json.dumps(results, indent=1))
-    print(f"Machine: {machine()}. {options.peers} peers.\n\n{markdown(columns)}")
+    print(f"Machine: {machine()}. {options.peers} peers.\n\n{table(columns)}")
     if failures:
         sys.exit(f"Failed: {'; '.join(failures)}.")
 
@@ -102,13 +102,13 @@ def study_of(millions: float, options: argparse.Namespace) -> Study:
     return Study(base, options.codecs)
 
 
-def markdown(columns: dict[str, dict[str, str]]) -> str:
+def table(columns: dict[str, dict[str, str]]) -> str:
     labels = dict.fromkeys(label for column in columns.values() for label in column)
-    lines = [f"| parameters | {' | '.join(columns)} |", "|---|" + "---:|" * len(columns)]
+    rows = []
     for label in labels:
-        cells = [column.get(label, "failed") for column in columns.values()]
-        lines.append(f"| {label} | {' | '.join(cells)} |")
-    return "\n".join(lines)
+        cells = {size: column.get(label, "failed") for size, column in columns.items()}
+        rows.append({"parameters": label} | cells)
+    return markdown(rows)
 
 
 def arguments() -> argparse.Namespace:

@@ -35,9 +35,9 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from costs.common import machine
+from costs.common import Row, machine, markdown
 from learners.runs import PEER, PEERS, WAITING_PEER, Results, Run
-from learners.tables import Row, Series, Study, excess, interval, markdown
+from learners.tables import Series, Study, excess, interval
 from learners.team import carry_out, prepare
 from spot_parts import trace
 from spot_parts.methods import METHODS

@@ -10,7 +10,7 @@ import healmpi
 
 CONDA_NAMES = {"torch": "pytorch-cpu"}
 CONDA_ALONE = {"pip"}  # installs healmpi itself
-EXTRAS = ("openmpi", "analysis")
+EXTRAS = ("openmpi", "analysis", "benchmarks")
 
 
 def required() -> dict[str, str]:
@@ -21,7 +21,7 @@ def required() -> dict[str, str]:
         project["dependencies"],
         *(project["optional-dependencies"][extra] for extra in EXTRAS),
     ]
-    for requirement in (one for some in lists for one in some):
+    for requirement in (one for some in lists for one in some if not one.startswith("healmpi[")):
         name, versions = split(requirement)
         assert wanted.setdefault(CONDA_NAMES.get(name, name), versions) == versions, (
             f"{name}: pyproject.toml has two different version ranges"

@@ -377,14 +377,17 @@ def test_torch_is_installed_from_the_given_index_or_its_size_is_announced(
 
 
 def test_differences_are_computed_between_runs_with_equal_seeds_and_options():
-    table = runpy.run_path(str(ROOT / "jobs/benchmarks/differences.py"))["table"]
+    rows_of = runpy.run_path(str(ROOT / "jobs/benchmarks/differences.py"))["rows_of"]
     found = {
         **{f"iid-federated-n20-s{seed}": (0.8, 0.7, 100) for seed in (1, 2, 3)},
         **{f"iid-heal+-n20-s{seed}": (0.8 + seed / 100, 0.7, 150) for seed in (1, 2, 3)},
         "iid-heal+-n100-s1": (0.1, 0.1, 9),
     }
-    *_, line = table(found, "federated")
-    assert (
-        line == "| iid-heal+-n20 | 3 | +0.020 [-0.005, +0.045] | +0.000 [+0.000, +0.000] | 1.50 |"
-    )
-    assert len(table(found, "federated")) == 3, "a run without a partner is left out"
+    (row,) = rows_of(found, "federated")  # a run without a partner is left out
+    assert row == {
+        "minus `federated`": "iid-heal+-n20",
+        "seeds": "3",
+        "last cycle": "+0.020 [-0.005, +0.045]",
+        "mean of all cycles": "+0.000 [+0.000, +0.000]",
+        "bytes": "1.50",
+    }

@@ -19,7 +19,7 @@ from healmpi.machine import allocator
 from healmpi.messages import MODEL, Message
 from healmpi.node import GroupReport
 
-from .common import spread
+from .common import markdown, spread
 
 
 def measure(rounds: int) -> dict:
@@ -58,8 +58,13 @@ def _codec(name: str, rounds: int) -> dict[str, list[float]]:
     return found
 
 
-def table(found: dict) -> list[str]:
-    return ["| codec | pack / copy | unpack / copy |", "|---|---|---|"] + [
-        f"| {name} | {' | '.join(spread(one, 1) for one in ratios.values())} |"
+def table(found: dict) -> str:
+    rows = [
+        {
+            "codec": name,
+            "pack / copy": spread(ratios["pack"], 1),
+            "unpack / copy": spread(ratios["unpack"], 1),
+        }
         for name, ratios in found.items()
     ]
+    return markdown(rows)

@@ -7,6 +7,11 @@ import platform
 import statistics
 import sys
 
+from tabulate import tabulate
+
+Row = dict[str, str]
+"""The cells of a table's row, by their headings."""
+
 # name -> (options, cycles of a measurement)
 MODELS = {
     "lenet5": (["model.name=lenet5", "data.dataset=mnist10k", "learner.optimizer=adam"], 3),
@@ -59,3 +64,9 @@ def spread(values: list[float], digits: int = 2) -> str:
     """Return the median, and the range in parentheses."""
     form = f".{digits}f"
     return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+
+
+def markdown(rows: list[Row]) -> str:
+    if not rows:
+        return "No row is complete."
+    return tabulate(rows, headers="keys", tablefmt="github", disable_numparse=True)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import torch
 
-from .common import MODELS, spread
+from .common import MODELS, Row, markdown, spread
 from .in_process import TorchLoop, host_rate, prepared_run
 
 # name -> options. A measurement has three cycles.
@@ -61,21 +61,19 @@ def compared(overrides: Sequence[str], device: str, rounds: int) -> dict:
     return found
 
 
-def table(found: dict) -> list[str]:
-    """Return a table that compares each learner with the torch loop."""
-    lines = [
-        "| 100 nodes | torch loop, trainings/s | serial / loop | vmap / loop "
-        "| vmap: uploads per training | vmap: GB on the GPU |",
-        "|---" * 6 + "|",
-    ]
-    for name, one in found.items():
-        serial, vmap = (
-            spread([ours / bare for ours, bare in zip(one[kind], one["loop"], strict=True)])
-            for kind in ("serial", "vmap")
-        )
-        memory = "-" if one["bytes"] is None else f"{one['bytes'] / 1e9:.2f}"
-        lines.append(
-            f"| {name} | {statistics.median(one['loop']):.0f} | {serial} | {vmap} | "
-            f"{one['uploads']:.2f} | {memory} |"
-        )
-    return lines
+def table(found: dict) -> str:
+    return markdown([_row(name, one) for name, one in found.items()])
+
+
+def _row(name: str, one: dict) -> Row:
+    def by_loop(kind: str) -> str:
+        return spread([ours / bare for ours, bare in zip(one[kind], one["loop"], strict=True)])
+
+    return {
+        "100 nodes": name,
+        "torch loop, trainings/s": f"{statistics.median(one['loop']):.0f}",
+        "serial / loop": by_loop("serial"),
+        "vmap / loop": by_loop("vmap"),
+        "vmap: uploads per training": f"{one['uploads']:.2f}",
+        "vmap: GB on the GPU": "-" if one["bytes"] is None else f"{one['bytes'] / 1e9:.2f}",
+    }

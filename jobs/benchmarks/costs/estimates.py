@@ -15,7 +15,7 @@ from pathlib import Path
 
 import h5py
 
-from .common import mpirun
+from .common import markdown, mpirun
 
 SPAMBASE = ["data.dataset=spambase", "model.name=mlp", "model.hidden=[1024,1024]"]
 PHONES = ["clock.kind=virtual", "network.profile=phones", "compute.profile=phones"]
@@ -61,10 +61,14 @@ def _measured(ranks: int, options: list[str]) -> dict[str, float]:
     return found | {"dry": ranks * float(number) * (1e9 if unit == "GB" else 1e6)}
 
 
-def table(measured: dict) -> list[str]:
-    """The measurements as lines of Markdown."""
-    lines = ["| run | peak, GB | dry run / peak | run / peak |", "|---|---:|---:|---:|"]
-    for name, run in measured.items():
-        ratios = (f"{run[which] / run['peak']:.2f}" for which in ("dry", "expected"))
-        lines.append(f"| {name} | {run['peak'] / 1e9:.1f} | {' | '.join(ratios)} |")
-    return lines
+def table(measured: dict) -> str:
+    rows = [
+        {
+            "run": name,
+            "peak, GB": f"{run['peak'] / 1e9:.1f}",
+            "dry run / peak": f"{run['dry'] / run['peak']:.2f}",
+            "run / peak": f"{run['expected'] / run['peak']:.2f}",
+        }
+        for name, run in measured.items()
+    ]
+    return markdown(rows)

@@ -11,7 +11,7 @@ The row "with overlay messages" turns that off.
 
 from __future__ import annotations
 
-from .common import MODELS, spread
+from .common import MODELS, markdown, spread
 from .in_process import TorchLoop, host_rate, prepared_run
 
 # name -> (model, cycles of a measurement, further options)
@@ -41,7 +41,6 @@ def measure(rounds: int) -> dict:
 
 
 def _floor(name: str, rounds: int) -> dict:
-
     model, cycles, further = FLOORS[name]
     config, prepared = prepared_run([*MODELS[model][0], *further, f"run.cycles={cycles}"])
     bare, direct = TorchLoop(config, prepared), "message" not in name
@@ -55,14 +54,17 @@ def _floor(name: str, rounds: int) -> dict:
     return {"trainings_per_s": ours, "floor_trainings_per_s": floor, "ratios": ratios}
 
 
-def table(found: dict) -> list[str]:
-    lines = [
-        "| 100 nodes | healmpi, trainings/s | torch loop | ratio | ratio by round |",
-        "|---|---|---|---|---|",
-    ]
+def table(found: dict) -> str:
+    rows = []
     for name, floor in found.items():
         ours, bare = max(floor["trainings_per_s"]), max(floor["floor_trainings_per_s"])
-        lines.append(
-            f"| {name} | {ours:.0f} | {bare:.0f} | {ours / bare:.2f} | {spread(floor['ratios'])} |"
+        rows.append(
+            {
+                "100 nodes": name,
+                "healmpi, trainings/s": f"{ours:.0f}",
+                "torch loop": f"{bare:.0f}",
+                "ratio": f"{ours / bare:.2f}",
+                "ratio by round": spread(floor["ratios"]),
+            }
         )
-    return lines
+    return markdown(rows)

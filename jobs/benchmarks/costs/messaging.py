@@ -15,7 +15,7 @@ from pathlib import Path
 import h5py
 import numpy as np
 
-from .common import mpirun, spread
+from .common import markdown, mpirun, spread
 
 # Bytes of a model. 246,824 is LeNet5.
 SIZES = [8, 100_000, 246_824, 796_840, 4_194_304]
@@ -65,32 +65,28 @@ def _exchanges(file) -> dict:
     return found
 
 
-def table(found: dict) -> list[str]:
-    """Return a table for each MPI library, with an empty line between them."""
-    return [line for library in found for line in ("", *_table_of(library, found[library]))][1:]
+def table(found: dict) -> str:
+    """Return a table for each MPI library."""
+    return "\n\n".join(_table_of(library, by_size) for library, by_size in found.items())
 
 
-def _table_of(library: str, found: dict) -> list[str]:
-    """Return a table with microseconds per message, for mpi4py and healmpi, and their ratio."""
-    pairs = {
-        "one per tick": "healmpi",
-        "with wire checks": "checked",
-        "burst one way": "burst",
-        "burst both ways": "both",
-    }
-    lines = [f"| {library}: bytes | {' | '.join(pairs)} |", "|---" * (1 + len(pairs)) + "|"]
-    for count, one in found.items():
-        cells = []
-        for name in pairs.values():
-            ours, raw = (
-                one[f"{name}_s"],
-                one[f"raw_{name}_s" if f"raw_{name}_s" in one else "raw_s"],
-            )
-            # The time may be over in the middle of a round.
-            ratios = [mine / base for mine, base in zip(ours, raw, strict=False)]
-            cells.append(
-                f"{1e6 * statistics.median(raw):.1f}, {1e6 * statistics.median(ours):.1f} "
-                f"us: {spread(ratios)}"
-            )
-        lines.append(f"| {count} | {' | '.join(cells)} |")
-    return lines
+def _table_of(library: str, by_size: dict) -> str:
+    rows = [
+        {
+            f"{library}: bytes": str(size),
+            "one per tick": _cell(one["raw_s"], one["healmpi_s"]),
+            "with wire checks": _cell(one["raw_s"], one["checked_s"]),
+            "burst one way": _cell(one["raw_burst_s"], one["burst_s"]),
+            "burst both ways": _cell(one["raw_both_s"], one["both_s"]),
+        }
+        for size, one in by_size.items()
+    ]
+    return markdown(rows)
+
+
+def _cell(raw_s: list[float], ours_s: list[float]) -> str:
+    """Return the microseconds per message of mpi4py and of healmpi, and their ratio."""
+    # The time may be over in the middle of a round.
+    ratios = [ours / raw for ours, raw in zip(ours_s, raw_s, strict=False)]
+    raw_us, ours_us = (1e6 * statistics.median(times_s) for times_s in (raw_s, ours_s))
+    return f"{raw_us:.1f}, {ours_us:.1f} us: {spread(ratios)}"

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import numpy as np
 
-from .common import mpirun, spread
+from .common import markdown, mpirun, spread
 
 RANKS = 4
 ALGORITHMS = ("allreduce", "ring")
@@ -44,15 +44,18 @@ def _launch(algorithm: str, rounds: int) -> dict:
     return json.loads(subprocess.check_output(command, cwd=folder, timeout=1800))
 
 
-def table(measured: dict) -> list[str]:
-    """The measurements as lines of Markdown."""
-    lines = ["| algorithm | cycle, s | scored, s | ratio | peak MB |", "|---|---:|---:|---:|---:|"]
-    for algorithm, run in measured.items():
-        ratios = np.divide(run["scored_s"], run["plain_s"]).tolist()
-        seconds = [f"{statistics.median(run[name]):.2f}" for name in ("plain_s", "scored_s")]
-        cells = [algorithm, *seconds, spread(ratios), f"{run['peak_bytes'] / 1e6:.0f}"]
-        lines.append(f"| {' | '.join(cells)} |")
-    return lines
+def table(measured: dict) -> str:
+    rows = [
+        {
+            "algorithm": algorithm,
+            "cycle, s": f"{statistics.median(run['plain_s']):.2f}",
+            "scored, s": f"{statistics.median(run['scored_s']):.2f}",
+            "ratio": spread(np.divide(run["scored_s"], run["plain_s"]).tolist()),
+            "peak MB": f"{run['peak_bytes'] / 1e6:.0f}",
+        }
+        for algorithm, run in measured.items()
+    ]
+    return markdown(rows)
 
 
 def _on_rank(overrides: list[str]) -> None:

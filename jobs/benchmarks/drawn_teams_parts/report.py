@@ -8,11 +8,11 @@ import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from costs.common import markdown
 from drawn_teams_parts.settings import Machine, Setting
 from drawn_teams_parts.tasks import TASKS, digits
 from drawn_teams_parts.team import DrawnTeam
 from drawn_teams_parts.training import Score, alone, ideal_ddp
-from learners.tables import markdown
 
 REPETITIONS = 4
 """How often the fastest machine trains alone, each time on other batches."""

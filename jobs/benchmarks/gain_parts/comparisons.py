@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
+from costs.common import Row
 from gain_parts.settings import on_link, values_of, variants
 from learners.runs import DDP, DILOCO, IDEAL, PEER, POWERSGD, WAITING_PEER, Run
-from learners.tables import TEAM, Row, Series, Study, interval, share_of_gain
+from learners.tables import TEAM, Series, Study, interval, share_of_gain
 
 NAMES = {
     PEER: "healmpi.Peer",

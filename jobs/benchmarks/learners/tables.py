@@ -14,8 +14,6 @@ from learners.runs import Outcome, Results, Run
 from learners.workloads import WORKLOADS
 from scipy.special import stdtrit
 
-Row = dict[str, str]
-
 TEAM = 4
 """The number of processes in all comparisons."""
 
@@ -122,10 +120,3 @@ class Study:
                 return self.series(replace(run, rate=best), note=" (the last one tried)")
             rates = [best / 2, *rates] if best == rates[0] else [*rates, best * 2]
         return None
-
-
-def markdown(rows: list[Row]) -> str:
-    if not rows:
-        return "No row is complete."
-    lines = [list(rows[0]), ["---"] * len(rows[0]), *(list(row.values()) for row in rows)]
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)

@@ -417,6 +417,6 @@ def test_the_benchmark_compares_both_learners_with_a_torch_loop(device):
     assert all(len(found[one]) == 2 and min(found[one]) > 0 for one in ("loop", "serial", "vmap"))
     assert found["uploads"] == 1 / 4, "four workers share the server's model"
     assert (found["bytes"] is None) == (device == "cpu")
-    row = table({"small": found})[-1]
+    row = " ".join(table({"small": found}).splitlines()[-1].split())
     ratio = r"\| [\d.]+ \([\d.]+ to [\d.]+\) "
     assert re.fullmatch(rf"\| small \| \d+ {ratio}{ratio}\| 0.25 \| \S+ \|", row)

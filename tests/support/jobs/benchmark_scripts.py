@@ -34,9 +34,13 @@ def tables(done: Done) -> list[list[dict[str, str]]]:
     parsed = []
     for paragraph in done.out.split("\n\n"):
         if paragraph.startswith("|"):
-            head, _, *rows = (line.strip("| ").split(" | ") for line in paragraph.splitlines())
+            head, _, *rows = map(_cells, paragraph.splitlines())
             parsed.append([dict(zip(head, row, strict=True)) for row in rows])
     return parsed
+
+
+def _cells(line: str) -> list[str]:
+    return [cell.strip() for cell in line.strip("|").split("|")]
 
 
 def _can_shape_links() -> bool:
