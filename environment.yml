@@ -15,6 +15,7 @@ dependencies:
   - tqdm>=4.66
   - pyzmq>=27
   - cryptography>=42
+  - threadpoolctl>=3.5
   # MPI; for MPICH use mpich>=5.0 instead of openmpi
   - mpi4py>=4.1
   - openmpi>=5.0.11

@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.job.process import SIGNALS
-from healmpi.machine import allocator, blas
+from healmpi.machine import allocator
 from healmpi.plugins import global_generators
 from healmpi.plugins.finding import search_here
 
@@ -31,10 +31,20 @@ def borrowed_process() -> Iterator[None]:
         undo.callback(sys.path.__setitem__, slice(None), list(sys.path))
         undo.callback(gc.set_threshold, *gc.get_threshold())
         undo.enter_context(global_generators.isolated())
-        undo.enter_context(blas.one_thread())
+        if "OPENBLAS_NUM_THREADS" not in os.environ:
+            undo.enter_context(_one_blas_thread())
         undo.enter_context(_torch_switches())
         search_here()
         yield
+
+
+def _one_blas_thread() -> contextlib.AbstractContextManager:
+    """More would compete with training, and change the bits of a long sum such as `np.dot`."""
+    # This import sets a variable of the environment, which the caller must not keep.
+    from threadpoolctl import ThreadpoolController
+
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # for an OpenBLAS that is loaded later
+    return ThreadpoolController().select(internal_api="openblas").limit(limits=1)
 
 
 def _set_handlers(handlers: Mapping[signal.Signals, Any]) -> None:

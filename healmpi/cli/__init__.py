@@ -5,7 +5,12 @@ The file has two functions. `add_parser(commands)` adds the command and its argu
 only when it runs, so that `--help` needs neither torch, MPI nor h5py.
 """
 
-from healmpi.machine import blas
+import os
 
-with blas.one_thread():
+# When it is loaded, numpy's BLAS starts a thread for each core. With a rank on each core, these
+# would add up to thousands on a large machine.
+if "OPENBLAS_NUM_THREADS" not in os.environ:
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"
     import numpy  # noqa: F401
+
+    del os.environ["OPENBLAS_NUM_THREADS"]

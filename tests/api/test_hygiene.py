@@ -15,17 +15,21 @@ import numpy as np
 import pytest
 import torch
 from support.launch import python, run_command
+from threadpoolctl import threadpool_info, threadpool_limits
 
 import healmpi
 from healmpi.algorithms.epidemic import Epidemic
 from healmpi.cli import dispatch
 from healmpi.learning import torch_switches
-from healmpi.machine import blas
 from healmpi.plugins.objects import offered
 from healmpi.results.writer import PartWriter
 
 SMALL = {"data.dataset": "synthetic", "data.samples": 100, "run.nodes": 4, "run.cycles": 2}
 SETS = [f"--set={name}={value}" for name, value in SMALL.items()]
+
+
+def blas_threads() -> list[int]:
+    return [one["num_threads"] for one in threadpool_info() if one["user_api"] == "blas"]
 
 
 def state() -> dict:
@@ -34,7 +38,7 @@ def state() -> dict:
         "generators": [random.getstate(), np.random.get_state()[1].tolist(), torch.get_rng_state().tolist()],
         "threads": threading.enumerate(),
         "torch": [torch_switches.read(), torch.is_grad_enabled()],
-        "blas": [get() for get, _ in blas._loaded()],
+        "blas": blas_threads(),
         "gc": [gc.get_threshold(), gc.get_freeze_count() > 0],
         "imports": [list(sys.path), list(sys.meta_path)],
         "hooks": [sys.excepthook, sys.unraisablehook, sys.stdout, sys.stderr],
@@ -45,13 +49,11 @@ def state() -> dict:
 @pytest.fixture
 def unusual(monkeypatch):
     """Settings that differ from those of a run."""
-    monkeypatch.delenv(blas.VARIABLE, raising=False)
+    monkeypatch.delenv("OPENBLAS_NUM_THREADS", raising=False)
     with contextlib.ExitStack() as undo:
         undo.callback(torch_switches.write, torch_switches.read())
         undo.callback(gc.set_threshold, *gc.get_threshold())
-        for get, put in blas._loaded():
-            undo.callback(put, get())
-            put(2)
+        undo.enter_context(threadpool_limits(2, user_api="blas"))
         torch.set_num_threads(3)
         gc.set_threshold(1234)
         yield
@@ -114,7 +116,7 @@ def test_the_settings_of_the_caller_do_not_reach_the_run():
     seen = []
 
     def network(input_shape, classes):
-        seen.extend(get() for get, _ in blas._loaded())
+        seen.extend(blas_threads())
         return torch.nn.Linear(input_shape[0], classes)
 
     experiment = healmpi.Experiment(SMALL, model=network)

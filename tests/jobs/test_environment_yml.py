@@ -65,8 +65,9 @@ def test_the_analysis_package_has_the_version_and_packages_of_healmpi_without_to
     )
     project = whole["project"]
     wanted = {*project["dependencies"], *project["optional-dependencies"]["analysis"]}
+    only_for_runs = ("torch", "pyzmq", "cryptography", "threadpoolctl")
     assert set(alone["project"]["dependencies"]) == {
-        one for one in wanted if split(one)[0] not in ("torch", "pyzmq", "cryptography")
+        one for one in wanted if split(one)[0] not in only_for_runs
     }
     assert alone["project"]["requires-python"] == project["requires-python"]
     assert healmpi_analysis.__version__ == healmpi.__version__

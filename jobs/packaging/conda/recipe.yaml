@@ -33,6 +33,7 @@ requirements:
     - cryptography >=42
     - matplotlib-base >=3.8
     - networkx >=3.2
+    - threadpoolctl >=3.5
     - mpi4py >=4.1
 
 tests:

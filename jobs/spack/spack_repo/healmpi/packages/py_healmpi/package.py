@@ -37,6 +37,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-matplotlib@3.8:", type=("build", "run"))
     depends_on("py-cryptography@42:", type=("build", "run"))
     depends_on("py-pyzmq@27:", type=("build", "run"))
+    depends_on("py-threadpoolctl@3.5:", type=("build", "run"))
     depends_on("py-networkx@3.2:", type=("build", "run"))
 
     # On Linux py-torch defaults to +cuda, which cannot be built without a cuda_arch.
