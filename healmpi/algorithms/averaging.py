@@ -313,18 +313,6 @@ class Average(Configured):
         """Return how many Byzantine models among `count` the rule tolerates."""
         return 0
 
-    # Earlier names of these methods. Custom rules can define either.
-    feared = expected_byzantine
-    borne = max_byzantine
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        super().__init_subclass__(**options)
-        for name, earlier in (("expected_byzantine", "feared"), ("max_byzantine", "borne")):
-            defined = vars(cls).get(name) or vars(cls).get(earlier)
-            if defined is not None:
-                setattr(cls, name, defined)
-                setattr(cls, earlier, defined)
-
     def falls_short(self, count: int) -> bool:
         """Whether more models may be Byzantine than the rule tolerates."""
         return self.expected_byzantine(count) > max(0, self.max_byzantine(count))

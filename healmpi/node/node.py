@@ -171,7 +171,7 @@ class Node(Stateful):
         offsets, self._learns = self.overlay.offsets, learn and self.rule is not None
         self._offset, self._step_at, self._round = len(offsets), NEVER, NEVER
         rule = self.rule
-        if learn and rule is not None and (rule.follows_rounds or rule.all_reduces):
+        if learn and rule is not None and rule.follows_rounds:
             rule.busy = self.training
             rule.begin_cycle(self._cycle)
         if offsets and not stepped:
@@ -223,7 +223,7 @@ class Node(Stateful):
         if rule.waits_in_vain():
             actions = actions + rule.alarm(tick)
         rule.busy = self.training
-        if not (rule.follows_rounds or rule.all_reduces) and (
+        if not rule.follows_rounds and (
             (self.training and not (rule.trains_as_hub and self.is_hub))
             or rule.wake != NEVER
             or any(type(one) is Train for one in actions)

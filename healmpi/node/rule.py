@@ -105,7 +105,7 @@ class Rule(Stateful):
       after they have returned a `GroupReport`, and all vectors that nodes send have its size
     - packs_itself: it applies `rule.codec` to what it sends, so its messages are not packed again
     - keeps_record: it has a `record`; otherwise each average is audited when it is computed
-    - all_reduces: all nodes average in one hub group. It implies `follows_rounds`
+    - all_reduces: all nodes average in one hub group
     - follows_rounds: its rounds are not bound to cycles. `begin_cycle` is called, and so is `begin`
       even if the last round continues
     - peak_models: the models that a run holds for each node at its peak, for the estimate of

@@ -103,7 +103,6 @@ def test_a_deadline_that_a_message_brings_forward_is_handled_in_its_tick(message
         (600, True, {"trains_as_hub": True}, [("alarm", 600)]),
         (599, False, {"waits_in_vain": lambda: True}, [("alarm", 599), ("begin", 599, 4)]),
         (599, True, {"follows_rounds": True}, [("begin", 599, 4)]),
-        (599, True, {"all_reduces": True}, [("begin", 599, 4)]),
     ],
 )
 def test_a_round_is_skipped_while_the_last_one_continues(tick, is_training, attributes, calls):

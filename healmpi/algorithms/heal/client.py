@@ -92,7 +92,7 @@ class Client(Part):
         self._asked = frozenset(chosen)
         self._has_sent = vector is not None
         rule.phase = Phase.AWAITING
-        rule.wake = tick + rule.answer_time(tick)
+        rule.wake = tick + self.answer_time(tick)
         if vector is None:
             return to_each(sorted(chosen), MODEL_REQUEST, rule.node, self._cycle, tick)
         return to_each(sorted(chosen), MODEL, rule.node, self._cycle, tick, vector, self._weight)

@@ -88,7 +88,7 @@ class Hub(Part):
         # An overlay takes its steps early only if messages take longer than a tick.
         ahead = rule.overlay.head_start * pace.hop if pace.hop > 1 else 0
         behind = pace.start_lag if self._trains_on else 0
-        return rule.collecting(rule.settings, pace) + max(ahead, behind)
+        return self.collecting(rule.settings, pace) + max(ahead, behind)
 
     def has_quorum(self) -> bool:
         """Whether the usual number of models has arrived. In lockstep always False."""
@@ -118,7 +118,7 @@ class Hub(Part):
         self._models = self._late
         self._late = {}
         rule.phase = Phase.COLLECTING
-        rule.wake = tick + rule.collecting_time()
+        rule.wake = tick + self.collecting_time()
         calls = self._call_clients(tick) if is_back else []
         return [*calls, self._variant.train(rule.model)] if trains else calls
 
@@ -177,7 +177,7 @@ class Hub(Part):
         rule.phase = Phase.AGREEING
         if self._trains_on:
             behind = rule.pace.start_lag or rule.pace.lag
-            hubs.latest = self._begun + behind + rule.collecting_time()
+            hubs.latest = self._begun + behind + self.collecting_time()
         return self._agree(tick, hubs.begin(tick, self._cycle, average, weight, self._vector_size))
 
     def _finish(self, tick: int) -> list[Action]:

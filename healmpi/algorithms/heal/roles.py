@@ -9,7 +9,6 @@ from typing import ClassVar
 from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.messages import CLIENTS, kind
 from healmpi.node import Rule
-from healmpi.node.pace import Pace
 from healmpi.state import Stateful
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
@@ -30,26 +29,10 @@ class Phase(Enum):
 
 
 class RuleWithHubs(Rule):
-    """The rule as its parts see it. A node has one `model`, `phase` and `wake` for both roles.
-
-    Client and hub ask the rule how long to wait, so that a custom rule can override that.
-    """
+    """The rule as its parts see it. A node has one `model`, `phase` and `wake` for both roles."""
 
     settings: HealSettings
     phase: Phase
-
-    @classmethod
-    def collecting(cls, settings: HealSettings, pace: Pace) -> int:
-        """Return how many ticks clients that begin together need to deliver their models."""
-        raise NotImplementedError
-
-    def collecting_time(self) -> int:
-        """Return how many ticks this hub waits for the models of its clients."""
-        raise NotImplementedError
-
-    def answer_time(self, tick: int) -> int:
-        """Return how many ticks this client waits for the global models of its hubs."""
-        raise NotImplementedError
 
 
 class Part(Stateful):

@@ -202,16 +202,6 @@ class Heal(RuleWithHubs):
         super().set_pace(pace)
         self._as_hub.agreement.set_pace(pace)
 
-    @classmethod
-    def collecting(cls, settings: HealSettings, pace: Pace) -> int:
-        return cls.hub_class.collecting(settings, pace)
-
-    def collecting_time(self) -> int:
-        return self._as_hub.collecting_time()
-
-    def answer_time(self, tick: int) -> int:
-        return self._as_client.answer_time(tick)
-
     def waits_in_vain(self) -> bool:
         return self._as_client.waits_in_vain()
 
@@ -222,7 +212,7 @@ class Heal(RuleWithHubs):
         else:
             confirmation = 1 if settings.confirm_commits else 0
             among_hubs = (ATTEMPT_TICKS + confirmation) * settings.group_attempts
-        return cls.collecting(settings, LOCKSTEP) + among_hubs + 1
+        return cls.hub_class.collecting(settings, LOCKSTEP) + among_hubs + 1
 
     @classmethod
     def round_time(cls, settings: HealSettings, pace: Pace, hubs: int) -> int:
@@ -234,7 +224,7 @@ class Heal(RuleWithHubs):
         else:
             confirmation = pace.hop if settings.confirm_commits else 0
             among_hubs = attempt_time(pace) + confirmation
-        return cls.collecting(settings, pace) + among_hubs + pace.scatter
+        return cls.hub_class.collecting(settings, pace) + among_hubs + pace.scatter
 
     # Options.
 

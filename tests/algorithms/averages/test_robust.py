@@ -17,7 +17,7 @@ from support.runs import drawn
 from support.runs.simulate import bits, execute, simulate, simulate_config
 
 from healmpi.algorithms.averages.robust_base import BEFORE, RobustSettings
-from healmpi.algorithms.averaging import BLOCK, Average, Counts
+from healmpi.algorithms.averaging import BLOCK, Counts
 from healmpi.config.catalogue import AVERAGES
 from healmpi.config.configuration import Config
 from healmpi.settings import UsageError
@@ -363,20 +363,6 @@ def test_robust_averages_give_the_same_bits_on_any_number_of_ranks(tmp_path):
         folder = tmp_path / flavour
         folder.mkdir()
         assert_same_on_ranks(flavour, ranks, jobs, alone, folder)
-
-
-def test_a_custom_rule_can_use_the_earlier_names_of_its_methods():
-    class Custom(Average):
-        def feared(self, count):
-            return super().feared(count) + 2
-
-        def borne(self, count):
-            return 1
-
-    rule = Custom()
-    assert (rule.expected_byzantine(5), rule.max_byzantine(5)) == (2, 1) and rule.falls_short(5)
-    median = AVERAGES["median"]()
-    assert (median.feared(10), median.borne(10)) == (2, 4), "callers can use them, too"
 
 
 @pytest.mark.parametrize(("name", "notes"), [("nna", 1), ("cs_plus", 1), ("median", 0)])

@@ -6,11 +6,11 @@ import weakref
 import pytest
 from support.algorithms.heal_node import ME, rule
 
-from healmpi.algorithms.heal.agreement import Agreement
+from healmpi.algorithms.heal.client import Client
+from healmpi.algorithms.heal.hub import Hub
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.configuration import Config
 from healmpi.node import Trained
-from healmpi.settings import Misuse
 
 
 def test_the_rule_can_be_named_heal_and_is_stored_as_central():
@@ -35,28 +35,20 @@ def test_the_model_of_a_replaced_node_is_freed_without_the_garbage_collector(opt
 
 
 def test_client_and_hub_wait_as_long_as_a_derived_class_says():
-    class Patient(Heal):
+    class PatientHub(Hub):
         def collecting_time(self):
             return super().collecting_time() + 40
 
+    class PatientClient(Client):
         def answer_time(self, tick):
             return 99
+
+    class Patient(Heal):
+        hub_class = PatientHub
+        client_class = PatientClient
 
     hub, client = rule(ME, kind=Patient), rule(7, kind=Patient)
     hub.begin(0, 1)
     client.begin(0, 1)
     client.trained(Trained(0, client.model))
     assert (hub.wake, client.wake) == (41, 99)
-
-
-def test_the_earlier_attributes_of_the_rule_can_be_read():
-    plain = rule(7)
-    assert isinstance(plain.agreement, Agreement) and plain.variates is plain.outer is None
-    assert rule(7, control_variates=True).variates.own.tolist() == [0, 0]
-    assert type(rule(7, outer="yogi").outer).__name__ == "Yogi"
-
-
-def test_a_derived_class_is_refused_if_it_overrides_a_method_that_has_moved():
-    with pytest.raises(Misuse, match=r"Old\._has_quorum would never be called"):
-        type("Old", (Heal,), {"_has_quorum": lambda self: True})
-    type("Own", (Heal,), {"_train": lambda self: [], "begin": lambda self, *_: self._train()})
