@@ -91,8 +91,8 @@ ATTEMPTS = 3
 
 
 @dataclass(frozen=True, slots=True)
-class AllReduceSettings(Section):
-    """Options of the all-reduce."""
+class GroupSettings(Section):
+    """Options of all rules in which the nodes average in one group."""
 
     title: ClassVar[str] = "rule"
     codec: str = codec_option()
@@ -100,6 +100,12 @@ class AllReduceSettings(Section):
     outer_rate: float = rate_option()
     outer_momentum: float = momentum_option()
     trains_on: bool = trains_on_option()
+
+
+@dataclass(frozen=True, slots=True)
+class AllReduceSettings(GroupSettings):
+    """Options of the all-reduce."""
+
     failures_abort: bool = option(
         False,
         "'allreduce', simulated time: whether a reduction that is under way fails if a member "

@@ -24,7 +24,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.allreduce.rule import resolved
+from healmpi.algorithms.allreduce.rule import GroupSettings, resolved
 from healmpi.algorithms.bitmaps import ids_in
 from healmpi.algorithms.butterfly import coordinator
 from healmpi.algorithms.butterfly.coordinator import (
@@ -41,10 +41,9 @@ from healmpi.algorithms.butterfly.coordinator import (
 )
 from healmpi.algorithms.butterfly.plan import plan_of
 from healmpi.algorithms.butterfly.reduction import MEAN, MISSING, PART, Reduction
-from healmpi.algorithms.codecs.codec import codec_option
-from healmpi.algorithms.eager import Eager, trains_on_option
+from healmpi.algorithms.eager import Eager
 from healmpi.algorithms.heal_fast.piecewise import Piecewise
-from healmpi.algorithms.outer_optimizers import momentum_option, outer_of, outer_option, rate_option
+from healmpi.algorithms.outer_optimizers import outer_of
 from healmpi.messages import Kind, Message, to_each
 from healmpi.node import HUBS, Action, Rule, Setup, Train, Trained
 from healmpi.node.pace import Pace
@@ -52,15 +51,9 @@ from healmpi.settings import Section, option
 
 
 @dataclass(frozen=True, slots=True)
-class ButterflySettings(Section):
+class ButterflySettings(GroupSettings):
     """Options of the butterfly all-reduce."""
 
-    title: ClassVar[str] = "rule"
-    codec: str = codec_option()
-    outer: str = outer_option()
-    outer_rate: float = rate_option()
-    outer_momentum: float = momentum_option()
-    trains_on: bool = trains_on_option()
     left_out: float = option(
         0.0,
         "'butterfly': share of the members that only receive the average, so that nobody waits for "
