@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.clocks.choose import links_of
-from healmpi.clocks.realtime.journal import entries
+from healmpi.clocks.realtime.journal import entries, pace_of
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
 from healmpi.datasets import uncorrected_data
@@ -14,7 +14,6 @@ from healmpi.engine import provenance
 from healmpi.faults.kinds import Byzantine
 from healmpi.files.nesting import parse_json
 from healmpi.messages import KIND_OF, named
-from healmpi.node.pace import Pace
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, has_secret_noise
@@ -78,7 +77,7 @@ def replay(out: Path) -> Report:
         int(number): int(named(name)) for number, name in head["kinds"].items() if name in names
     }
     links = links_of(config, prepared.whole_size)
-    played = Replay(config, prepared.learner, Pace(*head["pace"]), kinds, links)
+    played = Replay(config, prepared.learner, pace_of(head["pace"]), kinds, links)
     findings = played.play(entries(path) for path in folder.journals_there())
     wrong = differences(findings, crc, cycles)
     corrected = computation.differences(prepared, facts.get("computation", computation.UNRECORDED))

@@ -18,7 +18,7 @@ import hashlib
 import json
 import mmap
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -197,6 +197,12 @@ def entries(path: Path, length: tuple[int, int] | None = None) -> Iterator[Entry
             code, node, tick = chunk[place + 1 : place + HEAD]
             yield Entry(Code(code), node, tick, chunk[place + HEAD : place + size].tolist())
             place += size
+
+
+def pace_of(values: Sequence[Any]) -> Pace:
+    """The pace in a PACED entry or in head.json. Fields that an earlier version lacked get defaults."""
+    pace = Pace(*values)
+    return pace._replace(asynchronous=bool(pace.asynchronous))
 
 
 def length_of(path: Path) -> tuple[int, int]:

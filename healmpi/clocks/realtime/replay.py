@@ -17,7 +17,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, fits
+from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, fits, pace_of
 from healmpi.config.configuration import Config
 from healmpi.engine.population import Population
 from healmpi.faults.kinds import ASK, STATE
@@ -131,7 +131,7 @@ class Replay:
             if self._ids.renews:
                 self._ids.newcomers[node] = more[1], tick
         elif code is Code.PACED:
-            self.population.nodes[node].set_pace(_pace_of(more))
+            self.population.nodes[node].set_pace(pace_of(more))
         elif code is Code.EVALUATED:
             model = self.population.nodes[node].model
             assert model is not None and self._learner is not None
@@ -210,13 +210,6 @@ class Replay:
             self._config.chosen.average.among_hubs,
         )
         return GroupAveraged(tick, epoch, result, len(group.members), refused)
-
-
-def _pace_of(details: Sequence[int]) -> Pace:
-    """The pace in a PACED entry. Earlier versions wrote fewer fields; the others get defaults."""
-    fields: dict[str, Any] = dict(zip(Pace._fields, details, strict=False))
-    fields["asynchronous"] = bool(fields["asynchronous"])
-    return Pace(**fields)
 
 
 def differences(
