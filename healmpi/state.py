@@ -54,7 +54,7 @@ BIT_GENERATORS = {
 }
 
 KEEPS_OTHERS = "keeps_others"
-"""A key in states of earlier versions: attributes that they lack keep their initial values."""
+"""A key that marks a state as partial: attributes that it lacks keep their initial values."""
 
 
 class Configured:

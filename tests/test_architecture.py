@@ -305,7 +305,7 @@ HOMONYMS = {
         "healmpi/overlay/elevator/node.py",
     ),
     "roster": (
-        "healmpi/engine/checkpoints/heal_fast_format_6.py",
+        "healmpi/engine/checkpoints/migrations/heal_fast_format_6.py",
         "healmpi/overlay/roster/node.py",
     ),
     "uniform": ("healmpi/network/",),

@@ -64,7 +64,7 @@ class Asker(Rule):
 
     def restore(self, state: dict[str, Any]) -> None:
         super().restore(state)
-        # The version that saved the state may have given the kinds other numbers.
+        # The process that saved the state may have declared the kinds in another order.
         self.held = {(one.source, int(one.kind)): one for one in self.held.values()}
 
     def begin(self, tick: int, cycle: int) -> list[Action]:

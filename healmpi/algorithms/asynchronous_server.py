@@ -200,35 +200,10 @@ class FedBuff(AsynchronousServer):
     unsaved: ClassVar[frozenset[str]] = frozenset(("_tail",))
     not_owned: ClassVar[frozenset[str]] = unsaved
 
-    _whole_from: int | None = None
-    """First cycle whose updates hold buffers as values; set only if the model has buffers."""
-
     def __init__(self, setup: Setup):
         super().__init__(setup)
         self._buffer: list[tuple[np.ndarray, float]] = []  # updates and their weights
         self._tail = slice(len(setup.model) - setup.buffers, None)  # the buffers of a model
-        if setup.buffers:
-            self._whole_from = 0
-
-    def restore(self, state: dict[str, Any]) -> None:
-        super().restore(state)
-        if self._whole_from is None and len(self.model[self._tail]):
-            # In checkpoints of version 0.1, updates hold differences of buffers.
-            self._whole_from = self._cycle + 1
-            self._buffer = [(self._with_own_buffers(one), share) for one, share in self._buffer]
-
-    def _with_own_buffers(self, update: np.ndarray) -> np.ndarray:
-        return with_buffers(update, self.model[self._tail])
-
-    def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
-        if first := self._whole_from:
-            messages = [
-                one._replace(payload=self._with_own_buffers(one.payload))
-                if one.kind == MODEL and one.cycle < first
-                else one
-                for one in messages
-            ]
-        return super().receive(tick, messages)
 
     def offered(self, model: np.ndarray) -> np.ndarray:
         update = self.average.combine((model, self.start), (1.0, -1.0))

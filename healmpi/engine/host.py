@@ -177,8 +177,8 @@ class Host(ABC):
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         """Resume after this cycle, from the state that was saved at its end."""
         self._next_cycle, self._tick = cycle + 1, state["tick"]
-        self._budget.spent = state.get("spent", self._budget.spent)  # since format 5
-        self._injector.restarts.pending = state.get("restarts", {})  # since format 5
+        self._budget.spent = state["spent"]
+        self._injector.restarts.pending = state["restarts"]
         end = self.end_of_cycle
         # A run counts as audited only if every part of it was.
         end.complaints, end.audited = state["complaints"], state["audited"] and end.audited

@@ -261,7 +261,7 @@ class Population:
         ranks that had died. Raises Misuse if it does not fit.
         """
         self.incarnation = state["incarnation"]
-        self.ids.newcomers = state.get("newcomers", {})  # version 0.3 had no new ids
+        self.ids.newcomers = state["newcomers"]
         for node, saved in state["nodes"].items():
             if self.incarnation[node]:
                 self.nodes[node] = self._first(node, AskingNode.was_asking(saved))
@@ -270,7 +270,7 @@ class Population:
             if self._learner and model is not None and len(model) != self._learner.size:
                 size = self._learner.size
                 raise Misuse(f"its models have {len(model)} values, but they now have {size}")
-        for node, saved in state.get("lineages", {}).items():  # since format 5
+        for node, saved in state["lineages"].items():
             self.lineages[node].resume(saved)
         if self.codec is not None:
             self.codec.restore(state["codec"])

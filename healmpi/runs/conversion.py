@@ -21,8 +21,9 @@ from typing import Any
 import numpy as np
 
 from healmpi.clocks.realtime import journal
-from healmpi.engine.checkpoints import checkpoint, migrations, redistribution
+from healmpi.engine.checkpoints import checkpoint, redistribution
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
+from healmpi.engine.checkpoints.migrations.hosts import Run, migrated
 from healmpi.engine.checkpoints.redistribution import Source, has_died
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, refresh
@@ -102,11 +103,9 @@ def read(
         if not all(map(has_died, hosts.values())):
             break
         hosts.setdefault(rank, checkpoint.read_state(folder, index, rank, mapped=True)["host"])
+    run = Run(prepared.config.rule, prepared.learner.buffers if prepared.learner else 0)
     try:
-        hosts = {
-            rank: migrations.migrated(host, index.version, prepared.config.rule)
-            for rank, host in hosts.items()
-        }
+        hosts = {rank: migrated(host, index.version, run) for rank, host in hosts.items()}
         host = redistribution.state_for(
             nodes, [Source(before[at], hosts[at]) for at in sorted(hosts)]
         )

@@ -14,18 +14,23 @@ from support.runs import drawn
 from support.runs.simulate import Interruption, execute, simulate, simulate_config
 from torch import nn
 
+from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.cli.dispatch import main
 from healmpi.config.catalogue import ALGORITHMS, AVERAGES, RULES
 from healmpi.config.configuration import Config
-from healmpi.engine.checkpoints.migrations import migrated
+from healmpi.engine.checkpoints.migrations.hosts import Run, migrated
 from healmpi.engine.guard import RunFailed
 from healmpi.finished_runs.model_export import export
 from healmpi.learning.model import CustomModel
+from healmpi.messages import MODEL, Message
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 
 FACTORS = (0.1, 1 / 3, 0.7, 1234.567)
 MASK = (0.0, float("-inf"), torch.finfo(torch.float32).min, -1e9)
+BUFFERS = 16
+"""The number of values at the end of a Watchful's vector that are not trained."""
+
 SMALL = ("data.dataset=synthetic", "data.samples=200", "learner.local_steps=2", "run.cycles=4")
 
 
@@ -202,9 +207,29 @@ def test_fedbuff_resumes_from_updates_that_hold_differences_of_buffers():
     simulate_config(config, saver=saver)
     for node in saver.saved[1]["population"]["nodes"].values():
         own = node["parts"]["rule"]["own"]
-        del own["_whole_from"]
         own["_buffer"] = [(np.full_like(one, -1), share) for one, share in own["_buffer"]]
-    assert_sound(simulate_config(config, saved=saver.saved).host.result(True).models)
+    cycle, host = saver.saved
+    done = simulate_config(config, saved=(cycle, migrated(host, 4, Run(config.rule, BUFFERS))))
+    assert_sound(done.host.result(True).models)
+
+
+@pytest.mark.parametrize("codec", ["bf16", "int8"])
+def test_such_updates_that_are_under_way_get_the_buffers_of_the_server(codec):
+    timed = *SLOW.split(), "clock.phases=random", "clock.period_s=1", f"rule.codec={codec}"
+    config = Config.load(None, options("Watchful", "fedbuff", *timed)).resolve()
+    saver = Interruption(2)
+    simulate_config(config, saver=saver)
+    _, host = saver.saved
+    model = host["population"]["nodes"][0]["parts"]["rule"]["own"]["model"]
+    packer = rounding(codec, len(model), BUFFERS)
+    update = Message(MODEL, 1, 0, 2, host["tick"], np.full_like(model, -1))
+    arriving, _ = host["transport"][3][1][0]
+    arriving[:] = [(host["tick"], *packer.encode(1, [update]))]
+
+    migrated(host, 4, Run(config.rule, BUFFERS))
+    (received,) = packer.decode(0, [message for _, message in arriving])
+    np.testing.assert_allclose(received.payload[:-BUFFERS], -1, rtol=0.01)
+    np.testing.assert_allclose(received.payload[-8:], model[-8:], rtol=0.01)
 
 
 def as_in_format_7(exchange):
@@ -234,7 +259,7 @@ def test_heal_fast_resumes_from_slices_whose_buffers_have_no_share():
     assert waiting
     for parts in waiting:
         parts[:] = [(number, vector[:-1]) for number, vector in parts]
-    done = simulate_config(config, saved=(cycle, migrated(host, 7, config.rule)))
+    done = simulate_config(config, saved=(cycle, migrated(host, 7, Run(config.rule, BUFFERS))))
     assert_sound(done.host.result(True).models)
 
 

@@ -13,8 +13,7 @@ A member asks again for a slice that is overdue (timing.py). Attacks alter a sli
 from __future__ import annotations
 
 import bisect
-from collections.abc import Mapping, Sequence
-from types import MappingProxyType
+from collections.abc import Sequence
 from typing import TypeVar
 
 import numpy as np
@@ -55,11 +54,6 @@ class Reduction(Stateful):
 
     reference: Reference | None = None  # without one, a checkpoint has nothing about it
 
-    # A round in a checkpoint of version 0.4 lacks these, and ends without requests.
-    _ask_parts_at = _ask_means_at = _resend_mean_from = NEVER
-    _retry = _own_means = 0
-    _sent_parts: Mapping[int, np.ndarray] = MappingProxyType({})
-
     def __init__(self, setup: Setup):
         self._node = setup.node
         self._average = setup.average
@@ -71,6 +65,7 @@ class Reduction(Stateful):
             self.reference = Reference(SliceCodec(codec, trained), setup.model)
         self._part_error = no_error(trained if self._codec else 0)
         self._mean_error = self._part_error.copy()
+        self._retry = self._own_means = 0
         self.leave()
 
     def leave(self) -> None:
@@ -90,7 +85,7 @@ class Reduction(Stateful):
         self._averaged: list[Span] = []
         self._awaited_givers: set[int] = set()
         self._awaited_reducers: set[int] = set()
-        self._sent_parts = {}
+        self._sent_parts: dict[int, np.ndarray] = {}
         self._reduce_at = self._end_at = NEVER
         self._ask_parts_at = self._ask_means_at = NEVER
 

@@ -370,7 +370,7 @@ class Exchange(Stateful):
         """Take the answer of a hub, or the copy that this hub has fetched from a client."""
         source = answer.source
         stamp = Stamp.of(answer.number)
-        if not stamp.length:  # it was under way in a checkpoint of an earlier format
+        if not stamp.length:  # only a receipt says which values these are
             return
         receipt = notes.receipt_in(answer)
         start, stop = span = notes.span_in(receipt)

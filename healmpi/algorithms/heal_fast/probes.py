@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any
 
 import numpy as np
 
 from healmpi.messages import Message, kind, to_each
 from healmpi.overlay.roster.leader import UNKNOWN
-from healmpi.state import KEEPS_OTHERS, Stateful
+from healmpi.state import Stateful
 
 NOTICE = kind("probe_notice")
 """A PIECE follows."""
@@ -66,9 +65,6 @@ class Probes(Stateful):
         self._arrivals = 0
         self._last = 0  # the tick of the last arrival
         self._per_float = math.inf  # the fewest ticks that a float has taken on the downlink
-
-    def restore(self, state: dict[str, Any]) -> None:
-        super().restore(state | {KEEPS_OTHERS: True})  # earlier checkpoints lack `_cycles`
 
     @property
     def cost(self) -> int:

@@ -196,8 +196,8 @@ class RealTimeHost(Host):
         if has_died(state):
             self._next_cycle, self._tick = cycle + 1, state["tick"]
             self.population.incarnation = state["incarnation"]
-            self.population.ids.newcomers = state.get("newcomers", {})
-            self._injector.restarts.pending = state.get("restarts", {})  # since format 5
+            self.population.ids.newcomers = state["newcomers"]
+            self._injector.restarts.pending = state["restarts"]
             for node in set(range(self._config.run.nodes)) - state["remaining"]:
                 self._transport.crash(node, node in self.population.hosted)
             self._inner.facts.counts.update(state["facts_of_death"])

@@ -10,7 +10,7 @@ A state consists of the nodes, the fault boundary, the optimizers and the number
 were written up to then. In simulated and real time it includes messages and hub groups that are
 under way.
 
-VERSION is that of the format. Earlier formats, from OLDEST on, are read here and in migrations.py.
+VERSION is that of the format. Earlier formats, from OLDEST on, are converted by migrations/.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from typing import Any
 
 from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.engine.checkpoints import state_file
+from healmpi.engine.checkpoints.migrations.index import migrate_index
 from healmpi.engine.checkpoints.state_file import Damaged
 from healmpi.files.atomic import write_whole
 from healmpi.files.nesting import parse_json
@@ -169,7 +170,7 @@ def _text(table: dict[str, Any]) -> bytes:
 def find(folder: PartsFolder, parts: PartsState | None = None) -> Index | None:
     """The index of the current checkpoint, or None if there is none.
 
-    - parts: the state of the parts, if it is known; format 3 needs it
+    - parts: the state of the parts, if it is known; a migration may need it
 
     Raises Unusable if it cannot be read.
     """
@@ -203,20 +204,17 @@ def _index(folder: PartsFolder, content: bytes, parts: PartsState | None) -> Ind
     table.pop("sha256", None)
     if _text(table) != content:
         raise Damaged("its SHA-256 does not match its content")
-    if version == 3:
-        # It has only a hash of the configuration, and no digests of data files. The parts have both.
-        known_run = parts or state_of_parts(folder.out, only_first=True)
-        if known_run is None:
-            raise Unusable(folder.part(0), "it cannot be read")
-        table.pop("config_hash", None)
-        identity = known_run.identity
-        table |= {"config": json.dumps(identity.config), "sources": dict(identity.sources)}
-    if version in (3, 4):
-        table.pop("code", None)
-        table["computation"] = {3: 1, 4: 2}[version]
+    migrate_index(table, lambda: _identity_in_parts(folder, parts))
     if set(table) != {item.name for item in fields(Index)} or type(table["states"]) is not list:
         raise Damaged("it has missing or unknown fields")
     return Index(**table | {"states": tuple(table["states"])})
+
+
+def _identity_in_parts(folder: PartsFolder, parts: PartsState | None) -> Identity:
+    known_run = parts or state_of_parts(folder.out, only_first=True)
+    if known_run is None:
+        raise Unusable(folder.part(0), "it cannot be read")
+    return known_run.identity
 
 
 def check(index: Index, folder: PartsFolder, identity: Identity) -> None:

@@ -22,6 +22,9 @@ from healmpi.results.hosting import heir
 
 State = dict[str, Any]
 
+_BY_NODE = "nodes", "codec", "lineages"
+"""The tables in the state of a population."""
+
 
 class Source(NamedTuple):
     """The saved state of a host, and the nodes that it had."""
@@ -53,8 +56,7 @@ def state_for(nodes: Sequence[int], sources: Sequence[Source]) -> State:
     populations = [state["population"] for state in states]
     found = first | {
         "population": populations[0]
-        | {name: _tables(nodes, [one[name] for one in populations]) for name in ("nodes", "codec")}
-        | {"lineages": _tables(nodes, [one.get("lineages", {}) for one in populations])},
+        | {name: _tables(nodes, [one[name] for one in populations]) for name in _BY_NODE},
         "ledger": _tables(nodes, [state["ledger"] for state in states]),
         "complaints": [text for state in inherited for text in state["complaints"]],
         "audited": all(state["audited"] for state in states),

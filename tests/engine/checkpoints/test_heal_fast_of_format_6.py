@@ -15,7 +15,8 @@ from healmpi.algorithms.heal_fast.notes import GLOBAL_SLICE, NOTE, SLICE
 from healmpi.algorithms.heal_fast.rule import FastSettings
 from healmpi.algorithms.outer_optimizers import outer_of
 from healmpi.config.configuration import Config
-from healmpi.engine.checkpoints import checkpoint, migrations, redistribution
+from healmpi.engine.checkpoints import checkpoint, redistribution
+from healmpi.engine.checkpoints.migrations.hosts import Run, migrated
 from healmpi.messages import LOST, Message
 from healmpi.overlay.roster.node import PULSE, ROSTER
 from healmpi.results.folder import PartsFolder
@@ -52,7 +53,7 @@ def stored(folder, monkeypatch):
 
 def resumed(run: str, host: dict, *more: str):
     config = Config.load(None, [*FAST_RUNS[run], *more]).resolve(1)
-    return simulate_config(config, saved=(STOP, migrations.migrated(host, 6, config.rule)))
+    return simulate_config(config, saved=(STOP, migrated(host, 6, Run(config.rule, buffers=0))))
 
 
 def queues(host: dict) -> list[list[tuple[int, Message]]]:

@@ -1,7 +1,7 @@
 """Checkpoints of every released format resume, with the numbers that their version would have given.
 
 If one of these tests fails after a change of healmpi, the change alters either what a checkpoint
-holds (engine/checkpoints/migrations.py) or what a run computes (runs/computation.py).
+holds (engine/checkpoints/migrations) or what a run computes (runs/computation.py).
 """
 
 import contextlib

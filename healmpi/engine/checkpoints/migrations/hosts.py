@@ -1,38 +1,43 @@
-"""Converts the state of a host from an earlier format of checkpoints to the current one.
-
-    format 3 -> 4    classes, attributes and parts of the state got other names
-    format 4 -> 5    only the index changed (checkpoint.py)
-    format 5 -> 6    HEAL's rule keeps the states of its client, its hub and its variant apart
-    format 6 -> 7    heal-fast sends numbered changes instead of models (heal_fast_format_6.py)
-    format 7 -> 8    heal-fast's receipts travel with their slices (heal_fast_format_7.py)
-
-A change of what a shipped class stores needs a new format and a step here. The stored checkpoints
-of tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
-"""
+"""Converts the state of a host from an earlier format, in one step for each format."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from healmpi.engine.checkpoints import heal_fast_format_6, heal_fast_format_7
+import numpy as np
+
+from healmpi.algorithms.averaging import with_buffers
+from healmpi.algorithms.codecs.codec import BF16
+from healmpi.algorithms.codecs.packing import pack_bfloat16, unpack_bfloat16
+from healmpi.engine.checkpoints.migrations import heal_fast_format_6, heal_fast_format_7
 from healmpi.faults.behaviours.behaviour import AND
-from healmpi.messages import Message
+from healmpi.messages import LOST, MODEL, Message
+from healmpi.node import NEVER
 from healmpi.state import KEEPS_OTHERS
 
 State = dict[str, Any]
 
 
-def migrated(host: State, version: int, rule: Any) -> State:
-    """The state of a host, saved in this format, in the current format.
+class Run(NamedTuple):
+    """What a conversion must know of the run.
 
-    - rule: the section `rule` of the run's configuration
+    - rule: the section `rule` of its configuration
+    - buffers: the number of values at the end of a model that are not trained
+    """
+
+    rule: Any
+    buffers: int
+
+
+def migrated(host: State, version: int, run: Run) -> State:
+    """The state of a host, saved in this format, in the current form.
 
     Raises LookupError, TypeError or ValueError if it is not a state of that format.
     """
     for since, step in STEPS.items():
         if version <= since:
-            host = step(host, rule)
+            host = step(host, run)
     return host
 
 
@@ -98,7 +103,7 @@ _ATTRIBUTES_OF_3 = (
 )
 
 
-def _from_3(host: State, rule: Any) -> State:
+def _from_3(host: State, run: Run) -> State:
     if "masses" in host:  # of engine/overlay_only.py
         overlay = dict(host["masses"])
         overlay["unanswered"] = overlay.pop("missed")
@@ -168,7 +173,26 @@ def _learner_from_3(learner: State) -> State:
     return learner | {"nodes": nodes}
 
 
-# Formats 4 and 5.
+# Format 4.
+
+
+def _from_4(host: State, run: Run) -> State:
+    """FedBuff's updates could hold differences of buffers. They get the server's values instead."""
+    for state in filter(_is_fedbuff, _states_of_nodes(host)):
+        rule = state["own"]
+        is_of_format_3 = KEEPS_OTHERS in state  # its updates are used as they are
+        if run.buffers and "_whole_from" not in rule and not is_of_format_3:
+            values = rule["model"][-run.buffers :]
+            rule["_buffer"] = [(with_buffers(one, values), share) for one, share in rule["_buffer"]]
+            rule["_whole_from"] = rule.get("_cycle", 0) + 1  # from then on, updates hold values
+    return host
+
+
+def _is_fedbuff(state: State) -> bool:
+    return {"_buffer", "start", "version"} <= state["own"].keys()
+
+
+# Format 5.
 
 _OF_CLIENT = [
     "_begun",
@@ -185,7 +209,7 @@ _OF_HUB = ["_begun", "_models", "_late", "_usual", "_vector_size", "_trains_on"]
 _NO_LONGER_STORED = ["_counts", "_most", "_rate", "variates", "outer"]
 
 
-def _from_5(host: State, rule: Any) -> State:
+def _from_5(host: State, run: Run) -> State:
     """Convert all states of HEAL's rule in place."""
     for state in _states_of_nodes(host):
         if {"model", "_usual", "agreement"} <= {*state["own"], *state["parts"]}:
@@ -220,7 +244,7 @@ def _split_heal(rule: State) -> None:
 # Format 6.
 
 
-def _from_6(host: State, rule: Any) -> State:
+def _from_6(host: State, run: Run) -> State:
     """Convert the rule, the overlay and the messages of heal-fast."""
     states = list(_states_of_nodes(host))
     overlays = [state for state in states if heal_fast_format_6.is_overlay(state)]
@@ -230,7 +254,7 @@ def _from_6(host: State, rule: Any) -> State:
         heal_fast_format_6.convert_overlay(overlay)
     for state in states:
         if heal_fast_format_6.is_rule(state):
-            heal_fast_format_6.convert_rule(state, rule.outer_momentum)
+            heal_fast_format_6.convert_rule(state, run.rule.outer_momentum)
     _convert_messages(host, heal_fast_format_6.converted)
     return host
 
@@ -256,7 +280,7 @@ def _mail_under_way(host: State) -> Sequence[list[tuple[int, Message]]]:
 # Format 7.
 
 
-def _from_7(host: State, rule: Any) -> State:
+def _from_7(host: State, run: Run) -> State:
     """Convert the exchange and the messages of heal-fast."""
     exchanges = [*filter(heal_fast_format_7.is_exchange, _states_of_nodes(host))]
     for exchange in exchanges:
@@ -266,5 +290,52 @@ def _from_7(host: State, rule: Any) -> State:
     return host
 
 
-STEPS: dict[int, Callable[[State, Any], State]] = {3: _from_3, 5: _from_5, 6: _from_6, 7: _from_7}
-"""For each format whose states differ from those of the next one: the conversion."""
+# Format 8.
+
+_WITHOUT_REQUESTS = {
+    "_ask_parts_at": NEVER,
+    "_ask_means_at": NEVER,
+    "_resend_mean_from": NEVER,
+    "_sent_mean": None,
+    "_retry": 0,
+    "_own_means": 0,
+}
+"""A round of butterfly that 0.4.0 has begun ends without requests for missing slices."""
+
+
+def _from_8(host: State, run: Run) -> State:
+    """Fill in what a state lacks. One of this release stays as it is."""
+    if "overlay" in host:
+        return host
+    if "facts_of_death" in host:
+        return {"restarts": {}, "newcomers": {}} | host
+    for state in _states_of_nodes(host):
+        own = state["own"]
+        if {"_awaited_givers", "_awaited_reducers"} <= own.keys():
+            state["own"] = _WITHOUT_REQUESTS | {"_sent_parts": {}} | own
+        elif {"_echoes", "_notices"} <= own.keys():  # the probes of heal-fast
+            own.setdefault("_cycles", {})
+        elif _is_fedbuff(state) and (first_cycle := own.pop("_whole_from", 0)):
+            _replace_sent_buffers(host, own, first_cycle, run)
+    population = {"newcomers": {}, "lineages": {}} | host["population"]
+    return {"restarts": {}, "spent": (0, 0)} | host | {"population": population}
+
+
+def _replace_sent_buffers(host: State, rule: State, first_cycle: int, run: Run) -> None:
+    """Like `_from_4`, for the updates of earlier cycles that are under way to a FedBuff server."""
+    values = rule["model"][-run.buffers :]
+
+    def replaced(update: np.ndarray) -> np.ndarray:
+        if run.rule.codec == BF16:  # the other codecs leave buffers as they are
+            return pack_bfloat16(with_buffers(unpack_bfloat16(update), values))
+        return with_buffers(update, values)
+
+    for mail in _mail_under_way(host):
+        for place, (due, message) in enumerate(mail):
+            is_update = message.kind == MODEL and message.payload is not LOST
+            if is_update and message.target == rule["node"] and message.cycle < first_cycle:
+                mail[place] = due, message._replace(payload=replaced(message.payload))
+
+
+STEPS = {3: _from_3, 4: _from_4, 5: _from_5, 6: _from_6, 7: _from_7, 8: _from_8}
+"""For each format that needs one, the conversion of its states."""
