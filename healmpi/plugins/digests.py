@@ -20,7 +20,7 @@ import importlib.util
 import io
 import sys
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path, PurePath
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any
@@ -37,6 +37,7 @@ DISPLAYS = {"IPython", "ipykernel", "ipywidgets", "matplotlib", "tqdm", "logging
 """Packages whose objects show or carry things. What they contain affects no result."""
 
 _PLAIN = (type(None), bool, int, float, complex, str, bytes, bytearray)
+_CODE = (FunctionType, MethodType, type, ModuleType)
 _HANDLES = "torch.utils.hooks"
 """The module of the handles of hooks, which torch numbers across the process."""
 _FILLERS = {"NOP", "EXTENDED_ARG", "PUSH_NULL", "NOT_TAKEN"}
@@ -45,20 +46,12 @@ _FILLERS = {"NOP", "EXTENDED_ARG", "PUSH_NULL", "NOT_TAKEN"}
 
 def digest_of(value: Any) -> str:
     """Return the SHA-256 of an object and of all that it refers to, as hexadecimal digits."""
-    return _digest(value, {})
+    return _digest(value, {}, _parts)
 
 
-def functions_in(value: Any) -> Iterator[FunctionType]:
-    """Yield the custom functions and methods that an object can reach."""
-    seen, waiting = {}, [value]
-    while waiting:
-        one = waiting.pop()
-        if type(one) in (*_PLAIN, CodeType) or id(one) in seen or _is_array(one):
-            continue
-        seen[id(one)] = one
-        if isinstance(one, FunctionType) and not _runs_library_code(one):
-            yield one
-        waiting += one if type(one) in (set, frozenset) else _parts(one)
+def digest_of_data(value: Any) -> str:
+    """Like `digest_of`, but without functions, classes and modules, and what they refer to."""
+    return _digest(value, {}, lambda one: () if isinstance(one, _CODE) else _parts(one))
 
 
 def is_installed(module: str | None) -> bool:
@@ -75,7 +68,7 @@ def _is_installed_file(file: str | Path) -> bool:
     return not INSTALLED.isdisjoint(PurePath(file).parts)
 
 
-def is_display(value: Any) -> bool:
+def _is_display(value: Any) -> bool:
     """Whether an object is a stream, a logger, a progress bar, a figure or a part of IPython."""
     packages = {str(kind.__module__).partition(".")[0] for kind in type(value).__mro__}
     return issubclass(type(value), io.IOBase) or not DISPLAYS.isdisjoint(packages)
@@ -90,18 +83,20 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 
 
 @functools.lru_cache(maxsize=1024)
-def names_in(code: CodeType, *operations: str) -> tuple[str, ...]:
+def _names_in(code: CodeType, *operations: str) -> tuple[str, ...]:
     """The sorted names to which some code, or the code within it, applies these operations."""
     steps = (step for one in codes_in(code) for step in dis.get_instructions(one))
     return tuple(sorted({step.argval for step in steps if step.opname in operations}))
 
 
-def global_names(code: CodeType) -> tuple[str, ...]:
+def _global_names(code: CodeType) -> tuple[str, ...]:
     """The globals that some code reads. `self.data` does not read a global `data`."""
-    return names_in(code, "LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+    return _names_in(code, "LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
 
 
-def _digest(value: Any, seen: dict[int, tuple[int, Any]]) -> str:
+def _digest(
+    value: Any, seen: dict[int, tuple[int, Any]], parts_of: Callable[[Any], Iterable[Any]]
+) -> str:
     """seen: by id, the number of each visited object, and the object, which keeps the id in use."""
     found, waiting = hashlib.sha256(), [value]
     while waiting:
@@ -113,12 +108,14 @@ def _digest(value: Any, seen: dict[int, tuple[int, Any]]) -> str:
         elif id(one) in seen:
             found.update(f"again {seen[id(one)][0]};".encode())
         elif type(one) in (set, frozenset):  # their order differs between processes
-            members = (repr(m) if type(m) in _PLAIN else _digest(m, dict(seen)) for m in one)
+            members = (
+                repr(m) if type(m) in _PLAIN else _digest(m, dict(seen), parts_of) for m in one
+            )
             waiting.append(("set", *sorted(members)))
         else:
             if type(one) not in (tuple, CodeType):  # Python may or may not share equal ones
                 seen[id(one)] = len(seen), one
-            parts = list(_parts(one))
+            parts = list(parts_of(one))
             found.update(f"{type(one).__name__} of {len(parts)};".encode())
             waiting += reversed(parts)
     return found.hexdigest()
@@ -146,7 +143,7 @@ def _parts(value: Any) -> Iterable[Any]:
         return [value.func]
     if isinstance(value, classmethod | staticmethod):
         return [value.__wrapped__]
-    if is_display(value) or isinstance(value, weakref.ref) or type(value).__module__ == _HANDLES:
+    if _is_display(value) or isinstance(value, weakref.ref) or type(value).__module__ == _HANDLES:
         return []
     return _parts_of_array(value) if _is_array(value) else _parts_of_instance(value)
 
@@ -181,11 +178,11 @@ def _parts_of_function(function: FunctionType) -> Iterator[Any]:
             yield given
         return
     yield from (code, given, vars(function))
-    used = {name: space[name] for name in global_names(code) if name in space}
+    used = {name: space[name] for name in _global_names(code) if name in space}
     yield used
     attributes = sorted({name for one in codes_in(code) for name in one.co_names})
     yield list(_in_modules([*used.values(), *captured], attributes, set()))
-    yield [_imported(name) for name in names_in(code, "IMPORT_NAME")]
+    yield [_imported(name) for name in _names_in(code, "IMPORT_NAME")]
 
 
 def _runs_library_code(function: FunctionType) -> bool:

@@ -130,16 +130,17 @@ class SerialLearner(Learner):
             self._check_augment(dataset.augment)
         if self.task.factory:
             self._check_task()
-        self._unused: frozenset[str] = frozenset()
+        findings = model_checks.Findings()
         if isinstance(model, CustomModel):
-            self._unused = self._check_model(model, given.sizes)
+            findings = self._check_model(model, given.sizes)
+        self._unused = findings.unused
         self.logits = probabilities.Logits()
         if self._custom and probabilities.expects_logits(self.task):
             self.logits = self._find_logits(given.sizes)
             self.remark = "; ".join(filter(None, (self.remark, self.logits.remark)))
         module = self._build(streams.whole(self._seed, "init common")) if first is None else first
         hashes = model_checks.hashes if self._custom else model_checks.frozen_hashes
-        self.model_hashes = hashes(module)
+        self.model_hashes = {**hashes(module), **findings.marks}
         self.flat = FlatModel(module.to(self._device), self._unused)
         if self._custom:
             self.flat.count_gradients()
@@ -242,12 +243,10 @@ class SerialLearner(Learner):
             global_generators.seed_all(1, self._device.type == "cuda")
             task_checks.try_task(self.task, module, *batch)
 
-    def _check_model(self, model: CustomModel, sizes: Mapping[int, int]) -> frozenset[str]:
+    def _check_model(self, model: CustomModel, sizes: Mapping[int, int]) -> model_checks.Findings:
         """Check a custom network before the run. Raises UsageError.
 
         - sizes: number of samples of each node
-
-        Returns the names of the parameters that get no gradient in any step.
         """
         seeds = [streams.whole(self._seed, "init common")]
         if self._initial == "independent" and len(sizes) > 1:

@@ -23,22 +23,11 @@ class Net(nn.Module):
         return self.layer(x.data)
 """
 
-UNTOUCHABLE = """
-class Untouchable(dict):
-    def items(self):
-        raise AssertionError("this global was scanned")
-"""
-
 
 def learner(start: str, step: str, *cells: str) -> Learner:
     data = Synthetic(Synthetic.Settings(samples=200, features=6, classes=3)).load(1)
     model = CustomModel("net", session(*cells, NET.format(start, step))["Net"])
     return Serial(Serial.Settings()).make(1, "common", model, data, {0: np.arange(160)})
-
-
-def test_globals_that_only_share_a_name_with_an_attribute_or_serve_the_constructor_are_not_read():
-    others = "data = layer = train_set = Untouchable()"
-    assert learner("self.count = len(train_set)", "pass", UNTOUCHABLE, others).size == 21
 
 
 def test_a_network_may_show_a_progress_bar():
@@ -53,15 +42,18 @@ def test_a_counter_that_nothing_reads_is_accepted():
 @pytest.mark.parametrize(
     ("start", "step", "cell", "name"),
     [
-        ("self._turns = 0", "self._turns += 1; x = x * (self._turns < 1000)", "", "_turn."),
-        ("self.age_now = 0", "self.age_now += 1; x = x * early(self)", "early = lambda net: net.age_now < 1000", "age_no."),
-        ("pass", "seen.append(1)", "seen = []", "forward"),
+        ("self._turns = 0", "self._turns += 1; x = x * (self._turns < 1000)", "", "_turns"),
+        ("self.age_now = 0", "self.age_now += 1; x = x * early(self)", "early = lambda net: net.age_now < 1000", "age_now"),
     ],
 )  # fmt: skip
 def test_state_outside_buffers_is_rejected(start, step, cell, name):
-    # The names are not spelt out, since a string in a custom file counts as a use of its name.
     with pytest.raises(UsageError, match=f"; {name} has changed"):
         learner(start, step, cell)
+
+
+def test_state_in_a_global_is_rejected():
+    with pytest.raises(UsageError, match="its loss differs in training"):
+        learner("pass", "seen.append(1); x = x / len(seen)", "seen = []")
 
 
 @pytest.mark.parametrize(

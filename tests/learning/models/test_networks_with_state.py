@@ -18,7 +18,7 @@ from healmpi import streams
 from healmpi.datasets.formats.synthetic import Synthetic
 from healmpi.learning.learners.kinds import Serial
 from healmpi.learning.learners.learner import Learner, TrainJob
-from healmpi.learning.learners.model_checks import _attributes, batches, parts_of
+from healmpi.learning.learners.model_checks import batches, parts_of
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.mlp import Mlp
 from healmpi.plugins.finding import PREFIX, find
@@ -118,8 +118,6 @@ class OnlyCounts(Base):
     def forward(self, x):
         self.samples_so_far += len(x)
         return self.layer(x)
-class HasABufferOfThatName(Base):
-    def prepare(self, classes): self.register_buffer("samples_so_far", torch.zeros(()))
 class InPlaceOnItsInput(Base):
     def forward(self, x): return self.layer(x.add_(1))
 NOISE = float(np.random.random()) + float(torch.rand(())) + random.random()
@@ -183,16 +181,49 @@ TALLY = {"calls": 0}
 class OfFile(Base):
     def forward(self, x):
         TALLY["calls"] += 1
+        return self.layer(x) / TALLY["calls"]
+class WarmsUp(Base):
+    def forward(self, x):
+        TALLY["calls"] += 1
+        return self.layer(x) * (1 + (TALLY["calls"] > 5))
+class OnlyTallies(Base):
+    def forward(self, x):
+        TALLY["calls"] += 1
         return self.layer(x)
+class RemembersItsFirstBatch(Base):
+    def forward(self, x):
+        if self.training and not hasattr(self, "_centre"): self._centre = x.mean(0)
+        return self.layer(x - getattr(self, "_centre", 0))
+class ReadsInEvaluation(Base):
+    def prepare(self, classes): self.steps = 0
+    def forward(self, x):
+        if self.training: self.steps += 1
+        elif self.steps == 1000: x = 2 * x
+        return self.layer(x)
+class HidesALayer(Base):
+    def prepare(self, classes): self.norms = [nn.InstanceNorm1d(1, track_running_stats=True)]
+    def forward(self, x): return self.layer(self.norms[0].train(self.training)(x[:, None])[:, 0])
+class Noted(Base):
+    def forward(self, x):
+        for part in self.modules(): part._note_of_a_library = True
+        return self.layer(x)
+class ListsItsLayers(Base):
+    def prepare(self, classes):
+        self.norm = nn.InstanceNorm1d(1, track_running_stats=True)
+        self.order = [self.norm, self.layer]
+    def forward(self, x): return self.layer(self.norm(x[:, None])[:, 0])
+OF_THIS_RANK = 1.0
+class ReadsAGlobal(Base):
+    def forward(self, x): return self.layer(x) * OF_THIS_RANK
 class OfOtherFile(Base):
     def forward(self, x):
         healmpi_test_counters.calls += 1
-        return self.layer(x)
+        return self.layer(x) / healmpi_test_counters.calls
 class OfFileOfFunction(Base):
     def forward(self, x):
         import healmpi_test_counters as counted
         counted.tick()
-        return self.layer(x)
+        return self.layer(x) / counted.calls
 class FreshEntropy(Base):
     def forward(self, x): return self.layer(x) + float(np.random.default_rng().random())
 class FreshInEvaluation(Base):
@@ -205,7 +236,7 @@ class Nested(Base):
 class Hooked(Base):
     def prepare(self, classes):
         calls = []
-        self.layer.register_forward_hook(lambda *_: calls.append(1))
+        self.layer.register_forward_hook(lambda layer, x, out: calls.append(1) or out / len(calls))
 class Reparameterises(Base):
     def forward(self, x):
         self.layer.weight = nn.Parameter(self.layer.weight.detach().clone())
@@ -367,6 +398,9 @@ def history(one: Learner, nodes, evaluated_first: bool = False) -> dict[int, lis
         "OldSpectralNorm",
         "Pruned",
         "Logs",
+        "OnlyTallies",
+        "Noted",
+        "ListsItsLayers",
         "InPlaceOnItsInput",
         "AsAttributes",
     ],
@@ -444,8 +478,8 @@ def test_a_network_with_random_numbers_gives_the_same_bits_on_two_ranks_and_afte
     [
         ("Attribute", "plain"), ("InList", "seen"), ("InArray", "array"), ("InTensor", "hidden"), ("InGenerator", "source"),
         ("InNumpyGenerator", "rng"), ("InPythonGenerator", "draw"), ("InIterator", "count"), ("OnlyInEvaluation", "judged"),
-        ("AnnealsItsDropout", r"drop\.p"), ("OfClass", "(forward|total)"), ("OfFile", "forward"), ("OfOtherFile", "forward"),
-        ("OfFileOfFunction", "forward"), ("Nested", r"inner\.plain"), ("Hooked", r"layer\._forward_hooks"),
+        ("AnnealsItsDropout", r"drop\.p"), ("OfClass", "total"), ("Nested", r"inner\.plain"), ("Private", "_calls"),
+        ("ReadsInEvaluation", "steps"), ("HidesALayer", "norms"),
     ],
 )  # fmt: skip
 def test_state_outside_buffers_is_rejected_by_name(name, attribute):
@@ -460,6 +494,8 @@ def test_state_outside_buffers_is_rejected_by_name(name, attribute):
     [
         ("FreshEntropy", r"(its loss|layer\.\w+) differs in training on a batch of"), ("Clock", "its loss differs in training"),
         ("FreshInEvaluation", r"its output differs in evaluation of \d+ samples"),
+        *((name, "its loss differs in training") for name in ("OfFile", "OfOtherFile", "OfFileOfFunction", "Hooked")),
+        *((name, "its loss differs in a new module and one that has been used") for name in ("WarmsUp", "RemembersItsFirstBatch")),
     ],
 )  # fmt: skip
 def test_a_network_with_irreproducible_results_is_rejected(name, text):
@@ -524,6 +560,14 @@ def test_fingerprints_of_a_network_are_equal_in_every_process_and_show_differenc
     )
     different = learner("Base", [0]).model_hashes
     assert "calls" not in different and different["layer.weight"] == one["layer.weight"]
+
+
+def test_the_fingerprints_show_a_global_that_differs_between_ranks():
+    one = learner("ReadsAGlobal", [0]).model_hashes
+    assert learner("ReadsAGlobal", [7]).model_hashes == one
+    sys.modules[PREFIX + FILE].OF_THIS_RANK = 1.1
+    other = learner("ReadsAGlobal", [7]).model_hashes
+    assert [name for name in one if one[name] != other[name]] == ["its loss in a trial step"]
 
 
 def test_a_network_that_replaces_a_parameter_is_rejected():
@@ -665,15 +709,6 @@ def test_shipped_networks_need_no_trial_run():
     assert isinstance(one.flat.module, nn.Sequential) and one.initial(0).shape == (one.size,)
 
 
-def test_private_attributes_of_libraries_are_left_out_but_not_custom_ones():
-    """transformers, for example, writes notes of its own on any module."""
-    noted = dict.fromkeys(("_custom_note", "_note_of_a_library"), 0)
-    net = nn.Linear(2, 2)
-    vars(net).update(noted)
-    names = {name for name, _ in _attributes(net, frozenset({"_custom_note"}))}
-    assert "_custom_note" in names and "_note_of_a_library" not in names
-
-
 def test_a_counter_that_nothing_reads_is_accepted_and_changes_no_bit():
     trained = [
         one.train([TrainJob(node, 0, 1, one.initial(node)) for node in (0, 1)])
@@ -681,8 +716,3 @@ def test_a_counter_that_nothing_reads_is_accepted_and_changes_no_bit():
     ]
     counting, plain = ([result.model.tobytes() for result in results] for results in trained)
     assert counting == plain
-
-
-def test_private_state_of_a_custom_network_is_rejected():
-    with pytest.raises(UsageError, match="_calls has changed"):
-        learner("Private")
