@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.datasets import census, gaps, lazy_rows, summaries, uncorrected_data
+from healmpi.datasets import census, corrections, gaps, lazy_rows, summaries
 from healmpi.datasets.census import Census, Sites
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, may_vary, selected
 from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.datasets.scaling import for_scaling, moments
-from healmpi.datasets.splits.windows import Parts, refuse_windows, split_windows
+from healmpi.datasets.splits.windows import refuse_windows, split_windows
 from healmpi.datasets.summaries import summary
 from healmpi.datasets.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, Section, SectionType, UsageError, option
+from healmpi.settings import NoSettings, Section, SectionType, option
 from healmpi.state import record
 
 if TYPE_CHECKING:
@@ -554,17 +554,11 @@ def _drawn(
     name: str, x: Samples, owners: np.ndarray | None, test_fraction: float, order: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, str]:
     """Training samples, test samples, and a note if they are windows of a text."""
-    try:
-        parts = split_windows(name, x, owners, lambda count: tested(count, test_fraction), order)
-    except UsageError:
-        if not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
-            raise
-        parts = Parts()
-    train = parts.train
-    test = parts.test
-    if train is None or test is None or uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
-        train, test = _at_random(order, test_fraction, owners)
-    return train, test, parts.note
+    parts = split_windows(name, x, owners, lambda count: tested(count, test_fraction), order)
+    if parts.train is None or parts.test is None:
+        return *_at_random(order, test_fraction, owners), parts.note
+    corrections.record(corrections.OVERLAPS)
+    return parts.train, parts.test, parts.note
 
 
 def as_written(x: Samples, letters: np.ndarray | None) -> Samples:

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
-from healmpi.datasets import uncorrected_data
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.pretrained_folders import Folder
 from healmpi.datasets.sentences.tokenizer import OWN, Tokenizer
+from healmpi.finished_runs import same_data
 from healmpi.finished_runs.stored_config import rebuilt
 from healmpi.job.process import note
 from healmpi.learning.learners.options import LearnerSettings
@@ -138,7 +138,7 @@ def _filled(network: Any, trained: Any) -> Any:
 
 def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]:
     """The configuration of the run, and a serial learner whose network holds the model."""
-    with uncorrected_data.as_in(model.computation) as doubts:
+    with same_data.required(results, model.computation):
         config = _config(results, model)
         if isinstance(config.chosen.model, HuggingFace):
             # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
@@ -150,8 +150,6 @@ def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]
             learner = local_data.learner_without_samples(config, results, model.network_facts)
         else:
             learner = without_clock(config).learner
-    for doubt in doubts:
-        note(f"the score can mislead, since the data are read as the run read them: {doubt}")
     if len(model.vector) != learner.size:
         numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
         allowed = f"expected results from this version of healmpi; the saved model has {numbers}"

@@ -9,10 +9,10 @@ from healmpi.clocks.choose import links_of
 from healmpi.clocks.realtime.journal import entries, pace_of
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config.configuration import Config
-from healmpi.datasets import uncorrected_data
 from healmpi.engine import provenance
 from healmpi.faults.kinds import Byzantine
 from healmpi.files.nesting import parse_json
+from healmpi.finished_runs import same_data
 from healmpi.messages import KIND_OF, named
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
@@ -69,7 +69,7 @@ def replay(out: Path) -> Report:
     if has_secret_noise(facts):
         allowed = "a run whose noise came from the operating system cannot be replayed"
         raise UsageError("OUT.h5", str(out), f"{allowed}; see privacy.randomness")
-    with uncorrected_data.as_in(facts.get("computation")):
+    with same_data.required(out, facts.get("computation")):
         prepared = _prepared(out, head)
     config = prepared.config
     names = {kind.name for kind in KIND_OF.values()}

@@ -21,7 +21,6 @@ from healmpi.algorithms.butterfly.rule import Butterfly
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
-from healmpi.datasets import uncorrected_data
 from healmpi.faults import restarts
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
@@ -177,15 +176,7 @@ CORRECTIONS = (
     Correction(8, "a restarted node waits for a model in float32", _restarts_with_codec),
     Correction(8, "butterfly asks again for slices, and waits for packed ones", _waits_for_slices),
 )
-"""Changes of how data are read are in `uncorrected_data.REMEDIES`."""
-
-
-def _remedies(run: Prepared, learner: Learner) -> list[uncorrected_data.Remedy]:
-    """The corrections that the data of this rank needed."""
-    faults = set(run.corrected)
-    if any(isinstance(note, uncorrected_data.MatchedClasses) for note in learner.dataset.notes):
-        faults.add(uncorrected_data.CLASS_NUMBERS)
-    return [remedy for fault, remedy in uncorrected_data.REMEDIES.items() if fault in faults]
+"""Changes of how data are read are in datasets/corrections.py."""
 
 
 def differences(prepared: Prepared, before: int) -> list[str]:
@@ -199,5 +190,5 @@ def differences(prepared: Prepared, before: int) -> list[str]:
     of_training = [
         correction.text for correction in newer if correction.concerns(prepared, learner)
     ]
-    of_data = [remedy.text for remedy in _remedies(prepared, learner) if remedy.since > before]
+    of_data = [one.text for one in sorted(prepared.corrected) if one.since > before]
     return [*of_training, *of_data]

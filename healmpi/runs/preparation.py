@@ -26,7 +26,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.config.resolution import privacy
 from healmpi.config.sections import CYCLIC, REALTIME, split_seed_of
-from healmpi.datasets import lazy_rows, local_loading, uncorrected_data
+from healmpi.datasets import corrections, lazy_rows, local_loading
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Data, Dataset
 from healmpi.datasets.formats import from_factory
@@ -80,7 +80,7 @@ class Prepared:
     - sources: digests of the user's files as the first rank read them, see Identity
     - code: digest of healmpi's source code as the first rank read it, see provenance.code
     - data: properties of the data for the results file
-    - corrected: the faults that this rank's data had, see uncorrected_data.py
+    - corrected: the corrections that this rank's data have needed
     - expected_bytes: the peak of resident memory that is expected of this rank
     """
 
@@ -95,7 +95,7 @@ class Prepared:
     sources: Mapping[str, str] = field(default_factory=dict)
     code: str = ""
     data: Mapping[str, Any] = field(default_factory=dict)
-    corrected: frozenset[str] = frozenset()
+    corrected: frozenset[corrections.Correction] = frozenset()
     expected_bytes: float = 0.0
 
     @property
@@ -331,14 +331,16 @@ class _Loaded(NamedTuple):
     data: Dataset
     parts: tuple[np.ndarray, ...]
     remarks: Sequence[str]
-    corrected: frozenset[str]
+    corrected: frozenset[corrections.Correction]
 
 
 def _loaded(config: Config, ranks: Ranks) -> _Loaded:
     """Load the data, and divide them among the nodes. Raises UsageError."""
     chosen = config.chosen
-    with lack_of_memory.of_samples(chosen.data), uncorrected_data.corrections() as corrected:
+    with lack_of_memory.of_samples(chosen.data), corrections.recording() as corrected:
         data, parts = _distributed(config, load(chosen, split_seed_of(config.sections), ranks))
+        if any(isinstance(text, corrections.MatchedClasses) for text in data.notes):
+            corrections.record(corrections.CLASS_NUMBERS)
     _check_vocabulary(config, data, parts)
     remarks = privacy.check_data(config.sections, chosen, data, parts)
     return _Loaded(data, parts, remarks, frozenset(corrected))

@@ -1,13 +1,14 @@
-"""An exported network keeps the numbers of classes that it was trained with."""
+"""An exported network never has other numbers of classes than it was trained with."""
 
 import h5py
+import pytest
 import torch
 from support.launch import ROOT
 from support.runs.simulate import until
 
-from healmpi.datasets import uncorrected_data
 from healmpi.finished_runs.model_export import export
 from healmpi.results.integrity import seal
+from healmpi.settings import UsageError
 
 ANIMALS = ROOT / "tests/support/extensions/animals.py"
 
@@ -26,12 +27,10 @@ def test_a_new_run_exports_the_names_of_the_aligned_classes(tmp_path):
     assert classes_of_export(run_in(tmp_path)) == ["cat", "dog", "fox"]
 
 
-def test_a_run_of_version_0_2_exports_its_two_numbers_with_a_note(tmp_path, capfd):
-    with uncorrected_data.reading(False, [uncorrected_data.CLASS_NUMBERS]):
-        results = run_in(tmp_path)
+def test_a_run_of_version_0_2_is_refused(tmp_path):
+    results = run_in(tmp_path)
     with h5py.File(results, "r+") as file:
         file["provenance"].attrs["computation"] = 3
         seal(file)
-    capfd.readouterr()
-    assert classes_of_export(results) == ["0", "1"]
-    assert "number their classes differently" in " ".join(capfd.readouterr().err.split())
+    with pytest.raises(UsageError, match=r"matched by their names\); healmpi 0\.6\.0"):
+        classes_of_export(results)

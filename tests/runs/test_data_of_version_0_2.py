@@ -8,10 +8,10 @@ import torch
 from support.datasets.typed_tables import patients
 from support.runs.simulate import until
 
-from healmpi.datasets import uncorrected_data
 from healmpi.finished_runs.model_export import export
 from healmpi.finished_runs.replay_run import replay
 from healmpi.runs import computation
+from healmpi.settings import UsageError
 
 pytest.importorskip("pyarrow")
 pytestmark = pytest.mark.usefixtures("here")
@@ -29,20 +29,26 @@ def run_of_0_2(*options, row_without_dose=0, last=None):
     ]
     del records[row_without_dose]["dose"]
     Path("t.jsonl").write_text("\n".join(map(json.dumps, records)))
-    with pytest.MonkeyPatch.context() as patch, uncorrected_data.as_in(OF_0_2):
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr(computation, "VERSION", OF_0_2)
         return until([*RUN, *options], Path("x.h5"), last)
 
 
-def test_an_exported_network_has_the_features_of_its_run(capfd):
-    export(run_of_0_2(), Path("x.pt"), None, False)
-    assert list(torch.load("x.pt")["metadata"]["features"]) == ["pulse", "dose"]
-    assert uncorrected_data.KEY_ORDER in " ".join(capfd.readouterr().err.split())
+def test_a_run_whose_features_have_changed_is_neither_exported_nor_replayed():
+    results = run_of_0_2("clock.kind=realtime")
+    refusal = r"the columns have the order of the keys in the records\); healmpi 0\.6\.0"
+    with pytest.raises(UsageError, match=refusal):
+        export(results, Path("x.pt"), None, False)
+    assert not Path("x.pt").exists()
+    with pytest.raises(UsageError, match=refusal):
+        replay(results)
 
 
-def test_a_replay_has_the_features_of_its_run():
-    report = replay(run_of_0_2("clock.kind=realtime"))
-    assert report.good, report.text
+def test_a_run_with_the_same_features_is_exported_and_replayed():
+    results = run_of_0_2("clock.kind=realtime", row_without_dose=1)
+    export(results, Path("x.pt"), None, False)
+    assert list(torch.load("x.pt")["metadata"]["features"]) == ["dose", "pulse"]
+    assert (report := replay(results)).good, report.text
 
 
 @pytest.mark.parametrize(("row", "is_concerned"), [(0, True), (1, False)])

@@ -1,5 +1,6 @@
 """Runs of version 0.1 whose data are now read differently: export, replay and resume."""
 
+import contextlib
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -11,7 +12,8 @@ import torch
 from support.runs.simulate import until
 
 from healmpi.clocks.realtime import journal
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets.splits import labels
+from healmpi.datasets.tables import lost_lines, selection
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
@@ -68,9 +70,16 @@ def padded(folder: Path) -> list[str]:
     return TOKENS + arrays(folder, input_ids=tokens, labels=tokens, attention_mask=tokens > 0)
 
 
+def plain(folder: Path) -> list[str]:
+    values = np.random.default_rng(0).normal(size=80)
+    return table(folder, "height,label", [f"{one:.3f},{one > 0}" for one in values])
+
+
 def of_first_version(overrides: list[str], out: Path) -> Path:
-    """Results as version 0.1 wrote them: with uncorrected data, and without a `computation`."""
-    with uncorrected_data.reading(True):
+    """Results as version 0.1 wrote them: without some checks of data, and without `computation`."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lost_lines, "_file_with_totals", lambda samples: "")
+        patch.setattr(labels, "compare", lambda data: ())
         until([*RUN, *overrides], out, None)
     with h5py.File(out, "r+") as file:
         del file["provenance"].attrs["computation"]
@@ -79,51 +88,51 @@ def of_first_version(overrides: list[str], out: Path) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("data", "doubt"),
+    ("data", "why"),
     [
-        (names, "column 1 (who) with a different text"),
+        (names, "a column whose texts nearly all differ is left out"),
         (totals, "has the sums of the other lines"),
-        (windows, "test samples overlap training samples"),
+        (windows, "test samples do not overlap training samples"),
         (shifted_labels, "labels that no training sample has"),
-        (padded, "the token 0 looks like padding"),
+        (padded, "masks, token types and positions are read"),
     ],
 )
-def test_an_exported_network_has_the_score_of_its_run_and_a_note(data, doubt, tmp_path, capfd):
+def test_an_export_names_the_correction_and_the_release_that_can_do_it(data, why, tmp_path):
     out = of_first_version(data(tmp_path), tmp_path / "x.h5")
-    capfd.readouterr()
+    with pytest.raises(UsageError, match=rf"{why}.* healmpi 0\.6\.0 reads the data as the run did"):
+        export(out, tmp_path / "x.pt", 1, False)
+    assert not (tmp_path / "x.pt").exists()
+
+
+def test_a_run_that_no_correction_concerns_is_exported_with_its_score(tmp_path):
+    out = of_first_version(plain(tmp_path), tmp_path / "x.h5")
     export(out, tmp_path / "x.pt", 1, False)
-    assert doubt in " ".join(capfd.readouterr().err.split())
     facts = torch.load(tmp_path / "x.pt")["metadata"]
     with h5py.File(out) as file:
-        if data is padded:
-            assert facts["perplexity"] == pytest.approx(file["cycles/scores"][-1, 1, 0])
-        else:
-            assert facts["accuracy"] == pytest.approx(file["cycles/accuracy"][-1, 1])
-        trained = np.sort(file["partition/sample_indices"][:])
-    if data is windows:
-        assert len(trained) == 256, "nine tenths of 284 windows"
+        assert facts["accuracy"] == pytest.approx(file["cycles/accuracy"][-1, 1])
 
 
-def test_an_exported_classifier_keeps_the_pad_token_that_it_was_trained_with(tmp_path):
+@pytest.mark.parametrize("has_end_tokens", [True, False])
+def test_a_classifier_is_refused_if_it_took_end_tokens_for_padding(has_end_tokens, tmp_path):
     transformers = pytest.importorskip("transformers")
     sizes = {"n_embd": 8, "n_layer": 1, "n_head": 1, "bos_token_id": 19, "eos_token_id": 19}
     network = transformers.GPT2LMHeadModel(transformers.GPT2Config(vocab_size=20, **sizes))
     network.save_pretrained(tmp_path / "base")
     tokens = np.random.default_rng(0).integers(0, 19, (40, 6))
-    tokens[:, -1] = 19
+    if has_end_tokens:
+        tokens[:, -1] = 19
     data = arrays(tmp_path, input_ids=tokens, labels=tokens[:, 0] % 2)
     model = "model.name=huggingface", f"model.pretrained={tmp_path / 'base'}"
-    export(of_first_version([*data, *model], tmp_path / "x.h5"), tmp_path / "new", None, False)
-    assert transformers.AutoConfig.from_pretrained(tmp_path / "new").pad_token_id == 19
-
-
-def test_a_replay_reads_the_data_as_the_run_did(tmp_path):
-    out = of_first_version([*windows(tmp_path), "clock.kind=realtime"], tmp_path / "x.h5")
-    assert (report := replay(out)).good, report.text
+    out = of_first_version([*data, *model], tmp_path / "x.h5")
+    refused = pytest.raises(UsageError, match="the end token is no padding")
+    with refused if has_end_tokens else contextlib.nullcontext():
+        export(out, tmp_path / "new", None, False)
+    assert (tmp_path / "new").exists() != has_end_tokens
 
 
 def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
-    out = until([*RUN, *padded(tmp_path), "clock.kind=realtime"], tmp_path / "x.h5", None)
+    options = [*RUN, *plain(tmp_path), "run.algorithm=gossip", "rule.codec=int4"]
+    out = until([*options, "clock.kind=realtime"], tmp_path / "x.h5", None)
     with h5py.File(out, "r+") as file:
         file["cycles/model_crc32"][-1] = 1
         seal(file)
@@ -131,7 +140,9 @@ def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
     with h5py.File(out, "r+") as file:
         file["provenance"].attrs["computation"] = computation.UNRECORDED
         seal(file)
-    with pytest.raises(UsageError, match=r"computes it differently .*padding is not scored"):
+    with pytest.raises(
+        UsageError, match=r"computes it differently .*rounded to few bits at random"
+    ):
         replay(out)
 
 
@@ -151,7 +162,8 @@ def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, ca
 
 
 def stopped_by_first_version(overrides: list[str], out: Path) -> Path:
-    with uncorrected_data.reading(True):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(selection, "_useless_texts", lambda samples, place: "")
         until(overrides, out, 1)
     checkpoint.commit(PartsFolder(out), replace(checkpoint.find(PartsFolder(out)), healmpi="0.1.0"))
     return out

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.arrays.python_items import reads_like, rows_of
 from healmpi.datasets.arrays.python_shards import Shard, is_dataset
 from healmpi.datasets.arrays.python_values import as_array
@@ -83,8 +83,6 @@ def aligned(train: Sequence[Shard], test: Sequence[Shard]) -> Aligned:
             "make sure that a number means one class everywhere"
         )
         return Aligned(train, test, {}, note if doubt else "")
-    if uncorrected_data.tolerates(uncorrected_data.CLASS_NUMBERS):
-        return Aligned(train, test, {}, "")
     for group in groups:
         if _has_columns(group.shard.y) or not group.is_certain:
             why = "has a column for each class" if group.is_certain else "may use either numbering"
@@ -99,7 +97,7 @@ def aligned(train: Sequence[Shard], test: Sequence[Shard]) -> Aligned:
         [shard._replace(y=targets[shard.name]) for shard in train],
         [shard._replace(y=targets[shard.name]) for shard in test],
         classes,
-        uncorrected_data.MatchedClasses(
+        corrections.MatchedClasses(
             f"by class_to_idx, {contradiction}, so the classes were matched by their names"
         ),
     )

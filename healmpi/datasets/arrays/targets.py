@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets import lazy_rows, uncorrected_data
+from healmpi.datasets import corrections, lazy_rows
 from healmpi.datasets.arrays import inputs, tokens
 from healmpi.datasets.arrays.named import Part, titles_of
 from healmpi.datasets.assembly import have_targets
@@ -142,7 +142,8 @@ def _marks_no_class(reading: Reading, parts: Sequence[Part]) -> bool:
     count_up = len(others) > 1 and others[0] in (0, 1) and (np.diff(others) == 1).all()
     if not (count_up or inputs.are_tokens(reading, parts)):
         return False
-    return not uncorrected_data.tolerates(f"{IGNORED} is taken for a class")
+    corrections.record(corrections.IGNORED_LABEL)
+    return True
 
 
 def _next_tokens(reading: Reading, parts: Sequence[Part]) -> NextTokens:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets import lazy_rows, padding, uncorrected_data
+from healmpi.datasets import corrections, lazy_rows, padding
 from healmpi.datasets.arrays.named import Part
 from healmpi.datasets.columns import X, Y
 from healmpi.datasets.data import EXTRAS, MASK
@@ -25,9 +25,8 @@ def with_extras(reading: Reading, parts: Sequence[Part]) -> list[Part]:
     pad_token = reading.settings.pad_token
     if pad_token >= 0 and MASK in parts[0].columns:
         raise reading.settings.refusal("pad_token", f"expected -1, since the file has an {MASK}")
-    titles = ", ".join(part.titles[name] for part in parts for name in part.extras)
-    if titles and uncorrected_data.tolerates(f"the model does not get {titles}"):
-        return [part.without_extras() for part in parts]
+    if any(part.extras for part in parts):
+        corrections.record(corrections.EXTRAS)
     for name in EXTRAS:
         lacking = [part.titles[X] for part in parts if name not in part.columns]
         reading.require(

@@ -9,6 +9,7 @@ _delta_log/, part-0.parquet             a table of Delta Lake (lakes.py)
 
 from __future__ import annotations
 
+import contextlib
 import re
 import urllib.parse
 from collections import Counter
@@ -16,7 +17,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.arrow import lakes
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
@@ -56,18 +57,11 @@ def tables_in(folder: Path) -> Listing:
     roots = lakes.roots_of(folder)
     if not roots:
         return _tables(folder, files, {})
-    try:
-        by_logs = _by_logs(folder, files, roots)
-    except TableError:
-        if uncorrected_data.tolerates(uncorrected_data.TABLE_LOG):
-            return _tables(folder, files, {})
-        raise
-    try:
-        by_names = _tables(folder, files, {})
-    except TableError:
-        return by_logs
-    is_ignored = by_names != by_logs and uncorrected_data.tolerates(uncorrected_data.TABLE_LOG)
-    return by_names if is_ignored else by_logs
+    by_logs = _by_logs(folder, files, roots)
+    with contextlib.suppress(TableError):
+        if _tables(folder, files, {}) != by_logs:
+            corrections.record(corrections.TABLE_LOG)
+    return by_logs
 
 
 def _files_in(folder: Path) -> list[Path]:

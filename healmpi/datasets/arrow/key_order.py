@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 
 _FIRST_ROWS = 1000
 """Number of records that show the order of frequent keys. Python parses all of them too slowly."""
@@ -42,8 +42,9 @@ def in_order_of(records: Sequence[Any], table: Any) -> Any:
     import pyarrow as pa
 
     schema = pa.schema(_ordered_fields(table.schema, records))
-    if schema == table.schema or uncorrected_data.tolerates(uncorrected_data.KEY_ORDER):
+    if schema == table.schema:
         return table
+    corrections.record(corrections.KEY_ORDER)
     return table.select(schema.names).cast(schema)
 
 

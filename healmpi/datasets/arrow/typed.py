@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.arrow import arrays, flat, labels, values
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.options import TableSettings
@@ -39,8 +39,6 @@ class Facts(NamedTuple):
 
     def applied_to(self, settings: TableSettings) -> TableSettings:
         """The options with the label, and with the entries of the columns that they name."""
-        if self.samples and _ignores_options(settings):
-            settings = replace(settings, missing=(), keep=(), categories=(), dates=(), text="")
         if not settings.columns("label"):
             settings = replace(settings, label=self.label)
         if not self.entries.keys().isdisjoint(settings.columns("label")):
@@ -76,19 +74,15 @@ def _of_piece(reading: Reading, piece: Piece) -> Facts:
     settings = reading.settings
     label = labels.declared(piece, settings, reading.wanted)
     samples = arrays.sample_column(piece, settings, label)
-    if samples and (settings.text == "" or _ignores_options(settings)):
+    if samples and any(getattr(settings, name) for name in _OF_FEATURES):
+        corrections.record(corrections.TABLE_OPTIONS)
+    if samples and settings.text == "":
         return Facts(label, piece.classes(label), samples)
     return Facts(
         label,
         piece.classes(label),
         entries=flat.entries_of(piece, reading.wanted),
     )
-
-
-def _ignores_options(settings: TableSettings) -> bool:
-    """Whether whole samples are read for a run that has ignored the options of features."""
-    has_options = any(getattr(settings, name) for name in _OF_FEATURES)
-    return has_options and uncorrected_data.tolerates(uncorrected_data.TABLE_OPTIONS)
 
 
 def _categorical(piece: Piece) -> list[str]:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.options import ArraySettings
 from healmpi.datasets.ranks import Peers
@@ -43,8 +43,8 @@ class ArrayFiles(UserData):
         # A custom reader may find samples and labels in one array, whatever its name.
         are_grouped = grouped.files if issubclass(cls, Npz) else npy_files.has_labels(files)
         kept = max(1, len(npy_files.one_of_each(grouped).files))
-        loses_files = not are_grouped and kept < len(files.files)
-        if loses_files and not uncorrected_data.tolerates(uncorrected_data.OTHER_FORMATS):
+        if not are_grouped and kept < len(files.files):
+            corrections.record(corrections.OTHER_FORMATS)
             return files
         return grouped if peers.is_local else npy_files.in_folder(folder, files)
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from healmpi.datasets import uncorrected_data
 from healmpi.datasets.data import Data, Dataset, existing_file
 from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import ArrowSettings, CsvSettings, TableSettings
@@ -202,9 +201,7 @@ class Tables(SplitTables):
         from healmpi.datasets.arrow import lakes
 
         with peers.together():
-            if lakes.has_tables(folder) and not uncorrected_data.tolerates(
-                uncorrected_data.TABLE_LOG
-            ):
+            if lakes.has_tables(folder):
                 allowed = f"expected false, since {folder} has a table with a log, as of Delta Lake"
                 raise UsageError("data.local", True, f"{allowed}; save it as one Parquet file")
         return super().among(settings, folder, names, peers)

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import lazy_rows, uncorrected_data
+from healmpi.datasets import corrections, lazy_rows
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.options import LONGEST_KEPT_SIDE, USUAL_SIDE
 from healmpi.datasets.images import deep_colour
@@ -181,8 +181,8 @@ def _header(source: Source) -> _Header:
 
     with _opened(source) as image:
         packing = deep_colour.packing_of(image)
-        if packing and uncorrected_data.tolerates(uncorrected_data.DEEP_COLOUR):
-            packing = ""
+        if packing:
+            corrections.record(corrections.DEEP_COLOUR)
         is_grey = _is_deep(image) or image.mode in ("1", "L", "LA")
         # PNG's own getexif decodes the image, and TIFF's size is already that after turning.
         orientation = Image.Image.getexif(image).get(_ORIENTATION) if image.format != "TIFF" else 1

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.images.decoding import ENDINGS
 from healmpi.datasets.user_files import in_order, part_of
 
@@ -141,7 +141,7 @@ def _check_formats(files: Sequence[Names], levels: Sequence[str]) -> None:
     for place in _places([*filter(_is_any_image, files)], levels):
         groups.setdefault((place.part, *place.folders[: len(levels)]), []).append(place.path)
     lost = next((paths[0] for paths in groups.values() if not any(map(_is_image, paths))), None)
-    if lost and not uncorrected_data.tolerates(uncorrected_data.IMAGE_FOLDERS):
+    if lost:
         raise ValueError(
             f"expected readable images for each {' and '.join(levels)}; {'/'.join(lost[:-1])} has "
             f"only images in formats that are not read, such as {lost[-1]}; convert them to PNG or "
@@ -211,8 +211,8 @@ def _level_of_parts(folders: Collection[Names], needed: int) -> int | None:
     by_names = [level for level in possible if _are_named_as_parts(_names_at(folders, level))]
     by_contents = [level for level in possible if _are_filled_as_parts(folders, level, needed)]
     chosen = next(iter(by_names + by_contents), None)
-    if chosen != possible[0] and uncorrected_data.tolerates(uncorrected_data.IMAGE_FOLDERS):
-        return possible[0]
+    if chosen != possible[0]:
+        corrections.record(corrections.IMAGE_FOLDERS)
     return chosen
 
 

@@ -7,7 +7,7 @@ from typing import Protocol
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Dataset, as_written
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, selected
@@ -30,20 +30,12 @@ def checked(data: Dataset, task: Task) -> Dataset:
 
     Raises ValueError if the parts overlap too much, or if their labels do not meet.
     """
-    try:
-        return _checked(data, task)
-    except ValueError as error:
-        if uncorrected_data.tolerates(str(error)):
-            return data
-        raise
-
-
-def _checked(data: Dataset, task: Task) -> Dataset:
     if not data.is_drawn and data.census is not None:
         data = data.noting(*_compare_own_parts(data))
     elif not data.is_drawn:
         parts = windows.check_parts(_compared(data, data.train_x), _compared(data, data.test_x))
-        if parts.train is not None and not uncorrected_data.tolerates(uncorrected_data.OVERLAPS):
+        if parts.train is not None:
+            corrections.record(corrections.OVERLAPS)
             data = _trained_on(data, parts.train)
         data = data.noting(parts.note)
     has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32

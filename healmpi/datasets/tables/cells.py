@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.tables import agreement, kinds, slips
 from healmpi.datasets.tables.decisions import Question
@@ -195,7 +195,8 @@ class CellReader:
     def _has_categories_by_type(self, place: int) -> bool:
         if place in self._layout.labels or self._layout.name(place) not in self._types.categorical:
             return False
-        return not uncorrected_data.tolerates(uncorrected_data.CATEGORIES)
+        corrections.record(corrections.CATEGORIES)
+        return True
 
     def _head(self, table: Table, place: int) -> list[str]:
         """The first cells of a column that are no gaps."""
@@ -316,8 +317,9 @@ def _are_equal(numbers: np.ndarray, mark: float) -> np.ndarray:
     if abs(mark) > LARGEST or float(np.float32(mark)) == mark:
         return is_equal
     is_rounded = numbers == float(np.float32(mark))
-    is_ignored = is_rounded.any() and uncorrected_data.tolerates(uncorrected_data.TABLE_OPTIONS)
-    return is_equal if is_ignored else is_equal | is_rounded
+    if is_rounded.any():
+        corrections.record(corrections.TABLE_OPTIONS)
+    return is_equal | is_rounded
 
 
 def _first_rows(column: Coded) -> list[tuple[int, int]]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.tables import dates, slips
 from healmpi.datasets.tables.cells import Texts
@@ -105,9 +105,8 @@ class DateColumn:
             order = "dmy"  # with full stops, the day comes first
         else:
             order = ""
-        is_own = len(ambiguous) and of_all_files and order not in of_all_files
-        if is_own and uncorrected_data.tolerates(uncorrected_data.TABLE_OPTIONS):
-            return of_all_files[0]
+        if len(ambiguous) and of_all_files and order not in of_all_files:
+            corrections.record(corrections.TABLE_OPTIONS)
         return order
 
     def _fewest_wrong(self, codes: np.ndarray, orders: Collection[str]) -> np.ndarray:

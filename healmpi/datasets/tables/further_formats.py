@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.arrow import folders, lakes, values
 from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import TableSettings
@@ -58,8 +58,7 @@ def with_further_formats(
             reasons[name] = f"{rival} names the same owner"
     if not joining:
         return listing._replace(reasons=reasons)
-    if uncorrected_data.tolerates(uncorrected_data.OTHER_FORMATS):
-        return listing
+    corrections.record(corrections.OTHER_FORMATS)
     named = [*listing.named, *((owner, folder / name) for owner, name in joining.items())]
     named.sort(key=lambda table: in_order(table[1].relative_to(folder).as_posix()))
     return Listing(named, [name for name in listing.left if name not in joining.values()], reasons)

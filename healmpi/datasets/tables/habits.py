@@ -10,7 +10,6 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from healmpi.datasets import uncorrected_data
 from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.phrases import first_of
 from healmpi.datasets.tables import header
@@ -71,10 +70,9 @@ def decimal_of(own: Writing, of_all: Collection[Writing], given: str) -> str | N
     alike = [other for other in of_all if other.separator == own.separator]
     if common := _common_mark([other for other in alike if other.is_sure]):
         return common
-    common = _common_mark(of_all)
-    if not own.is_doubtful:
-        return own.decimal or _common_mark(alike) or common
-    return common if common and uncorrected_data.tolerates(uncorrected_data.TABLE_OPTIONS) else None
+    if own.is_doubtful:
+        return None
+    return own.decimal or _common_mark(alike) or _common_mark(of_all)
 
 
 def _contradicts(writing: Writing, mark: str, of_all: Collection[Writing]) -> bool:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
 from healmpi.datasets.phrases import first_of
 from healmpi.datasets.splits.labels import plain
 from healmpi.datasets.tables.cells import Texts
@@ -31,13 +30,12 @@ def refuse_others_than_samples(samples: Samples) -> None:
     """Raise UsageError for a further header, or a line of totals."""
     header = _further_header(samples)
     word = samples.table.row_word
-    if header and not uncorrected_data.tolerates(header):
+    if header:
         way = samples.settings.extended("keep", [samples.layout.label])
         raise samples.settings.unusable(f"{header}; remove the {word}, or set {way} to use it")
     if file := _file_with_totals(samples):
         problem = f"the last {word} of {file} has the sums of the other {word}s"
-        if not uncorrected_data.tolerates(problem):
-            raise samples.settings.unusable(f"{problem}; remove it")
+        raise samples.settings.unusable(f"{problem}; remove it")
 
 
 def _further_header(samples: Samples) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.formats.options import FILL
 from healmpi.datasets.tables import roles
 from healmpi.datasets.tables.agreement import IDS_DIFFERENT, MOST_DIFFERENT, drop_or_keep
@@ -52,10 +52,8 @@ def _useless_texts(samples: Samples, place: int) -> str:
         return "with sample names"
     if different < max(FEWEST_COUNTED, MOST_DIFFERENT * samples.spread.count(~is_gap)):
         return ""
-    is_tolerated = uncorrected_data.tolerates(
-        f"{samples.layout.title(place)} {ALL_DIFFERENT} is used"
-    )
-    return "" if is_tolerated else ALL_DIFFERENT
+    corrections.record(corrections.DIFFERENT_TEXTS)
+    return ALL_DIFFERENT
 
 
 def _useless_numbers(samples: Samples, place: int) -> str:
@@ -172,7 +170,8 @@ def _counts_beside_other_rows(samples: Samples, place: int) -> bool:
     for cells in (column[is_filled], column[is_filled & is_labelled]):
         is_named_id = is_named and len(cells) > 1 and _share_of_different(cells) == 1
         if is_named_id or _counts(cells, place, layout) or _counts_up_mostly(cells):
-            return not uncorrected_data.tolerates(uncorrected_data.ROW_NUMBERS)
+            corrections.record(corrections.ROW_NUMBERS)
+            return True
     return False
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.formats.options import CsvSettings
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences.options import refuse_unused
@@ -154,8 +154,7 @@ def _guessed(reading: Reading, finder: LayoutFinder, free: Mapping[int, Profile]
             stands_out and free[chosen[0]].is_long
         ):
             return []
-        if uncorrected_data.tolerates(f"{title_of(finder.names, candidates[0])} is not tokenized"):
-            return []
+        corrections.record(corrections.SENTENCES)
     if len(chosen) > 1:
         pair = tuple(named(finder.names, place) for place in chosen[:2])
         problem = (

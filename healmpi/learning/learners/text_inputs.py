@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import nn
 
-from healmpi.datasets import padding, uncorrected_data
+from healmpi.datasets import corrections, padding
 from healmpi.datasets.data import MASK, POSITIONS, TYPES, Dataset
 from healmpi.datasets.lazy_rows import by_blocks, gathered, joined, rowwise, selected
 from healmpi.datasets.padding import Rows, is_all
@@ -61,7 +61,7 @@ class Inputs:
         given = _together(data)
         texts, self._pad = self._with_padding(data, given, network)
         if self._is_network and model.name and not self._by_position:
-            texts = _with_end_as_padding(network, texts)
+            _record_end_tokens(network, texts)
         if self._is_network:
             self._pad = self._pad_of(network, texts)
             if not is_all(texts.real):
@@ -161,8 +161,6 @@ class Inputs:
             and all(by_blocks(lambda x, y: _is_ignored(y[x[:, -1] == token, -1]), tokens, targets))
         ):
             return  # the labels leave the padding out
-        if uncorrected_data.tolerates(f"the token {token} looks like padding but counts as text"):
-            return
         known = f"the model's pad token is {pads[0]}" if pads else "nothing names a pad token"
         text = (
             f"the texts look padded with the token {token}, but {known}; save their {MASK} with "
@@ -290,15 +288,11 @@ def _are_usual(positions: np.ndarray, real: np.ndarray) -> bool:
     return bool((positions == np.arange(real.shape[1]))[real].all())
 
 
-def _with_end_as_padding(network: Any, texts: _Texts) -> _Texts:
-    """Only in a run of version 0.1: a classifier without a pad token takes its end token as one."""
+def _record_end_tokens(network: Any, texts: _Texts) -> None:
+    """In version 0.1, a classifier without a pad token took its end token as one."""
     ends = [] if pad_tokens.configured(network, "pad") else pad_tokens.configured(network, "eos")
-    if len(ends) != 1 or not uncorrected_data.tolerates(
-        f"the end token {ends[0]} counts as padding"
-    ):
-        return texts
-    pad_tokens.configure(network, ends[0])
-    return texts._replace(real=texts.tokens != ends[0])
+    if len(ends) == 1 and any(by_blocks(lambda tokens: ends[0] in tokens, texts.tokens)):
+        corrections.record(corrections.END_TOKEN)
 
 
 def _by_name(

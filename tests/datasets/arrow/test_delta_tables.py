@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.datasets.typed_tables import patients, read, refusal, write
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 
 pa = pytest.importorskip("pyarrow")
 pq = pytest.importorskip("pyarrow.parquet")
@@ -28,20 +28,20 @@ def commit(version, *actions, table="t"):
     path.write_text("\n".join(map(json.dumps, actions)))
 
 
-def test_replaced_and_uncommitted_files_count_only_for_a_run_of_version_0_2():
+def test_replaced_and_uncommitted_files_do_not_count():
     commit(0, added("part-0.parquet", 40))
     commit(1, added("part-1.parquet", 30), removed("part-0.parquet"))
     write("t/part-2.parquet", patients(20))
-    assert sum(read(folder="t").sizes) == 30
-    with uncorrected_data.as_in(3):
-        assert sum(read(folder="t").sizes) == 90
+    with corrections.recording() as made:
+        assert sum(read(folder="t").sizes) == 30
+    assert made == {corrections.TABLE_LOG}
 
 
 def test_a_log_that_lists_all_files_is_no_correction():
     commit(0, added("part-0.parquet", 40), added("part-1.parquet", 30))
-    with uncorrected_data.corrections() as faults:
+    with corrections.recording() as made:
         assert sum(read(folder="t").sizes) == 70
-    assert not faults
+    assert not made
 
 
 def test_the_newest_complete_checkpoint_replaces_the_commits_before_it():

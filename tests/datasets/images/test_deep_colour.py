@@ -6,7 +6,7 @@ import zlib
 import numpy as np
 import pytest
 
-from healmpi.datasets import lazy_rows, uncorrected_data
+from healmpi.datasets import corrections, lazy_rows
 from healmpi.datasets.images.decoding import pixels
 
 Image = pytest.importorskip("PIL.Image")
@@ -88,8 +88,8 @@ def test_separate_planes_are_refused():
         pixels([tiff(RGB, more={284: 2})], str)
 
 
-def test_a_run_of_version_0_2_keeps_its_high_bytes_whenever_they_are_read(monkeypatch):
+def test_the_correction_is_recorded_before_lazy_images_are_read(monkeypatch):
     monkeypatch.setattr(lazy_rows, "MOST_HELD_VALUES", 0)
-    with uncorrected_data.as_in(3):
-        x, _ = pixels([png(RGB)], str)
-    np.testing.assert_array_equal(x[0].transpose(1, 2, 0), RGB >> 8)
+    with corrections.recording() as made:
+        pixels([png(RGB)], str)
+    assert made == {corrections.DEEP_COLOUR}

@@ -11,7 +11,7 @@ import pytest
 from support.datasets.image_files import configured, loaded, plain_images, save, striped_folder
 from support.runs.simulate import bits
 
-from healmpi.datasets import lazy_rows, uncorrected_data
+from healmpi.datasets import corrections, lazy_rows
 from healmpi.datasets.images.decoding import pixels
 from healmpi.runs.preparation import preview
 from healmpi.settings import UsageError
@@ -70,14 +70,13 @@ def test_owners_can_be_named_like_parts(tmp_path):
     assert loaded(f"data.folder={tmp_path}", "data.layout=owner/class").owner_names == owners
 
 
-def test_a_run_of_version_0_2_keeps_the_parts_that_it_saw(tmp_path):
+def test_classes_that_are_named_like_parts_are_recorded_as_a_correction(tmp_path):
     classes = ("bullet_train", "cat", "test_tube")
     plain_images(tmp_path, *(f"{owner}/{label}" for owner in ("Bonn", "Ulm") for label in classes))
-    with pytest.raises(UsageError, match=r"set data\.layout = 'owner/class'"):
+    refused = pytest.raises(UsageError, match=r"set data\.layout = 'owner/class'")
+    with corrections.recording() as made, refused:
         loaded(f"data.folder={tmp_path}")
-    with uncorrected_data.as_in(3) as doubts:
-        assert loaded(f"data.folder={tmp_path}").labels == ("Bonn", "Ulm")
-    assert doubts == [uncorrected_data.IMAGE_FOLDERS]
+    assert made == {corrections.IMAGE_FOLDERS}
 
 
 @pytest.mark.parametrize(

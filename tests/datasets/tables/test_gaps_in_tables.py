@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from support.datasets.data_files import csv, load, table
 
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.formats.tables import Csv
 from healmpi.settings import UsageError
 
@@ -196,11 +196,11 @@ def test_row_numbers_are_left_out_also_beside_other_rows(tmp_path, rows, name):
     assert csv(tmp_path, text).load(1).features == ("height",)
 
 
-def test_a_finished_run_of_0_5_is_rebuilt_with_its_row_numbers(tmp_path):
+def test_row_numbers_beside_other_rows_are_recorded_as_a_correction(tmp_path):
     data = csv(tmp_path, "\n".join(["plant;height;label", *ROWS, ";5.5;"]))
-    with uncorrected_data.as_in(8) as doubts:
-        assert data.load(1).features == ("plant", "height")
-    assert doubts == [uncorrected_data.ROW_NUMBERS]
+    with corrections.recording() as made:
+        assert data.load(1).features == ("height",)
+    assert made == {corrections.ROW_NUMBERS}
 
 
 def test_a_sorted_measurement_is_no_row_number(tmp_path):

@@ -18,7 +18,7 @@ from support.datasets.typed_tables import (
 
 from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import survey
-from healmpi.datasets import uncorrected_data
+from healmpi.datasets import corrections
 from healmpi.datasets.formats.arrays import FileReader
 from healmpi.datasets.formats.tables import Csv
 from healmpi.datasets.tables import loading
@@ -201,10 +201,11 @@ def test_a_copy_in_another_format_and_a_readme_are_no_owners(tmp_path, alike):
     assert data.notes == ()
 
 
-def test_a_run_that_left_out_other_formats_is_rebuilt_without_them(tmp_path):
+def test_an_owner_with_another_format_is_recorded_as_a_correction(tmp_path):
     folder = hospitals(tmp_path / "all", Ulm=typed(".parquet"))
-    with uncorrected_data.as_in(3):
-        assert read(folder=folder).owner_names == ("Bonn", "Kiel")
+    with corrections.recording() as made:
+        assert read(folder=folder).owner_names == ("Bonn", "Kiel", "Ulm")
+    assert made == {corrections.OTHER_FORMATS}
 
 
 @pytest.mark.parametrize(
@@ -273,14 +274,10 @@ def test_a_slip_in_the_first_sample_is_no_unit(tmp_path):
 def test_digits_of_a_categorical_type_stay_categories(tmp_path):
     zips = pd.Categorical(np.resize(["53111", "89073", "24103"], 120))
     patients("Ulm")[["age", "label"]].assign(zip=zips).to_parquet(tmp_path / "a.parquet")
-    assert read(file=str(tmp_path / "a.parquet")).features == (
-        "age",
-        "zip=24103",
-        "zip=53111",
-        "zip=89073",
-    )
-    with uncorrected_data.as_in(3):
-        assert read(file=str(tmp_path / "a.parquet")).features == ("age", "zip")
+    with corrections.recording() as made:
+        data = read(file=str(tmp_path / "a.parquet"))
+    assert data.features == ("age", "zip=24103", "zip=53111", "zip=89073")
+    assert made == {corrections.CATEGORIES}
 
 
 def test_nothing_of_an_unrelated_file_is_sent(tmp_path):
