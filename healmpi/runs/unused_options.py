@@ -1,41 +1,47 @@
 """Refuses options that a custom rule never uses, since its results would carry their names.
 
-What a rule uses is read from the compiled code of its methods, and of all that they refer to.
+What a rule uses shows in a rehearsal with a small stand-in for the model. It ends as soon as the
+rule has used all options in question, which is usually in the first round.
 """
 
 from __future__ import annotations
 
-import dis
-import functools
-import inspect
-import sys
 from collections.abc import Iterator
-from dataclasses import fields
-from types import CellType, CodeType, FunctionType, ModuleType
+from dataclasses import fields, replace
+from types import SimpleNamespace
 from typing import Any
 
-from healmpi.algorithms.heal.roles import Part
 from healmpi.algorithms.participation import OPTION as PARTICIPATION
+from healmpi.algorithms.participation import Draw
+from healmpi.clocks.simulated.rehearsal import MOST_ROUNDS, Rehearsal, silenced
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
-from healmpi.node import Rule
+from healmpi.config.sections import LOCKSTEP
+from healmpi.job.process import note
+from healmpi.node import Action, EnterGroup, GroupAveraged, Node, Setup, pace
+from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, field_names
 
+GROUP = "EnterGroup"
+
+AVERAGING = {"__call__", "sift", "average", "around", "serial", "among_hubs", "at_clients", GROUP}
+
 NEEDED = {
-    "average": ("self.average", {"average", "EnterGroup"}),
-    "hub_average": ("self.average.among_hubs or EnterGroup", {"among_hubs", "EnterGroup"}),
+    "average": ("self.average", AVERAGING),
+    "hub_average": ("self.average.among_hubs or EnterGroup", {"among_hubs", GROUP}),
     "client_average": ("self.average.at_clients", {"at_clients"}),
-    PARTICIPATION: ("self.takes_part", {"takes_part", "_participants", "draw", PARTICIPATION}),
+    PARTICIPATION: ("self.takes_part", {"takes_part", "share", PARTICIPATION}),
 }
 """For each option: what a rule must use, in words, and the names that show such a use."""
 
-LIBRARIES = {"healmpi", "numpy", "torch", *sys.stdlib_module_names}
-"""Packages whose functions do not use a rule's attributes for it."""
+LONGEST = 10_000
+"""The most rounds that are rehearsed."""
 
-LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "LOAD_GLOBAL", "LOAD_CONST")
+SAMPLES = 10_000
+"""The samples of each node: many, so that a rule which counts steps soon has enough."""
 
-UNKNOWN = "any name"
-"""Stands for the names of code that cannot be read before it runs."""
+LEARNER: Any = SimpleNamespace(size=256, whole_size=256, buffers=0, places=None)
+"""The stand-in. A rule that looks for parameters by their names fails, and so is not refused."""
 
 
 def check_all(config: Config) -> None:
@@ -65,104 +71,90 @@ def check_general(config: Config) -> None:
     choice = chosen.choices["rule"]
     if not choice.own:
         return
-    used, defaults = _names_of(chosen.rule), type(section)()
-    for name, (what, signs) in NEEDED.items():
-        option, value = f"rule.{name}", getattr(section, name)
-        if name == PARTICIPATION:
-            option, value = f"rule.options.{name}", chosen.participation
-        if value != getattr(defaults, name) and used.isdisjoint({*signs, UNKNOWN}):
-            why = f"it has no effect, since {choice.label} never uses {what}"
-            raise UsageError(option, value, f"{why}; expected {getattr(defaults, name)!r}")
+    defaults = type(section)()
+    values = {name: getattr(section, name) for name in NEEDED}
+    values[PARTICIPATION] = chosen.participation
+    asked = [name for name, value in values.items() if value != getattr(defaults, name)]
+    if chosen.rule.most_averaged.__module__.partition(".")[0] != "healmpi":
+        # The rule declares its averages, and resolving has checked them.
+        asked = [name for name in asked if name == PARTICIPATION]
+    if not asked:
+        return
+    unused, is_sure = _rehearsed(config, asked)
+    for name in unused:
+        option = f"rule.options.{name}" if name == PARTICIPATION else f"rule.{name}"
+        what = NEEDED[name][0]
+        if is_sure:
+            why = f"it has no effect, since {choice.label} never uses {what} in a trial"
+            raise UsageError(option, values[name], f"{why}; expected {getattr(defaults, name)!r}")
+        note(f"{option} may have no effect: {choice.label} has not used {what} in a trial")
 
 
-def _names_of(rule: type[Rule]) -> set[str]:
-    """The attributes, globals and strings in the code that a rule may run."""
-    names: set[str] = set()
-    # The members of the rule's classes are known, although methods refer to these for `super()`.
-    seen: dict[int, Any] = {id(kind): kind for kind in rule.__mro__}
-    waiting = list(_members(rule))
-    while waiting:
-        one = waiting.pop()
-        if id(one) in seen:
-            continue
-        seen[id(one)] = one
-        if isinstance(one, FunctionType):
-            names.update(_names_in(one.__code__, one.__globals__))
-        waiting += _referred_to(one)
-    return names
+def _rehearsed(config: Config, options: list[str]) -> tuple[list[str], bool]:
+    """The options that the rule does not use in a rehearsal, and whether its run would not either."""
+    used: set[str] = set()
+    rounds = min(max(config.run.cycles, MOST_ROUNDS), LONGEST)
+    try:
+        with silenced(), global_generators.isolated():
+            for _ in _Trial(config, used).actions(rounds):
+                options = [name for name in options if used.isdisjoint(NEEDED[name][1])]
+                if not options:
+                    break
+    except Exception:
+        # A rule need not cope with the stand-in. If it is faulty, the run itself says so.
+        is_sure = False
+    else:
+        # With other clocks a rule may wait for a time that no rehearsal reaches.
+        is_sure = config.clock.kind == LOCKSTEP and rounds >= config.run.cycles
+    return [name for name in options if used.isdisjoint(NEEDED[name][1])], is_sure
 
 
-def _members(rule: type) -> Iterator[Any]:
-    """The methods and class attributes of a rule, without those that a subclass has replaced.
+class _Watched:
+    """Stands for an object, and adds the name of each attribute that is read to a set."""
 
-    Those of HEAL's client and hub are among them.
-    """
-    replaced = {"most_averaged", "Settings"}
-    for kind in rule.__mro__:
-        for name, member in vars(kind).items() if kind not in Rule.__mro__ else ():
-            if name in replaced:
-                continue
-            if isinstance(member, type) and issubclass(member, Part):
-                replaced.add(name)
-                yield from _members(member)
-            else:
-                yield member
-                code = getattr(inspect.unwrap(member), "__code__", None)
-                if code is not None and {name, "super"}.isdisjoint(_mentioned(code)):
-                    replaced.add(name)
+    def __init__(self, inner: Any, used: set[str]):
+        self._inner, self._used = inner, used
+
+    def __getattr__(self, name: str) -> Any:
+        self._used.add(name)
+        return getattr(self._inner, name)
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        self._used.add("__call__")
+        return self._inner(*arguments, **keywords)
 
 
-def _referred_to(one: Any) -> list[Any]:
-    """The objects through which code can reach other code."""
-    if isinstance(one, FunctionType):
-        found = [cell.cell_contents for cell in one.__closure__ or () if cell != CellType()]
-        if _is_custom(one.__module__):
-            found += _named(one.__globals__, _mentioned(one.__code__), set())
-        return [*found, *(one.__defaults__ or ())]
-    if isinstance(one, type):
-        kinds = [kind for kind in one.__mro__ if _is_custom(kind.__module__)]
-        return [member for kind in kinds for member in vars(kind).values()]
-    if isinstance(one, dict | list | tuple):
-        return list(one.values() if isinstance(one, dict) else one)
-    if isinstance(one, classmethod | staticmethod):
-        return [one.__func__]
-    if isinstance(one, property):
-        return [one.fget]
-    if isinstance(one, functools.partial | functools.partialmethod | functools.cached_property):
-        return [one.func]
-    return [type(one)]
+class _Trial(Rehearsal):
+    """A rehearsal that adds the names of what the rules use to a set."""
 
+    def __init__(self, config: Config, used: set[str]):
+        run, chosen = config.run, config.chosen
+        draw = Draw(run.seed, run.nodes, chosen.participation) if chosen.participation < 1 else None
+        is_lockstep = config.clock.kind == LOCKSTEP
 
-def _named(space: dict[str, Any], names: set[str], visited: set[str]) -> Iterator[Any]:
-    """What these names refer to in a module, and in the custom modules among them."""
-    for value in (space[name] for name in names & space.keys()):
-        if not isinstance(value, ModuleType):
-            yield value
-        elif _is_custom(value.__name__) and value.__name__ not in visited:
-            visited.add(value.__name__)
-            yield from _named(vars(value), names, visited)
+        class Watching(chosen.rule):  # type: ignore[name-defined, misc]
+            def __init__(self, setup: Setup):
+                given = {"average": setup.average, "settings": setup.settings, "draw": draw}
+                watched: Any = {name: one and _Watched(one, used) for name, one in given.items()}
+                own_pace = pace.LOCKSTEP if is_lockstep else setup.pace
+                super().__init__(setup._replace(pace=own_pace, **watched))
 
+        watching = Config(config.sections, replace(chosen, rule=Watching))
+        super().__init__(watching, LEARNER, [SAMPLES] * run.nodes)
+        self._used = used
+        for node in self._nodes if is_lockstep else ():
+            node.set_pace(pace.LOCKSTEP)
 
-def _is_custom(module: str | None) -> bool:
-    return (module or "").partition(".")[0] not in LIBRARIES
+    def actions(self, rounds: int) -> Iterator[Action]:
+        """Play the rounds, and yield the actions of all nodes."""
+        for cycle in range(1, rounds + 1):
+            yield from self._cycle(cycle)
 
-
-def _mentioned(code: CodeType) -> set[str]:
-    inner = [one for one in code.co_consts if isinstance(one, CodeType)]
-    return set(code.co_names).union(*map(_mentioned, inner))
-
-
-def _names_in(code: CodeType, space: dict[str, Any]) -> Iterator[str]:
-    """The names and strings that code loads, without `numpy.average` and `average.combine`."""
-    steps = [one for one in dis.get_instructions(code) if one.opname != "EXTENDED_ARG"]
-    for before, step, after in zip(steps, steps[1:], steps[2:], strict=False):
-        owner = space.get(before.argval) if before.opname == "LOAD_GLOBAL" else None
-        if step.opname == "IMPORT_NAME" and _is_custom(step.argval):
-            yield UNKNOWN
-        elif step.opname in LOADS and isinstance(step.argval, str):
-            of_numpy = isinstance(owner, ModuleType) and owner.__name__ == "numpy"
-            if not of_numpy and after.argval not in ("combine", "takes"):
-                yield step.argval
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _names_in(inner, space)
+    def _handle(self, node: Node, event: Any) -> Iterator[Action]:
+        """A hub group returns each member's own vector at once."""
+        for action in super()._handle(node, event):
+            yield action
+            if type(action) is EnterGroup:
+                self._used.add(GROUP)
+                averaged = GroupAveraged(event.tick, action.epoch, action.vector, 1)
+                yield from self._handle(node, averaged)

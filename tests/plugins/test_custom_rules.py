@@ -130,6 +130,39 @@ class Some(Everybody):
         return [Train(self.model)] if self.takes_part(cycle) else []
 
 
+class OwnDraw(Everybody):
+    def __init__(self, setup):
+        super().__init__(setup)
+        self.share = setup.settings.participation
+
+
+class Late(Alone):
+    def begin(self, tick, cycle):
+        if cycle == 300:
+            self.model = self.average([self.model])
+        return []
+
+
+class AfterRestart(Alone):
+    @classmethod
+    def most_averaged(cls, settings, topology, senders):
+        return {"average": 5}
+
+    def adopt(self, model, number):
+        self.model = self.average([self.model, model])
+
+
+class ByName(Alone):
+    def __init__(self, setup):
+        super().__init__(setup)
+        self.heads = [name for name in setup.parameters if name.endswith("weight")]
+
+    def trained(self, event):
+        if self.heads:
+            self.model = self.average([self.model, event.model])
+        return []
+
+
 def dry_run(rule: str, *options: str) -> int:
     options = (*TINY, f"rule.factory=test_custom_rules:{rule}", *options)
     return main(["run", "--dry-run", *(f"--set={one}" for one in options)])
@@ -163,11 +196,25 @@ def test_an_option_that_a_rule_never_uses_is_refused(rule, option, capsys):
         ("SameHeal", "rule.client_average=healmpi.algorithms.averages.mean:Mean"),
         ("SameHeal", "rule.options.participation=0.5"),
         ("Some", "rule.options.participation=0.5"),
+        ("OwnDraw", "rule.options.participation=0.5"),
+        ("AfterRestart", "rule.average=median"),
         ("Alone", "run.algorithm=heal+"),
     ],
 )
-def test_options_that_a_rule_uses_or_an_algorithm_sets_are_accepted(rule, option):
+def test_options_that_a_rule_uses_or_an_algorithm_sets_are_accepted(rule, option, capsys):
     assert dry_run(rule, option) == 0
+    assert "may have no effect" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("cycles", "code"), [(299, 2), (300, 0)])
+def test_the_trial_is_as_long_as_the_run(cycles, code):
+    assert dry_run("Late", "rule.average=median", f"run.cycles={cycles}") == code
+
+
+@pytest.mark.parametrize(("rule", "clock"), [("ByName", "lockstep"), ("Alone", "simulated")])
+def test_a_trial_that_is_unlike_the_run_only_gives_a_note(rule, clock, capsys):
+    assert dry_run(rule, "rule.average=median", f"clock.kind={clock}") == 0
+    assert "rule.average may have no effect" in capsys.readouterr().err
 
 
 def test_runs_and_suites_refuse_an_unused_average_before_they_start(tmp_path, capsys):

@@ -76,8 +76,8 @@ def floats_in_round(config: Config, learner: Learner, samples: Sequence[int]) ->
         return 0
     model_floats = timeouts.load_of(config, learner.size, learner.buffers, samples).largest
     try:
-        with _silenced():
-            rehearsal = _Rehearsal(config, learner, samples)
+        with silenced():
+            rehearsal = Rehearsal(config, learner, samples)
             return rehearsal.most_floats(min(affordable, MOST_ROUNDS), model_floats)
     except Exception:
         # A rule need not cope with noise. If it is faulty, the run itself says so.
@@ -85,7 +85,7 @@ def floats_in_round(config: Config, learner: Learner, samples: Sequence[int]) ->
 
 
 @contextlib.contextmanager
-def _silenced() -> Iterator[None]:
+def silenced() -> Iterator[None]:
     """What a rule prints about noise would only confuse."""
     with (
         contextlib.redirect_stdout(io.StringIO()),
@@ -95,7 +95,7 @@ def _silenced() -> Iterator[None]:
         yield
 
 
-class _Rehearsal:
+class Rehearsal:
     """All nodes of a run without faults. A message takes one tick, and a training none."""
 
     def __init__(self, config: Config, learner: Learner, samples: Sequence[int]):
