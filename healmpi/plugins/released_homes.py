@@ -1,7 +1,8 @@
 """The modules in which released versions had code that has moved since.
 
 A digest (digests.py) names an installed class or function by its module. Checkpoints store such
-digests, so that name must stay the same wherever the code moves.
+digests, so that name must stay the same wherever the code moves. That concerns only what the custom
+code of a run can use, and so not the commands, the benchmarks or `Peer`.
 """
 
 from __future__ import annotations
@@ -53,37 +54,17 @@ _RENAMED = {
 }
 
 _MOVED = {
-    "healmpi.bench.bench_run": "healmpi.bench_runs.bench_run",
-    "healmpi.bench.pattern_export": "healmpi.bench_runs.pattern_export",
-    "healmpi.bench.pattern_record": "healmpi.bench_runs.pattern_record",
-    "healmpi.bench.pattern_replay": "healmpi.bench_runs.pattern_replay",
-    "healmpi.config.waits": "healmpi.clocks.waits",
-    "healmpi.files.nesting": "healmpi.nesting",
     "healmpi.files.text_tables": "healmpi.text_tables",
-    "healmpi.machine.launchers": "healmpi.runs.launchers",
     "healmpi.node.capacities": "healmpi.capacities",
     **dict.fromkeys(
         [f"healmpi.node.{name}" for name in ("events", "node", "overlay", "rule")], "healmpi.node"
     ),
     "healmpi.node.lineage": "healmpi.lineage",
     "healmpi.node.pace": "healmpi.pace",
-    "healmpi.option_tables": "healmpi.api.option_tables",
-    "healmpi.peer.demo": "healmpi.demo",
-    "healmpi.peer.keys": "healmpi.transport.tcp.members",
-    "healmpi.peer.peer": "healmpi.api.peer",
-    "healmpi.peer.protocol.averaging.streamed": "healmpi.peer.protocol.averaging.exact",
-    "healmpi.peer.round": "healmpi.algorithms.numbered_round",
-    "healmpi.peer.transport.mailbox": "healmpi.transport.mpi.mailbox",
-    "healmpi.peer.transport.names": "healmpi.transport.tcp.names",
 }
 """Today's modules and packages, and their released names."""
 
-_CLASS_NAMES = {
-    "healmpi.datasets.formats.options.ArraySettings": "Npz.Settings",
-    "healmpi.peer.round.hub.FragmentHub": "Hub",
-    "healmpi.peer.round.node.RoundNode": "Node",
-    "healmpi.peer.round.views.TeamPace": "Pace",
-}
+_CLASS_NAMES = {"healmpi.datasets.formats.options.ArraySettings": "Npz.Settings"}
 """Classes that the custom code of a run can use, and their released names."""
 
 _AT_THE_TOP = {"census", "data", "gaps", "lazy_rows", "padding", "partition", "splits", "targets"}

@@ -9,16 +9,14 @@ from healmpi.plugins.digests import digest_of
 
 IMPORTS = """
 import dataclasses
-from healmpi.learning import data, lazy_rows
-from healmpi.learning.data import Data, Dataset, dataset, existing_file, split, test_fraction_option
-from healmpi.learning.datasets import mnist
-from healmpi.learning.datasets.arrow.custom import CustomTable
-from healmpi.learning.datasets.csv.dialect import TableError
-from healmpi.learning.datasets.csv.file import Csv
-from healmpi.learning.datasets.custom_files import FileReader
-from healmpi.learning.datasets.images.decoding import pixels
-from healmpi.learning.datasets.npz_file import Npz
-from healmpi.learning.partition import Partition, label_counts
+from healmpi.datasets import data, lazy_rows
+from healmpi.datasets.data import Data, Dataset, dataset, existing_file, split, test_fraction_option
+from healmpi.datasets.formats import mnist
+from healmpi.datasets.formats.arrays import FileReader, Npz
+from healmpi.datasets.formats.tables import Csv, CustomTable
+from healmpi.datasets.images.decoding import pixels
+from healmpi.datasets.partition import Partition, label_counts
+from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import Section
 """
 
