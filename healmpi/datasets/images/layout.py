@@ -22,7 +22,6 @@ from healmpi.datasets.user_files import in_order, part_of
 CLASS = "class"
 OWNER_CLASS = "owner/class"
 CLASS_OWNER = "class/owner"
-LAYOUTS = CLASS, OWNER_CLASS, CLASS_OWNER
 
 Names = tuple[str, ...]
 """A path within the folder."""
@@ -89,7 +88,7 @@ def is_image_folder(folder: Path) -> bool:
 def pictures(folder: Path, layout: str) -> tuple[list[Picture], list[str]]:
     """The images that are used, in the order of their names, and the names of all other files.
 
-    - layout: one of LAYOUTS; '': 'class', if no other is possible
+    - layout: CLASS, OWNER_CLASS or CLASS_OWNER; '': 'class', if no other is possible
 
     Raises ValueError with a message that says what was expected.
     """

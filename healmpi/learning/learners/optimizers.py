@@ -20,6 +20,12 @@ from healmpi.settings import UsageError, error_text
 from healmpi.state import encode
 
 
+def proximal_term(gradient: torch.Tensor, weights: torch.Tensor, mu: float) -> Callable[[], object]:
+    """A function that adds FedProx's term to a gradient: mu times how far the weights have moved."""
+    start = weights.clone()
+    return lambda: gradient.add_(weights - start, alpha=mu)
+
+
 def make(settings: LearnerSettings, parameters: Sequence[torch.nn.Parameter]) -> Adam | Sgd:
     """Create the configured optimizer.
 

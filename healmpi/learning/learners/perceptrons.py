@@ -217,7 +217,7 @@ class Optimizer:
         self._stateless = settings.optimizer == "sgd" and not settings.momentum
         self._plain = self._stateless and not settings.proximal
         self._corrections: list[torch.Tensor] = []
-        self._starts: list[torch.Tensor] = []
+        self._proximal_terms: list[Callable[[], object]] = []
         self._gradients = [torch.zeros_like(weights) for weights in net.weights]
         self._parameters = [
             [
@@ -245,7 +245,10 @@ class Optimizer:
         """
         self._count, self._corrections, self._factors = count, list(corrections), factors
         if self._mu:
-            self._starts = [weights[: self._count].clone() for weights in self._net.weights]
+            self._proximal_terms = [
+                optimizers.proximal_term(gradient[:count], weights[:count], self._mu)
+                for gradient, weights in zip(self._gradients, self._net.weights, strict=True)
+            ]
         if not self._stateless:
             known = self._optimizer.state
             known.clear()
@@ -275,12 +278,10 @@ class Optimizer:
         if self._plain and not self._corrections:
             return self._net.train(samples, labels, shares, self._descend)
         loss = self._net.train(samples, labels, shares, self._keep)
-        for number, gradient in enumerate(self._gradients):
-            if self._mu:
-                weights = self._net.weights[number][: self._count]
-                gradient[: self._count].add_(weights - self._starts[number], alpha=self._mu)
-            if self._corrections:
-                gradient[: self._count].add_(self._corrections[number])
+        for add in self._proximal_terms:
+            add()
+        for gradient, correction in zip(self._gradients, self._corrections, strict=False):
+            gradient[: self._count].add_(correction)
         self._optimizer.bare_step()
         return loss
 

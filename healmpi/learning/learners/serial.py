@@ -406,8 +406,7 @@ class SerialLearner(Learner):
         gradient, now, mu = self.flat.gradient, self.flat.parameters_view, self._settings.proximal
         terms: list[Callable[[], Any]] = []
         if mu:
-            start = now.clone()
-            terms.append(lambda: gradient.add_(now - start, alpha=mu))
+            terms.append(optimizers.proximal_term(gradient, now, mu))
         if job.correction is not None:
             fixed = torch.tensor(job.correction[: len(gradient)], device=self._device)
             terms.append(lambda: gradient.add_(fixed))

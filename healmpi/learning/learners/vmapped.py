@@ -406,7 +406,7 @@ class VmapLearner(SerialLearner):
         gradients = self._gradients[: self.slots[jobs[0].node].width]
         now = self._models[: len(gradients), : gradients.shape[1]]
         mu, most = self._settings.proximal, self._settings.clip_norm
-        start = now.clone() if mu else now
+        add_proximal = optimizers.proximal_term(gradients, now, mu) if mu else None
         corrections = [
             (place, self.staging.tensors([job.correction])[0][: gradients.shape[1]])
             for place, job in zip(places, jobs, strict=True)
@@ -414,8 +414,8 @@ class VmapLearner(SerialLearner):
         ]
 
         def adjust() -> None:
-            if mu:
-                gradients.add_(now - start, alpha=mu)
+            if add_proximal:
+                add_proximal()
             for place, correction in corrections:
                 gradients[place] += correction
             if most:

@@ -64,7 +64,7 @@ def unless_same(digest: int | None, value: Any) -> list[Any]:
 
     - digest: from 0 to 2**63 - 1; None differs from everything
     """
-    # A rank of an earlier version starts with a 1 and an allgather, so it is told what differs, too.
+    # Only None gives a positive number, so one reduction shows it.
     mine = 1 if digest is None else -digest
     found = largest(mine)
     return MPI.COMM_WORLD.allgather(value) if found > 0 or largest(mine != found) else []
