@@ -59,10 +59,10 @@ FLOWER = "flower"
 """Adam's bias correction with a count of steps that is one ahead, as in Flower's FedAdam."""
 
 
-def outer_option(default: str = NONE) -> Any:
+def outer_option() -> Any:
     """Return the option `rule.outer`."""
     return option(
-        default,
+        NONE,
         "Outer optimizer: how the average of trained models becomes the new global model. 'none': "
         "it is the new model. 'momentum': as in FedAvgM. 'nesterov': as in DiLoCo. 'adam': as in "
         "FedAdam. 'yogi': as in FedYogi.",
