@@ -7,15 +7,13 @@ import logging
 import time
 from collections.abc import Callable
 
-from healmpi.learning.privacy.options import NONE
 from healmpi.peer.checkpoint.folder import Folder
+from healmpi.peer.checkpoint.migrations import migrated_for_hub
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.hub_limits import check_memory, plan_for, room_for_carried
 from healmpi.peer.member_thread import NS_IN_TICK, MemberThread, real_environment
 from healmpi.peer.options import Plan
-from healmpi.peer.protocol.description import renewed
 from healmpi.peer.protocol.environment import Environment
-from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.dedicated_hub import DedicatedHub
 from healmpi.peer.protocol.membership.hub_bootstrap import HubBootstrap
 from healmpi.peer.protocol.model_info import ModelInfo
@@ -69,22 +67,8 @@ def _from_checkpoint(
         raise UsageError("--checkpoint", str(folder.path), str(error)) from None
     address = environment.transport.address
     LOG.info("the hub at %s has a checkpoint of %d steps", address, saved.progress)
-    description = renewed(saved.schema.description, plan) | saved.schema.of_model
-    saved = _cut_as_by_peers(saved._replace(schema=saved.schema._replace(description=description)))
+    saved = migrated_for_hub(saved, plan)
     return _new_hub(plan, saved.schema, saved, environment)
-
-
-def _cut_as_by_peers(saved: Snapshot) -> Snapshot:
-    """Another release may have cut the model into other fragments."""
-    schema = saved.schema
-    if schema.options.get("privacy", {}).get("unit", NONE) != NONE:
-        return saved
-    layout = Layout.of(schema.size, schema.buffers, {})
-    return saved._replace(
-        schema=schema._replace(fragments=len(layout.fragments)),
-        fragments=layout.cut_anew(saved.fragments),
-        momentum=layout.cut_anew(saved.momentum) if saved.momentum else [],
-    )
 
 
 def _from_first_peer(

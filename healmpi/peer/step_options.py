@@ -20,7 +20,7 @@ class StepOptions(NamedTuple):
         return StepOptions(STEP.value_in(table), None if variates == AUTO else variates)
 
     def scales(self, keeps_mean: bool) -> bool:
-        """keeps_mean: the training has begun in a version that had only the plain mean."""
+        """keeps_mean: as in the Snapshot of the training."""
         return self.step == SCALED or (self.step == AUTO and not keeps_mean)
 
     def beside(self, obstacle: str) -> StepOptions:

@@ -5,6 +5,7 @@ import pytest
 from healmpi import UsageError
 from healmpi.config.protocol.sections import PROTOCOL_SECTIONS
 from healmpi.peer import options
+from healmpi.peer.checkpoint.migrations import renewed
 from healmpi.peer.declared_options import OPTIONS
 from healmpi.peer.options import Cadence
 from healmpi.peer.protocol.description import (
@@ -12,7 +13,6 @@ from healmpi.peer.protocol.description import (
     PROTOCOL_NAME,
     described,
     differences,
-    renewed,
     schema_hash_of,
 )
 from healmpi.settings import field_names

@@ -6,4 +6,5 @@ folder.py        the numbered checkpoints of one member, of which the last two a
 revocations.py   the revoked members, which are kept beside them
 lock.py          keeps two members from saving in the same folder
 file_format.py   reads and writes one checkpoint
+migrations.py    gives those of earlier releases today's form
 """

@@ -17,6 +17,7 @@ from typing import IO, Any
 import numpy as np
 
 from healmpi.files.nesting import parse_json
+from healmpi.peer.checkpoint.migrations import migrated_head
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.snapshot import Snapshot
@@ -204,26 +205,24 @@ def _parse_head(text: bytes) -> Snapshot:
         raise ValueError("it is no checkpoint of a team")
     if _is_count(fields.get("version")) and fields["version"] > VERSION:
         raise LaterVersion(fields["version"])
-    # Up to healmpi 0.5.0, schedules went by the progress.
-    fields.setdefault("global_step", fields.get("progress"))
-    fields.setdefault("configs", {})
-    fields.setdefault("heads", [])
+    fields = {"configs": {}, "heads": []} | migrated_head(fields)
     is_allowed = (
-        all(_is_count(fields.get(name)) for name in ("version", "progress", "round"))
+        all(_is_count(fields.get(name)) for name in ("version", "progress", "global_step", "round"))
         and fields["version"] > 0
-        and _is_count(fields["global_step"])
         and type(fields["configs"]) is dict
         and all(type(text) is str for text in fields["configs"].values())
         and type(fields["heads"]) is list
         and all(map(_is_count, fields["heads"]))
-        and type(fields.get("key", "")) is str
-        and type(fields.get("keeps_mean", True)) is bool
+        and type(fields["key"]) is str
+        and type(fields["keeps_mean"]) is bool
         and type(fields.get("origin")) is str
         and type(fields.get("digests")) is dict
         and all(type(digest) is str for digest in fields["digests"].values())
     )
     if not is_allowed:
         raise ValueError(f"{HEAD} has a value that is not allowed")
+    if not _is_count(fields.get("training")):
+        raise ValueError(f"{HEAD} does not name its training")
     return Snapshot(
         schema=Schema.from_json(json.dumps(fields.get("terms"))),
         progress=fields["progress"],
@@ -233,23 +232,14 @@ def _parse_head(text: bytes) -> Snapshot:
         carried=b"",
         digests=fields["digests"],
         origin=fields["origin"],
-        training=_training_in(fields),
-        key=fields.get("key", ""),
-        keeps_mean=fields.get("keeps_mean", True),
+        training=Training(fields["training"], SAVED, history_in(fields.get("history"))),
+        key=fields["key"],
+        keeps_mean=fields["keeps_mean"],
         global_step=fields["global_step"],
         configs=fields["configs"],
         head_ids=tuple(fields["heads"]),
         position=json.dumps(fields["position"]) if "position" in fields else None,
     )
-
-
-def _training_in(fields: dict[str, Any]) -> Training:
-    """The id and history of the training that a head names. Raises ValueError."""
-    if fields["version"] == 1:
-        return Training.of_origin(fields["origin"], fields["progress"])
-    if not _is_count(fields.get("training")):
-        raise ValueError(f"{HEAD} does not name its training")
-    return Training(fields["training"], SAVED, history_in(fields.get("history")))
 
 
 def _is_count(value: Any) -> bool:

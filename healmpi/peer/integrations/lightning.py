@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from healmpi.peer.checkpoint.migrations import with_global_step
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.lightning_data import (
     LightningData,
@@ -90,9 +91,8 @@ class PeerCallback(Callback):
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        progress = state_dict["progress"]
-        global_step = state_dict.get("global_step", progress)  # healmpi 0.5.0 has saved none
-        self._loaded_counts = {"progress": progress, "global_step": global_step}
+        state_dict = with_global_step(state_dict)
+        self._loaded_counts = {name: state_dict[name] for name in ("progress", "global_step")}
         self._followed_step = state_dict.get("followed_step")
         self._loaded_position = Position.parse(state_dict.get("position"))
         phase_start = state_dict.get("phase_start", 0)

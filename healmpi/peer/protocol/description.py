@@ -67,13 +67,6 @@ def described(plan: Plan, trial: int = 0) -> Description:
     return description
 
 
-def renewed(saved: Description, plan: Plan) -> Description:
-    """A description that any release has saved, with the entries and protocol of this release."""
-    present = described(plan)
-    kept = present.keys() - {PROTOCOL_NAME, KINDS_NAME}
-    return present | {name: text for name, text in saved.items() if name in kept}
-
-
 def with_other_steps(description: Description) -> list[Description]:
     """A team's description with each other choice of the step's options; none if it has made one."""
 

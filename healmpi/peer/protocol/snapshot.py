@@ -23,8 +23,9 @@ class Snapshot(NamedTuple):
     - origin: the fingerprint of the team's first model (origin.py), or ''
     - key: the fingerprint of the key with which it was saved, or ''
     - folder: from which it was read
-    - position: that of the saving peer in its data, as JSON; None up to healmpi 0.4.0
-    - keeps_mean: the training has begun with healmpi 0.4.0 or before, whose moves were plain means
+    - position: that of the saving peer in its data, as JSON; None if the checkpoint has none
+    - keeps_mean: in this training `rule.step = "auto"` is the plain mean, and a dedicated hub takes
+      the options of the step from its first peer
     - global_step: the steps of the fastest peer, as in `Peer.global_step`
     - configs: those of the saving peer's model (training/model/carried/pretrained.py)
     - head_ids: of the heads (round/heads.py) that its fragments have begun from; may be empty

@@ -8,8 +8,6 @@ way to a saved one while it is young, unless their keys differ.
 from __future__ import annotations
 
 import contextlib
-import hashlib
-import json
 from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
@@ -50,12 +48,6 @@ class Training(NamedTuple):
         with contextlib.suppress(ValueError):  # the sender is faulty
             history = history_in(parse_json(history_json))
         return Training(header.training, header.source, history)
-
-    @staticmethod
-    def of_origin(origin: str, progress: int) -> Training:
-        """The training of a checkpoint of format 1, which is known only by its origin."""
-        number = int(hashlib.sha256(json.dumps(origin).encode()).hexdigest()[:12], 16)
-        return Training(number, SAVED, ((number, progress),))
 
     def contains(self, other: Training) -> bool:
         """Whether this state has grown from the other one."""

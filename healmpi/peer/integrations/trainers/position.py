@@ -6,6 +6,8 @@ import logging
 import math
 from typing import Any, NamedTuple
 
+from healmpi.peer.checkpoint.migrations import with_global_step
+
 LOG = logging.getLogger("healmpi.peer")
 
 NO_SEED = -1
@@ -42,7 +44,7 @@ class Position(NamedTuple):
         usual = Position._field_defaults
         if not isinstance(fields, dict):
             return None
-        fields = {"global_step": fields.get("progress")} | fields  # healmpi 0.5.0 has saved none
+        fields = with_global_step(fields)
         if any(type(fields.get(name)) is not type(usual[name]) for name in usual):
             return None
         return Position(*(fields[name] for name in usual))

@@ -131,7 +131,7 @@ class DedicatedHub(Member):
         return arrival
 
     def _take_step_options(self, schema_hash: str) -> None:
-        """For a training that is older than they are. A hub's moves follow its trainers' profiles."""
+        """Take those of the first peer. A hub's moves follow its trainers' profiles."""
         if description := self._open_choices.get(schema_hash):
             schema = self.replica.model.schema._replace(description=description)
             self.replica.model = self.replica.model._replace(schema=schema)

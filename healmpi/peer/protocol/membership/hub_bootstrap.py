@@ -9,10 +9,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from healmpi.peer import options
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol import messages
-from healmpi.peer.protocol.description import OTHER_PROTOCOL, described, printable, protocol
+from healmpi.peer.protocol.description import OTHER_PROTOCOL, printable, protocol
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.endpoint import Endpoint
 from healmpi.peer.protocol.membership.failure_detector import FailureDetector
@@ -42,7 +41,6 @@ class HubBootstrap:
         self._header = Header(transport.address, NO_SCHEMA)
         self._now = 0
         self._next_review = 0
-        self._defaults = described(options.plan_of({}, None))  # 0.2.0 names what differs
         self._last_warning = ""
 
     def tick(self, now: int) -> tuple[Schema, Plan] | None:
@@ -74,7 +72,7 @@ class HubBootstrap:
             case messages.AddressRequest(called):
                 self._send(sender, messages.AddressReply(called))
             case messages.Hello():
-                self._send(sender, messages.Refusal(self._defaults), STAND_IN_TEAM)
+                self._send(sender, messages.Refusal(protocol()), STAND_IN_TEAM)
             case messages.Refusal() | messages.SchemaRejection():
                 self._warn(sender, OTHER_PROTOCOL)
         return None

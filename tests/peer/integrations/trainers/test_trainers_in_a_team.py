@@ -1,6 +1,5 @@
 """The Trainer and Lightning follow a team. Expected values come from runs without a peer."""
 
-import importlib
 import json
 import os
 import pickle
@@ -20,6 +19,7 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, IterableDataset
 
 from healmpi import UsageError
+from healmpi.peer.integrations.trainers.position import Position
 
 pytestmark = pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")
 
@@ -246,12 +246,11 @@ def test_a_new_callback_says_that_an_earlier_training_replaces_its_model(
 
 
 @pytest.mark.parametrize("counts_epochs", [False, True])
-def test_the_callback_of_0_3_0_makes_all_its_steps(
-    library, team, run_of, tmp_path, counts_epochs, warned
+def test_without_follow_team_a_restarted_site_makes_all_its_steps_and_says_so(
+    library, run_of, callback_of, tmp_path, counts_epochs, warned
 ):
-    earlier = importlib.import_module(f"healmpi.peer.{library}").PeerCallback
     for _ in range(2):
-        callback = earlier(listen=team.addresses[0], key=team.key, checkpoint=tmp_path / "state")
+        callback = callback_of(checkpoint=tmp_path / "state", follow_team=False)
         spawned = pickle.loads(pickle.dumps(callback))
         run = run_of(spawned, **epochs(library, 2) if counts_epochs else {})
         assert run.train().each("rate") == pytest.approx(FALLING)
@@ -486,3 +485,13 @@ def test_two_sites_with_one_script_draw_other_batches_and_save_one_model(library
     saved = [*tmp_path.glob("?/checkpoint-20"), *tmp_path.glob("?/*/*-step=20.ckpt")]
     weights = [*map(saved_weight, saved), *map(torch.load, tmp_path.glob("*.pt"))]
     assert weights == [weights[0]] * 6
+
+
+@only_lightning
+def test_a_callbacks_state_of_0_5_0_goes_on_from_its_progress(callback_of):
+    position = Position(progress=30, steps=10)._asdict()
+    del position["global_step"]
+    callback = callback_of()
+    callback.load_state_dict({"progress": 32, "position": position})
+    expected = {"progress": 32, "global_step": 32, "position": position | {"global_step": 30}}
+    assert callback.state_dict() == expected

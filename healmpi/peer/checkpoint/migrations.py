@@ -1,0 +1,55 @@
+"""Gives what earlier releases have saved today's form. No other code knows what they lacked.
+
+docs/formats.md says what that means for a team that continues.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from typing import Any
+
+from healmpi.learning.privacy.options import NONE
+from healmpi.peer.options import Plan
+from healmpi.peer.protocol.description import KINDS_NAME, PROTOCOL_NAME, Description, described
+from healmpi.peer.protocol.layout import Layout
+from healmpi.peer.protocol.snapshot import Snapshot
+
+Fields = dict[str, Any]
+
+
+def migrated_head(fields: Fields) -> Fields:
+    """The fields of head.json. They are checked afterwards."""
+    # Up to healmpi 0.4.0, the moves of a team were plain means.
+    fields = {"key": "", "keeps_mean": True} | with_global_step(fields)
+    if fields.get("version") == 1:  # a training is known only by its origin
+        digest = hashlib.sha256(json.dumps(fields.get("origin")).encode()).hexdigest()
+        training = int(digest[:12], 16)
+        fields |= {"training": training, "history": [[training, fields.get("progress")]]}
+    return fields
+
+
+def with_global_step(fields: Fields) -> Fields:
+    """A head, the state of a callback or a site's position. Up to 0.5.0, `progress` was the step."""
+    return {"global_step": fields.get("progress")} | fields
+
+
+def migrated_for_hub(saved: Snapshot, plan: Plan) -> Snapshot:
+    """A checkpoint as peers of this release describe and cut it. A peer has its own model for that."""
+    schema = saved.schema
+    schema = schema._replace(description=renewed(schema.description, plan) | schema.of_model)
+    if schema.options.get("privacy", {}).get("unit", NONE) != NONE:  # its model is one fragment
+        return saved._replace(schema=schema)
+    layout = Layout.of(schema.size, schema.buffers, {})
+    return saved._replace(
+        schema=schema._replace(fragments=len(layout.fragments)),
+        fragments=layout.cut_anew(saved.fragments),
+        momentum=layout.cut_anew(saved.momentum) if saved.momentum else [],
+    )
+
+
+def renewed(saved: Description, plan: Plan) -> Description:
+    """A description that any release has saved, with the entries and protocol of this release."""
+    present = described(plan)
+    kept = present.keys() - {PROTOCOL_NAME, KINDS_NAME}
+    return present | {name: text for name, text in saved.items() if name in kept}
