@@ -44,7 +44,10 @@ SHARED = {
         "integrity",
         "reader",
         "part_integrity",
+        "part_file",
         "parts",
+        "joining",
+        "validation",
         "upgrade",
         "scores",
         "caveats",
@@ -259,7 +262,7 @@ def test_analysis_imports_nothing_of_healmpi():
 
 
 def test_modules_that_the_analysis_uses_import_only_each_other():
-    allowed = SHARED | {"healmpi.results", "healmpi.files"}
+    allowed = SHARED | {"healmpi.results", "healmpi.files", "healmpi.files.nesting"}
     for module in SHARED:
         found = imports_of(Path(module.replace(".", "/") + ".py"))
         assert {name for name in found if name.startswith("healmpi")} <= allowed, module

@@ -3,8 +3,8 @@
     find(places)           paths of all runs
     open_source(path)      a Source; source.read("accuracy", 0, 100) returns an array
 
-The modules in `results` open and check the files. Opening a run reads only names, attributes and
-digests, so memory is bounded for runs of any length.
+The modules in `results` open and check the files, join parts, and show every version in today's
+form. Tables are read block by block, so memory is bounded for runs of any length.
 """
 
 from __future__ import annotations
@@ -12,12 +12,13 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import hashlib
+import itertools
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 import h5py
 import numpy as np
@@ -26,17 +27,11 @@ import pandas as pd
 from healmpi_analysis import results
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.results import parts, peer_log, reader
-from healmpi_analysis.results.integrity import FAULTS, Passed, Wrong, damage_of, table_of
-from healmpi_analysis.results.schema import (
-    CYCLE_COLUMNS,
-    FAULT_COLUMNS,
-    PART_SCHEMA,
-    PHASES,
-    RANK_STATES,
-    SCHEMA,
-    column,
-)
+from healmpi_analysis.results.integrity import FAULTS, Passed, damage_of, table_of
+from healmpi_analysis.results.joining import Joined, joined
+from healmpi_analysis.results.schema import CYCLE_COLUMNS, FAULT_COLUMNS, PART_SCHEMA, SCHEMA
 from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, scores_of
+from healmpi_analysis.results.upgrade import Upgraded
 
 BLOCK_BYTES = 32 * 1024 * 1024
 """Approximate number of bytes of a file that are held in memory at a time."""
@@ -49,8 +44,6 @@ RANK_FACTS = (
     "incident",
 )  # fmt: skip
 """Columns of /ranks that are read."""
-
-TEXT_FACTS = ("host", "cpu_capability", "binding", "incident")
 
 TABLES = tuple(one.name for one in CYCLE_COLUMNS)
 """Tables of /cycles with a column per node."""
@@ -106,7 +99,7 @@ class Facts:
     kinds, phases: names along the last axis of the tables.
     model_kinds: those kinds whose messages contain a model.
     hub_count: 0 if the algorithm has no hubs, or no fixed number of them.
-    title, scenario: as stored; empty before schema 1.2.
+    title, scenario: as stored; the scenario is empty if unknown.
     run_id: identifies this execution; empty if unknown.
     changed: the options that are not at their default, nested; None if unknown.
     scores: the scores of its task, the main one first.
@@ -140,14 +133,21 @@ class Facts:
         return all_goals(self.scores[0], self.config.get("task", {}).get("goals", ()))
 
 
-class Source(Protocol):
-    """One run, open for reading; a context manager.
+class Source:
+    """One run, open for reading; a context manager. Its methods raise AnalysisError.
 
+    root: the contents of a merged file, or parts that are joined like one.
+    close: closes the files. It may be called twice.
+    passed: the tables of /cycles whose digests are computed while they are read.
     cycles: int [C], the recorded cycles in ascending order.
     """
 
-    facts: Facts
-    cycles: np.ndarray
+    def __init__(self, path: Path, root: Upgraded | Joined, close: Callable[[], None]):
+        self._path, self._root, self.close = path, root, close
+        self.passed: dict[str, Passed] = {}
+        self.cycles = self._table("cycles", "cycle").astype(np.int64)
+        with damage_of(path):
+            self.facts = _facts(path, root)
 
     def __enter__(self) -> Source:
         return self
@@ -155,66 +155,87 @@ class Source(Protocol):
     def __exit__(self, *_) -> None:
         self.close()
 
-    def close(self) -> None:
-        """Close all files. May be called twice."""
-
-    def check_passed(self) -> None:
-        """Check the digests of the tables in `passing` (see open_source) after reading them.
-
-        Raises Damage.
-        """
-        return
+    def _table(self, group: str, name: str, rows: slice = slice(None)) -> np.ndarray:
+        with damage_of(self._path, f"/{group}/{name}"):
+            return self._root[group][name][rows]
 
     def has(self, name: str) -> bool:
-        """Whether /cycles has this table."""
+        return name in TABLES
 
     def read(self, name: str, start: int, stop: int) -> np.ndarray:
-        """Read rows [start, stop) of a table of /cycles.
+        """Read rows [start, stop) of one of TABLES.
 
-        Shape: [cycles, nodes] or [cycles, nodes, kinds or phases].
+        Shape: [cycles, nodes] or [cycles, nodes, kinds or phases or scores].
         """
+        block = self._table("cycles", name, slice(start, stop))
+        if name in self.passed:
+            self.passed[name].add(start, block)
+        return block
+
+    def check_passed(self) -> None:
+        """Check the digests of the tables in `passing` (see open_source) after reading them."""
+        for name, passed in self.passed.items():
+            with damage_of(self._path, f"/cycles/{name}"):
+                passed.check()
+        if _verifying.get() and isinstance(self._root, Upgraded):
+            reader.once(self._path, reader.CHECKED[True], lambda: None)
 
     def times(self) -> np.ndarray | None:
         """Return the simulated seconds at the end of each cycle, float [cycles].
 
         None if time was not simulated.
         """
+        found = self._table("cycles", "time_s")
+        return None if np.isnan(found).all() else found
 
     def common_hubs(self) -> np.ndarray | None:
         """Return how many ids are in the views of all live nodes, int [cycles].
 
         None if it was not recorded.
         """
-        return None
+        found = self._table("cycles", "common_hubs")
+        return found if (found >= 0).all() else None
 
     def class_accuracy(self) -> np.ndarray | None:
         """Return the accuracy on the test samples of each class, float [cycles, classes].
 
-        It is the mean over evaluated nodes. None if it was not recorded.
+        It is the mean over evaluated nodes. None for parts.
         """
-        return None
+        is_there = "class_accuracy" in self._root["cycles"]
+        return self._table("cycles", "class_accuracy") if is_there else None
 
     def view_cycles(self) -> np.ndarray:
         """Return the cycles whose views were recorded, int [V].
 
         A static topology has only one.
         """
+        return self._table("overlay", "cycle").astype(np.int64)
 
     def views(self, index: int) -> np.ndarray:
         """Return the recorded views with this index, int [nodes, slots]; -1: empty."""
+        return self._table("overlay", "views", slice(index, index + 1))[0]
 
     def faults(self) -> pd.DataFrame:
         """Return the faults in order of time: cycle, tick, node (-1: none), kind, detail."""
+        return self._frame("faults", [one.name for one in FAULT_COLUMNS])
 
     def rank_table(self) -> pd.DataFrame:
         """Return one row per rank with the recorded columns of RANK_FACTS; `state` is text."""
+        group = self._root["ranks"]
+        found = self._frame("ranks", [name for name in RANK_FACTS if name in group])
+        with damage_of(self._path, "/ranks"):
+            found["state"] = [text(group.attrs["states"][index]) for index in found["state"]]
+        return found.rename_axis("rank")
+
+    def _frame(self, group: str, names: Sequence[str]) -> pd.DataFrame:
+        return pd.DataFrame({name: _plain_column(self._table(group, name)) for name in names})
 
     def models(self) -> h5py.Dataset | None:
         """Return the final models, float32 [nodes, parameters], not yet read.
 
-        None if they were not saved.
+        None if they were not saved, and for parts.
         """
-        return None
+        return self._root.get("models", {}).get("parameters")
 
     def blocks(self, names: Sequence[str]) -> Iterator[tuple[int, int]]:
         """Yield ranges of rows for which these tables together take about BLOCK_BYTES."""
@@ -244,17 +265,17 @@ def open_source(path: Path | str, passing: Collection[str] = ()) -> Source:
     merged = path.with_name(path.name.removesuffix(".parts"))
     if path.is_dir():
         try:
-            return PartsSource(path)
+            return _open_parts(path)
         except AnalysisError:
             # The run may have finished in the meantime, and its parts have been merged.
             if path.exists() or not merged.is_file():
                 raise
-    return FileSource(path if path.exists() else merged, passing)
+    return _open_file(path if path.exists() else merged, passing)
 
 
 def open_merged(path: Path, later: Collection[str] = ()) -> h5py.File:
     """Open a merged file after all checks, see reader.open_results. Raises AnalysisError."""
-    return reader.open_results(path, _verifying.get(), later=later, ranges=False)
+    return reader.open_results(path, _verifying.get(), later=later)
 
 
 def _config_facts(config: h5py.AttributeManager, stored_hash: str) -> dict[str, Any]:
@@ -272,335 +293,81 @@ def _config_facts(config: h5py.AttributeManager, stored_hash: str) -> dict[str, 
     }
 
 
+def _facts(path: Path, root: Upgraded | Joined) -> Facts:
+    attrs, cycles, summary = root.attrs, root["cycles"], root["summary"]
+    kinds, phases = (tuple(map(text, cycles[name][:])) for name in ("kind", "phase"))
+    return Facts(
+        path=path,
+        nodes=int(attrs["nodes"]),
+        ranks=int(attrs["ranks"]),
+        view_size=int(attrs["view_size"]),
+        hub_count=int(attrs["hub_count"]),
+        complete=bool(attrs["complete"]),
+        provenance=printable(root["provenance"].attrs),
+        verdict=summary.attrs["verdict"],
+        reasons=tuple(map(text, summary.attrs["reasons"])),
+        kinds=kinds,
+        model_kinds=tuple(itertools.compress(kinds, cycles["carries_model"][:])),
+        phases=phases,
+        title=text(attrs["title"]),
+        scenario=text(root["faults"].attrs["scenario"]),
+        run_id=text(attrs["run_id"]),
+        scores=tuple(map(_printable_score, scores_of(cycles))),
+        epsilons={name: float(summary[name][()]) for name in EPSILONS if name in summary},
+        **_config_facts(root["config"].attrs, text(root["config"].attrs["hash"])),
+    )
+
+
 def _printable_score(score: StoredScore) -> StoredScore:
     return score._replace(name=text(score.name), unit=text(score.unit))
-
-
-def _checked_times(group: h5py.Group, cycles: int) -> np.ndarray | None:
-    """Return the seconds at the end of each cycle, which must increase. None if there are none."""
-    found = group["time_s"][:cycles] if "time_s" in group else np.empty(0)
-    if np.isnan(found).all():
-        return None
-    if not np.isfinite(found).all() or (np.diff(found, prepend=0.0) <= 0).any():
-        raise Wrong("cycles/time_s", "does not increase")
-    return reader.within("cycles/time_s", found, 0, 1e12)
-
-
-def _fault_frame(file: h5py.File, count: int | None = None) -> pd.DataFrame:
-    """Return the first `count` faults of a file, by default all."""
-    names = [one.name for one in FAULT_COLUMNS]
-    return pd.DataFrame({name: _plain_column(file["faults"][name][:count]) for name in names})
 
 
 def _plain_column(values: np.ndarray) -> np.ndarray | list[str]:
     return [text(value) for value in values] if values.dtype.kind in "SO" else values
 
 
-# Memory.
+def _open_file(path: Path, passing: Collection[str]) -> Source:
+    opened = contextlib.ExitStack()
+    with reader.closed_on_error(opened):
+        file = opened.enter_context(open_merged(path, [f"/cycles/{name}" for name in passing]))
+        source = Source(path, Upgraded(file), opened.close)
+        if _verifying.get() and not reader.is_known(path, reader.CHECKED[True]):
+            worker, stored = opened.enter_context(ThreadPoolExecutor(1)), file["cycles"]
+            for name in passing:
+                if name in stored and "sha256" in stored[name].attrs:
+                    source.passed[name] = Passed(stored[name], worker)
+    return source
 
-_BYTES_OF_CYCLE = 1024
-"""Approximate memory per cycle, including what is needed to build a record."""
-
-_HALF = 2
-"""Reading may use the available memory divided by this number."""
-
-
-def fits_memory(size: int, what: str) -> None:
-    """Raise ValueError if `size` bytes do not fit into memory."""
-    if size > 1024 * 1024 and size > _available() // _HALF:
-        raise ValueError(f"{what} needs {size} bytes of memory, more than is available")
-
-
-def _available() -> int:
-    """Return the bytes of memory that are available without swapping."""
-    try:
-        _, _, rest = Path("/proc/meminfo").read_text(encoding="ascii").partition("MemAvailable:")
-        return int(rest.split()[0]) * 1024
-    except (OSError, IndexError, ValueError):
-        return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-
-
-def _check_memory(cycles: int, nodes: int, kinds: int) -> None:
-    fits_memory(_BYTES_OF_CYCLE * cycles, f"the data of {cycles} cycles")
-    fits_memory(8 * nodes * max(kinds, len(PHASES)), f"a cycle of {nodes} nodes")
-
-
-# A merged file.
-
-
-class FileSource(Source):
-    """A merged results file."""
-
-    def __init__(self, path: Path, passing: Collection[str] = ()):
-        """Raises AnalysisError if the file does not exist, is damaged, or has another format.
-
-        passing: see open_source.
-        """
-        self._path, self._file = path, open_merged(path, [f"/cycles/{name}" for name in passing])
-        self._worker = ThreadPoolExecutor(1)
-        try:
-            with damage_of(path):
-                self.cycles = self._file["cycles/cycle"][:].astype(np.int64)
-                self.facts = self._read_facts()
-                _check_memory(len(self.cycles), self.facts.nodes, len(self.facts.kinds))
-                self._passed = self._to_pass(passing)
-        except BaseException:
-            self.close()
-            raise
-
-    def close(self) -> None:
-        self._worker.shutdown()
-        self._file.close()
-
-    def _to_pass(self, names: Collection[str]) -> dict[str, Passed]:
-        """Return the tables whose digests were not checked when the file was opened."""
-        if not _verifying.get() or reader.is_known(self._path, reader.CHECKED[True]):
-            return {}
-        group = self._file["cycles"]
-        return {
-            name: Passed(group[name], self._worker)
-            for name in names
-            if name in group and "sha256" in group[name].attrs
-        }
-
-    def check_passed(self) -> None:
-        for name, passed in self._passed.items():
-            with damage_of(self._path, f"/cycles/{name}"):
-                passed.check()
-        if _verifying.get():
-            reader.once(self._path, reader.CHECKED[True], lambda: None)
-
-    def _read_facts(self) -> Facts:
-        attrs, summary = self._file.attrs, self._file["summary"].attrs
-        group, figures = self._file["cycles"], self._file["summary"]
-        kinds, phases = (tuple(map(text, group[name][:])) for name in ("kind", "phase"))
-        if len(set(kinds)) < len(kinds):
-            raise Wrong("/cycles/kind", "contains a name twice")
-        carries = [parts.EARLIER_KINDS.get(kind) for kind in kinds]
-        if "carries_model" in group:
-            carries = group["carries_model"][:]
-        return Facts(
-            path=self._path,
-            nodes=int(attrs["nodes"]),
-            ranks=int(attrs["ranks"]),
-            view_size=int(attrs["view_size"]),
-            hub_count=int(attrs["hub_count"]),
-            complete=bool(attrs["complete"]),
-            provenance=printable(dict(self._file["provenance"].attrs)),
-            verdict=summary["verdict"],
-            reasons=tuple(map(text, summary["reasons"])),
-            kinds=kinds,
-            model_kinds=tuple(kind for kind, one in zip(kinds, carries, strict=True) if one),
-            phases=phases,
-            title=text(attrs.get("title", "")),
-            scenario=text(self._file["faults"].attrs.get("scenario", "")),
-            run_id=text(attrs.get("run_id", "")),
-            scores=tuple(map(_printable_score, scores_of(group))),
-            epsilons={name: float(figures[name][()]) for name in EPSILONS if name in figures},
-            **_config_facts(self._file["config"].attrs, text(self._file["config"].attrs["hash"])),
-        )
-
-    def has(self, name: str) -> bool:
-        return name in TABLES and name in self._file["cycles"]
-
-    def read(self, name: str, start: int, stop: int) -> np.ndarray:
-        with damage_of(self._path, f"/cycles/{name}"):
-            block = self._file["cycles"][name][start:stop]
-            if name in self._passed:
-                self._passed[name].add(start, block)
-            return reader.check_range(f"/cycles/{name}", column(f"cycles/{name}"), block)
-
-    def times(self) -> np.ndarray | None:
-        with damage_of(self._path, "/cycles/time_s"):
-            return _checked_times(self._file["cycles"], len(self.cycles))
-
-    def common_hubs(self) -> np.ndarray | None:
-        with damage_of(self._path, "/cycles/common_hubs"):
-            group = self._file["cycles"]
-            found = group["common_hubs"][:] if "common_hubs" in group else np.array([-1])
-            return found if (found >= 0).all() else None
-
-    def class_accuracy(self) -> np.ndarray | None:
-        place = "cycles/class_accuracy"
-        with damage_of(self._path, place):
-            if place not in self._file:
-                return None
-            table = self._file[place]
-            fits_memory(table.size * table.dtype.itemsize, "it")
-            return reader.check_range(place, column(place), table[:])
-
-    def view_cycles(self) -> np.ndarray:
-        with damage_of(self._path, "/overlay/cycle"):
-            return self._file["overlay/cycle"][:].astype(np.int64)
-
-    def views(self, index: int) -> np.ndarray:
-        with damage_of(self._path, "/overlay/views"):
-            return self._file["overlay/views"][index]
-
-    def faults(self) -> pd.DataFrame:
-        with damage_of(self._path, "/faults"):
-            return _fault_frame(self._file)
-
-    def rank_table(self) -> pd.DataFrame:
-        with damage_of(self._path, "/ranks"):
-            group, ranks = self._file["ranks"], self.facts.ranks
-            columns: dict[str, Any] = {
-                name: _plain_column(group[name][:]) for name in RANK_FACTS if name in group
-            }
-            for name, values in columns.items():
-                if isinstance(values, list) != (name in TEXT_FACTS):
-                    raise Wrong(f"/ranks/{name}", f"has the wrong data type ({group[name].dtype})")
-            states = list(map(text, group.attrs["states"]))
-            columns["state"] = [states[index] for index in columns["state"]]
-            return pd.DataFrame(columns, index=pd.RangeIndex(ranks, name="rank"))
-
-    def models(self) -> h5py.Dataset | None:
-        return self._file.get("models/parameters")
-
-
-# Parts.
 
 _OWN_FILES = 64
 """Number of files that this process opens besides results: libraries, fonts, output."""
 
 
-class PartsSource(Source):
-    """The parts of an unfinished run, up to the last cycle that all readable parts contain.
-
-    Ranks without readable data are filled in as in a merged file: not alive, nan, 0.
-    """
-
-    def __init__(self, folder: Path):
-        """Raises AnalysisError if there are no readable parts, or parts of different runs."""
-        files = parts.part_files(folder)
-        if not files:
-            raise AnalysisError(
-                f"{folder} contains no parts of a run (rank-*.h5); name a results file, a folder "
-                "with results files, or OUT.h5.parts"
-            )
-        reader.allow_open_files(len(files) + _OWN_FILES)
-        self._path, self._run = folder, parts.collect_for_reading(folder, _verifying.get())
-        try:
-            with damage_of(folder):
-                self.cycles = self._run.cycles.astype(np.int64)
-                self.facts = self._read_facts()
-                _check_memory(len(self.cycles), self.facts.nodes, len(self.facts.kinds))
-        except BaseException:
-            self.close()
-            raise
-
-    def close(self) -> None:
-        self._run.file.close()
-
-    def _read_facts(self) -> Facts:
-        run, attrs = self._run, self._run.attrs
-        first = run.file(run.first)
-        return Facts(
-            path=self._path,
-            nodes=run.nodes,
-            ranks=attrs["ranks"],
-            view_size=attrs["view_size"],
-            hub_count=attrs["hub_count"],
-            complete=False,
-            provenance=printable(dict(first["provenance"].attrs)),
-            verdict="UNJUDGED",
-            reasons=(
-                self._state(),
-                *(f"{path} {what}" for path, what in [*run.damage.values(), *run.nobodys]),
-            ),
-            kinds=attrs["kinds"],
-            model_kinds=attrs["kinds_carrying_models"],
-            phases=PHASES,
-            title=text(attrs.get("title", "")),
-            scenario=text(attrs.get("scenario", "")),
-            run_id=text(attrs["run_id"]),
-            scores=self._scores(),
-            **_config_facts(first["config"].attrs, attrs["config_hash"]),
+def _open_parts(folder: Path) -> Source:
+    """Open the parts of an unfinished run, up to the last cycle that all readable parts contain."""
+    files = parts.part_files(folder)
+    if not files:
+        raise AnalysisError(
+            f"{folder} contains no parts of a run (rank-*.h5); name a results file, a folder "
+            "with results files, or OUT.h5.parts"
         )
+    reader.allow_open_files(len(files) + _OWN_FILES)
+    run = parts.collect_for_reading(folder, _verifying.get())
+    damage = [f"{path} {what}" for path, what in [*run.damage.values(), *run.nobodys]]
+    with reader.closed_on_error(run.file), damage_of(folder):
+        root = joined(run)
+        root.attrs["complete"] = False
+        root["summary"] = Joined({}, {"verdict": "UNJUDGED", "reasons": (_state(run), *damage)})
+        return Source(folder, root, run.file.close)
 
-    def _scores(self) -> tuple[StoredScore, ...]:
-        attrs = self._run.attrs
-        return tuple(
-            _printable_score(StoredScore(name, unit, name in attrs["scores_to_maximize"]))
-            for name, unit in zip(attrs["scores"], attrs["score_units"], strict=True)
-        ) or (ACCURACY,)
 
-    def _state(self) -> str:
-        run = self._run
-        if any(part.written for part in run.parts):
-            known = f"complete up to cycle {run.last_cycle}" if len(self.cycles) else ""
-            return f"being written, {known or 'no complete cycle yet'}"
-        known = f"parts of {len(run.parts)} of {len(run.states)} ranks"
-        finished = sum(part.finished for part in run.parts)
-        return f"{known}, {finished} finished; not merged, so there is no verdict"
-
-    def has(self, name: str) -> bool:
-        silent = not self.facts.kinds and name in BY_KIND
-        return silent or (
-            name in TABLES
-            and all(f"cycles/{name}" in self._run.file(part) for part in self._run.parts)
-        )
-
-    def read(self, name: str, start: int, stop: int) -> np.ndarray:
-        if not self.facts.kinds and name in BY_KIND:
-            return np.zeros((stop - start, self.facts.nodes, 0), np.int64)
-        place, block = f"cycles/{name}", None
-        for part in self._run.with_nodes:
-            with damage_of(part.path, place):
-                rows = self._run.file(part)[place][start:stop]
-                reader.check_range(place, column(place), rows)
-                if block is None:
-                    shape = (stop - start, self.facts.nodes, *rows.shape[2:])
-                    block = np.full(shape, column(place).missing, rows.dtype)
-                block[:, part.nodes] = rows
-        assert block is not None
-        return block
-
-    def times(self) -> np.ndarray | None:
-        with damage_of(self._path, "cycles/time_s"):
-            return _checked_times(self._run.file(self._run.first)["cycles"], len(self.cycles))
-
-    def view_cycles(self) -> np.ndarray:
-        with damage_of(self._path, "overlay/cycle"):
-            run = self._run
-            if not all("overlay/views" in run.file(part) for part in run.with_nodes):
-                return np.empty(0, np.int64)
-            # The first part may contain views of more cycles than the others.
-            recorded = min(part.committed["views"] for part in run.parts)
-            views = run.file(run.first)["overlay/cycle"][:recorded].astype(np.int64)
-            return views[np.isin(views, self.cycles)]
-
-    def views(self, index: int) -> np.ndarray:
-        with damage_of(self._path, "overlay/views"):
-            block = np.full((self.facts.nodes, self.facts.view_size), -1, np.int32)
-            for part in self._run.with_nodes:
-                block[part.nodes] = self._run.file(part)["overlay/views"][index]
-            return block
-
-    def faults(self) -> pd.DataFrame:
-        """Return the faults of the cycles common to all parts; all faults if no cycle is common."""
-        frames = []
-        for part in self._run.parts:
-            with damage_of(part.path, "faults"):
-                frames.append(_fault_frame(self._run.file(part), part.committed["faults"]))
-        found = pd.concat(frames, ignore_index=True)
-        if len(self.cycles):
-            found = found[found["cycle"].isin(self.cycles)]
-        return found.sort_values(["cycle", "node"], kind="stable", ignore_index=True)
-
-    def rank_table(self) -> pd.DataFrame:
-        run = self._run
-        rows: list[dict[str, Any]] = [{"state": RANK_STATES[state]} for state in run.states]
-        for part in run.parts:
-            rows[part.rank] |= {name: part.facts[name] for name in RANK_FACTS if name in part.facts}
-            rows[part.rank] |= {"first_node": part.first, "node_count": part.count}
-            rows[part.rank]["cycles"] = part.committed["cycles"]
-        missing = {"first_node": -1, "node_count": 0, "cycles": 0} | dict.fromkeys(TEXT_FACTS)
-        known = [name for name in RANK_FACTS if any(name in row for row in rows)]
-        columns = {
-            name: [row.get(name, missing.get(name, np.nan)) for row in rows] for name in known
-        }
-        return pd.DataFrame(columns, index=pd.RangeIndex(len(rows), name="rank"))
+def _state(run: parts.Run) -> str:
+    if any(part.written for part in run.parts):
+        known = f"complete up to cycle {run.last_cycle}" if len(run.cycles) else ""
+        return f"being written, {known or 'no complete cycle yet'}"
+    known = f"parts of {len(run.parts)} of {len(run.states)} ranks"
+    finished = sum(part.finished for part in run.parts)
+    return f"{known}, {finished} finished; not merged, so there is no verdict"
 
 
 # Find runs.

@@ -2,10 +2,13 @@
 
     schema          declares every dataset of a results file (docs/results.md)
     integrity       checks objects and SHA-256 of an HDF5 file
-    reader          opens results files, and checks whether they match their schema version
+    validation      checks a results file or a part against the schema
+    reader          opens results files
     upgrade         shows a file of any schema version in today's form
     part_integrity  finds how much of a rank's part is undamaged
-    parts           reads the parts of a run
+    part_file       shows a part of any schema version in today's form
+    parts           checks the parts of a run, and finds their common cycles
+    joining         joins them, for merging and for the analysis
     hosting         records which rank has hosted which node
     folder          names, locks and deletes the files in OUT.h5.parts
     preflight       checks before the run whether OUT can be written

@@ -75,16 +75,11 @@ def read(path: Path) -> BenchFile:
     """Read a file of `healmpi bench`. Raises ResultsError if the file is anything else."""
     if not path.exists():
         raise ResultsError(f"{path} does not exist")
-    file, longest = open_unchecked(path)
-    with file, damage_of(path):
-        return _read(path, file, longest)
+    with open_unchecked(path) as file, damage_of(path):
+        return _read(path, file)
 
 
-def _read(path: Path, file: h5py.File, longest: int) -> BenchFile:
-    """The contents of an open file.
-
-    - longest: size of its longest text, from `open_unchecked`
-    """
+def _read(path: Path, file: h5py.File) -> BenchFile:
     if root_text(file, "format") != FORMAT:
         raise ResultsError(
             f"{path} was not written by `healmpi bench` (its 'format' attribute is not {FORMAT!r})"
@@ -95,7 +90,7 @@ def _read(path: Path, file: h5py.File, longest: int) -> BenchFile:
             f"{path} has schema {schema:.20}, but this version of "
             f"healmpi reads only {SCHEMA.partition('.')[0]}.x"
         )
-    plain_objects(file, path, longest)
+    plain_objects(file, path)
     cases = {name: _texts(file[CASES][name][()]) for name in {*file[CASES], *NEEDED}}
     samples = {name: file[SAMPLES][name][()] for name in ("seconds", "case", "round", "core_lost")}
     rows = {len(column) for column in cases.values()}

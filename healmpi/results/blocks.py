@@ -13,74 +13,52 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import h5py
 import numpy as np
 
 from healmpi.results import parts
-from healmpi.results.integrity import member_of
-from healmpi.results.parts import Run
+from healmpi.results.joining import OfNodes, read_together
 
 SPARE = 2
 """The rows are copied only if the disk has this many times their size left."""
 
 
 def of_all_nodes(
-    run: Run,
-    tables: Sequence[h5py.Dataset],
-    missing: Sequence[object],
-    ranges: Sequence[tuple[int, int]],
+    tables: Sequence[OfNodes], ranges: Sequence[tuple[int, int]], folder: Path
 ) -> Iterator[list[np.ndarray]]:
     """For each range of rows, the block of each table: [rows, nodes, ...]. Raises OSError.
 
-    - tables: of the merged file; the parts have them under the same names
-    - missing: for each table, the value of nodes whose part is lost
+    - folder: that of the results
 
     A list is emptied before the next one is made, so that only one is in memory.
     """
-    names = [table.name for table in tables]
-    folder, size = Path(tables[0].file.filename).parent, sum(table.nbytes for table in tables)
-    inner = [table.shape[2:] for table in tables]
-    used = [number for number, shape in enumerate(inner) if math.prod(shape)]
-
-    def empty(rows: int) -> list[np.ndarray]:
-        return [
-            np.full((rows, *table.shape[1:]), value, table.dtype)
-            for table, value in zip(tables, missing, strict=True)
-        ]
-
-    sources = run.with_nodes
-    are_many = len(ranges) > 1 and len(sources) > parts.MOST_OPEN
+    run = tables[0].run
+    cell_bytes = sum(table.empty(1)[0, 0].nbytes for table in tables)
+    size = tables[0].shape[0] * run.nodes * cell_bytes
+    are_many = len(ranges) > 1 and len(run.parts) > parts.MOST_OPEN
     if not are_many or shutil.disk_usage(folder).free < SPARE * size:
         for start, stop in ranges:
-            blocks = empty(stop - start)
-            for part in sources:
-                file = run.file(part)
-                for at in used:
-                    blocks[at][:, part.nodes] = member_of(file, names[at])[start:stop]
+            blocks = read_together(tables, start, stop)
             yield blocks
             blocks.clear()
         return
 
     # The copy has a piece for each range and part, in this order, so it is read from start to end.
-    kinds = [table.dtype for table in tables]
-    cell_bytes = sum(math.prod(inner[at]) * kinds[at].itemsize for at in used)
-    hosted, before = sum(part.count for part in sources), 0
+    hosted, before = sum(part.count for part in run.parts), 0
     with tempfile.TemporaryFile(dir=folder) as copy:
-        for part in sources:
-            file = run.file(part)
-            opened = [member_of(file, names[at]) for at in used]
+        for part in run.parts:
+            opened = [(run.file(part)[table.path], table.column.dtype) for table in tables]
             for start, stop in ranges:
                 copy.seek(cell_bytes * (start * hosted + (stop - start) * before))
-                for table in opened:
-                    copy.write(table[start:stop].data)
+                for table, dtype in opened:
+                    copy.write(np.asarray(table[start:stop], dtype).tobytes())
             before += part.count
         copy.seek(0)
         for start, stop in ranges:
-            blocks = empty(stop - start)
-            for part in sources:
-                for at in used:
-                    shape = stop - start, part.count, *inner[at]
-                    piece = copy.read(math.prod(shape) * kinds[at].itemsize)
-                    blocks[at][:, part.nodes] = np.frombuffer(piece, kinds[at]).reshape(shape)
+            blocks = [table.empty(stop - start) for table in tables]
+            for part in run.parts:
+                for block in blocks:
+                    shape = stop - start, part.count, *block.shape[2:]
+                    piece = copy.read(math.prod(shape) * block.itemsize)
+                    block[:, part.nodes] = np.frombuffer(piece, block.dtype).reshape(shape)
             yield blocks
             blocks.clear()

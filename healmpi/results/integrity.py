@@ -5,7 +5,7 @@
     seal(file)               gives each dataset an attribute `sha256`, and the root `root_sha256`
 
 docs/examples/digests.py is the exact recipe of the digests. Objects are checked before any number is
-read, so that no other file is read and no memory is allocated for data that do not exist.
+read, so that HDF5 reads no other file, loads no plugin, and allocates no memory for a damaged size.
 """
 
 from __future__ import annotations
@@ -16,20 +16,18 @@ import hashlib
 import json
 import math
 import mmap
-import os
 import struct
-import zlib
-from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import h5py
 import numpy as np
 from h5py import h5a, h5d, h5g, h5l, h5o, h5s, h5t
 
+from ..files import nesting
 from . import Damage
 from . import printable as printable
 
@@ -39,16 +37,7 @@ CHANGED = "does not match its stored SHA-256"
 BLOCK_BYTES = 16 * 1024 * 1024
 """Amount of data that is held in memory at a time."""
 
-MOST_OBJECTS, DEEPEST, MOST_ATTRIBUTES, MOST_TEXTS = 10_000, 8, 1_000, 1_000
-"""Limits: objects in a file; depth of groups; attributes of an object; texts in a list."""
-
 LONGEST_ATTRIBUTE_BYTES = 64 * 1024 * 1024
-
-LONGEST_TEXTS_BYTES = 256 * 1024 * 1024
-"""Largest size of all variable-length texts in the attributes of an object.
-
-Each text counts as if it were the longest one in the file, since all of them can refer to that one.
-"""
 
 LONGEST_TEXT_BYTES = 1024
 """Longest text in a table. Texts in attributes can have any length."""
@@ -56,15 +45,8 @@ LONGEST_TEXT_BYTES = 1024
 _TEXT = np.dtype([("length", "<u4"), ("place", "<u8"), ("number", "<u4")])
 """HDF5's reference to a variable-length text: its length, and its place in a heap."""
 
-TEXTS_AT_ONCE = 1024 * 1024
-
-LARGEST_CHUNK_BYTES, LARGEST_BLIND_BYTES = 16 * 1024 * 1024, 1024 * 1024
-"""Largest chunk that is accepted, and largest chunk that is decompressed without a check.
-
-HDF5 loads whole chunks into memory, and a compressed chunk can expand to 1032 times its size on
-disk. Chunks above the second limit are therefore checked before HDF5 reads them. Up to schema 1.1
-each model is a single compressed chunk.
-"""
+LARGEST_CHUNK_BYTES = 16 * 1024 * 1024
+"""Largest chunk that is accepted. HDF5 loads whole chunks into memory."""
 
 COMPRESSION_LIMIT = 1100
 """Largest accepted ratio between the size that a dataset claims and its bytes on disk.
@@ -130,77 +112,36 @@ HEADER = struct.Struct("<8sQ")
 OBJECT = struct.Struct("<HHIQ")  # number, reference count, reserved, size in bytes
 ALIGNED = 8
 
-SIZES_AT = {0: 13, 1: 13, 2: 9, 3: 9}
-"""Position of the size of offsets and lengths in a superblock of each version (II.A)."""
 
-LONGEST_HEAP_TEXT = 16 * 1024 * 1024
-"""Largest size of an object in a heap, in bytes. healmpi writes much smaller ones."""
-
-
-def check_heaps(path: Path) -> int:
-    """The size of the longest text in a heap, in bytes; 0 if there is none.
-
-    Raises ValueError if a heap is damaged, and OSError.
-    """
-    with path.open("rb") as file:
-        size = os.fstat(file.fileno()).st_size
-        if not size:
-            return 0
-        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-            at = SIZES_AT.get(data[8] if size > 8 else -1)
-            if at is not None and data[at : at + 2] != b"\x08\x08":
+def check_heaps(path: Path) -> None:
+    """Raise ValueError if a heap is damaged. Raises OSError."""
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        place = data.find(START)
+        while place >= 0:
+            if not _is_whole_heap(data, place):
                 raise ValueError(
-                    "its offsets and lengths are not 8 bytes wide"
-                )  # the search below assumes 8 bytes
-            walk = _Walk(data, size)
-            place = data.find(START)
-            while place >= 0:
-                if not walk.ends(place):
-                    raise ValueError(
-                        f"the HDF5 global heap at byte {place}, which stores strings, is damaged"
-                    )
-                # Also search inside the previous heap, since a damaged reference could point there.
-                place = data.find(START, place + 1)
-            return walk.longest
+                    f"the HDF5 global heap at byte {place}, which stores strings, is damaged"
+                )
+            # Also search inside the previous heap, since a damaged reference could point there.
+            place = data.find(START, place + 1)
 
 
-class _Walk:
-    """Walks through the heap collections of a file, object by object.
-
-    - longest: size of the longest object so far, in bytes
-    """
-
-    def __init__(self, data: mmap.mmap, size: int):
-        self._data, self._size, self.longest = data, size, 0
-        self._left = (
-            size // OBJECT.size + 1
-        )  # upper bound for the steps; only overlapping collections exceed it
-
-    def ends(self, place: int) -> bool:
-        """Whether the objects of a collection end where the collection ends."""
-        data = self._data
-        if place + HEADER.size > self._size:
+def _is_whole_heap(data: mmap.mmap, place: int) -> bool:
+    """Whether the objects of a heap end where the heap ends."""
+    at = place + HEADER.size
+    if at > len(data):
+        return False
+    stop = place + HEADER.unpack_from(data, place)[1]
+    if not at <= stop <= len(data):
+        return False
+    while stop - at >= OBJECT.size:
+        number, _, _, held = OBJECT.unpack_from(data, at)
+        # Number 0 is free space. Its size includes its header.
+        step = held if number == 0 else OBJECT.size + -(-held // ALIGNED) * ALIGNED
+        if not OBJECT.size <= step <= stop - at:
             return False
-        length = HEADER.unpack_from(data, place)[1]
-        stop = place + length
-        if length < HEADER.size or stop > self._size:
-            return False
-        at = place + HEADER.size
-        while stop - at >= OBJECT.size:
-            number, _, _, held = OBJECT.unpack_from(data, at)
-            # Number 0 is free space. Its size includes its header.
-            step = held if number == 0 else OBJECT.size + -(-held // ALIGNED) * ALIGNED
-            self._left -= 1
-            if (
-                step < OBJECT.size
-                or step > stop - at
-                or (number and held > LONGEST_HEAP_TEXT)
-                or self._left < 0
-            ):
-                return False
-            self.longest = max(self.longest, held if number else 0)
-            at += step
-        return True
+        at += step
+    return True
 
 
 # Digests of a file.
@@ -245,47 +186,44 @@ def is_sealed(file: h5py.File) -> bool:
 
 
 def check(
-    file: h5py.File, path: Path, longest: int, digests: bool = True, later: Collection[str] = ()
+    file: h5py.File, path: Path, digests: bool = True, later: Collection[str] = ()
 ) -> dict[str, Any]:
-    """Check all objects of a file. Returns them by path; the root is '/'.
+    """Check all objects of a file. Returns them like `plain_objects`.
 
-    - longest: size of the longest text in the file's heaps, see `check_heaps`
     - digests: whether to check the SHA-256 of all data, if the file has them
     - later: paths of tables whose digests are checked while they are read, see `Passed`
 
     Raises Damage for the first object that healmpi does not write or whose digest is wrong.
     """
-    found, table, total = plain_objects(file, path, longest), "/", hashlib.sha256()
+    found, total = plain_objects(file, path), hashlib.sha256()
     if not digests or not is_sealed(file):
         return found
-    try:
-        names = _names(found)
-        for table, one in found.items():
+    tree = {f"/{name}": one for name, one in found.items()}
+    names = _names(tree)
+    for table, one in tree.items():
+        with damage_of(path, table):
             is_table = isinstance(one, h5py.Dataset)
             known = _text(attribute_of(one, DIGEST.encode())) if is_table else ""
             if known and table not in later and digest(one) != known:
-                raise Damage(path, table, CHANGED)
+                raise Wrong(table, CHANGED)
             total.update(_described(names, table, one, known))
-        table = "/"
+    with damage_of(path):
         if _text(file.attrs[ROOT_DIGEST]) != total.hexdigest():
-            raise Damage(
-                path,
-                table,
-                "does not match its stored SHA-256, which covers all names and attributes",
-            )
-        return found
-    except FAULTS as error:
-        raise Damage(path, table, f"cannot be read ({first_line(error)})") from None
+            raise Wrong("/", f"{CHANGED}, which covers all names and attributes")
+    return found
 
 
-def plain_objects(file: h5py.File, path: Path, longest: int) -> dict[str, Any]:
-    """All objects of a file by path, after `check_plain`; the root is '/'. Raises Damage."""
+def plain_objects(file: h5py.File, path: Path) -> dict[str, Any]:
+    """All objects of a file after `check_plain`, by paths such as 'cycles/loss'; the root is ''.
+
+    Raises Damage.
+    """
     found: dict[str, Any] = {}
     table, size = "/", file.id.get_filesize()
     try:
         for table, one in objects(file):
-            check_plain(one, longest, size)
-            found[table] = one
+            check_plain(one, size)
+            found[table.removeprefix("/")] = one
         return found
     except FAULTS as error:
         raise Damage(path, table, f"cannot be read ({first_line(error)})") from None
@@ -308,7 +246,7 @@ def root_text(file: h5py.File, name: str) -> str:
 def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
     """The root and all objects in it by path, parents first.
 
-    Raises ValueError for links to other places, and if there are too many objects.
+    Raises ValueError for links to other places.
     """
     waiting: list[tuple[str, Any]] = [("/", file)]
     seen = set()
@@ -319,12 +257,8 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
         if place in seen:
             raise ValueError("it is linked under two names, or contains itself")
         seen.add(place)
-        if len(seen) > MOST_OBJECTS:
-            raise ValueError(f"there are more than {MOST_OBJECTS} objects")
         if not isinstance(one, h5py.Group):
             continue
-        if path.count("/") > DEEPEST or len(one) > MOST_OBJECTS:
-            raise ValueError("it contains too many groups or tables")
         names: list[bytes] = []
         one.id.links.iterate(names.append)
         for name in sorted((name.decode() for name in names), reverse=True):
@@ -394,6 +328,18 @@ class Opened(Mapping[str, Any]):
         return {name.decode(): attribute_of(one, name) for name in attribute_names(one)}
 
 
+def plain_attributes(one: h5py.Group) -> dict[str, Any]:
+    """The attributes as plain Python values, arrays as tuples.
+
+    Bytes that are not UTF-8 are escaped. In files with digests they count as damage.
+    """
+    found = {}
+    for name, value in Opened(one).attrs.items():
+        plain = value.tolist() if isinstance(value, np.ndarray | np.generic) else value
+        found[name] = tuple(map(storable, plain)) if isinstance(plain, list) else storable(plain)
+    return found
+
+
 def attribute_names(one: h5py.Group | h5py.Dataset) -> list[bytes]:
     """The names of all attributes, in ascending order."""
     names: list[bytes] = []
@@ -401,24 +347,13 @@ def attribute_names(one: h5py.Group | h5py.Dataset) -> list[bytes]:
     return sorted(names)
 
 
-def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -> None:
+def check_plain(one: h5py.Group | h5py.Dataset, file_bytes: int) -> None:
     """Raise ValueError if the object is not one that healmpi writes.
 
-    Such objects could read other files or use too much memory.
-
-    - longest: size of the longest text in the file's heaps, see `check_heaps`
     - file_bytes: size of the file
     """
-    if (count := h5a.get_num_attrs(one.id)) > MOST_ATTRIBUTES:
-        raise ValueError(f"it has too many attributes: {count}")
-    texts = 0
     for name in attribute_names(one):
-        texts += _check_attribute(name.decode(), h5a.open(one.id, name))
-        if texts * longest > LONGEST_TEXTS_BYTES:
-            raise ValueError(
-                f"its attributes are too large: they hold at least {texts} strings of up to "
-                f"{longest} bytes each; the check stopped at the attribute {name.decode()}"
-            )
+        _check_attribute(name.decode(), h5a.open(one.id, name))
     if isinstance(one, h5py.Group):
         return
     if not isinstance(one, h5py.Dataset) or one.shape is None:
@@ -431,16 +366,18 @@ def check_plain(one: h5py.Group | h5py.Dataset, longest: int, file_bytes: int) -
     if layout == h5d.VIRTUAL or creation.get_external_count():
         raise ValueError("its data are in another file")
     filters = [creation.get_filter(number)[0] for number in range(creation.get_nfilters())]
-    if not KNOWN_FILTERS.issuperset(filters) or len(set(filters)) < len(filters):
+    if not KNOWN_FILTERS.issuperset(filters):
         raise ValueError(f"its filters ({filters}) are not those that healmpi uses")
     # The product of damaged lengths can exceed 64 bits, as in `nbytes`.
     claimed, stored = math.prod(one.shape) * dtype.itemsize, one.id.get_storage_size()
     if (claimed > 1024 * 1024 and claimed > COMPRESSION_LIMIT * stored) or stored > file_bytes:
         raise ValueError(f"its size is implausible: {claimed} bytes declared, {stored} stored")
-    if texts:
-        _check_texts(one, layout)
     if layout == h5d.CHUNKED:
-        _check_chunks(one, creation.get_chunk(), filters)
+        size = math.prod(creation.get_chunk()) * dtype.itemsize
+        if size > LARGEST_CHUNK_BYTES:
+            raise ValueError(f"its chunks are too large: {size} bytes each")
+    if texts:
+        _check_texts(one)
 
 
 def is_text(table: h5py.Dataset) -> bool:
@@ -448,44 +385,29 @@ def is_text(table: h5py.Dataset) -> bool:
     return table.dtype.hasobject and h5py.check_string_dtype(table.dtype) is not None
 
 
-def _check_texts(table: h5py.Dataset, layout: int) -> None:
-    """Check the claimed lengths of texts: HDF5 allocates that much memory before reading them."""
-    if layout != h5d.CONTIGUOUS:
-        raise ValueError("its strings are not stored contiguously")
+def _check_texts(table: h5py.Dataset) -> None:
+    """Check the lengths of texts. They have no checksum, and HDF5 allocates that much memory."""
     place = table.id.get_offset()
-    if place is None or not table.size:
+    if place is None:
         return
-    with open(table.file.filename, "rb") as stream:
-        stream.seek(place)
-        for start in range(0, table.size, TEXTS_AT_ONCE):
-            count = min(TEXTS_AT_ONCE, table.size - start)
-            found = np.frombuffer(stream.read(count * _TEXT.itemsize), _TEXT)
-            most = int(found["length"].max(initial=0))
-            if most > LONGEST_TEXT_BYTES:
-                raise ValueError(f"it contains a string that is too long: {most} bytes")
+    references = np.fromfile(table.file.filename, _TEXT, table.size, offset=place)
+    most = references["length"].max(initial=0)
+    if most > LONGEST_TEXT_BYTES:
+        raise ValueError(f"it contains a string that is too long: {most} bytes")
 
 
 _PLAIN_TYPES = (h5t.TypeIntegerID, h5t.TypeFloatID, h5t.TypeStringID)
 
 
-def _check_attribute(name: str, attribute: h5a.AttrID) -> int:
-    """Allow only numbers, texts, and HDF5's references between tables and dimensions.
-
-    Returns the number of elements of variable length.
-    """
+def _check_attribute(name: str, attribute: h5a.AttrID) -> None:
+    """Allow only numbers, texts, and HDF5's references between tables and dimensions."""
     count, kind = math.prod(attribute.shape), attribute.get_type()
     if count * kind.get_size() > LONGEST_ATTRIBUTE_BYTES:
         raise ValueError(f"its attribute {name} is too large: {count} elements")
-    is_plain = isinstance(kind, _PLAIN_TYPES)
-    varies = kind.is_variable_str() if isinstance(kind, h5t.TypeStringID) else not is_plain
-    # All elements of variable length can refer to the same long text.
-    if count > MOST_TEXTS and varies:
-        raise ValueError(f"its attribute {name} has too many elements ({count})")
-    if not is_plain and not _is_of_dimensions(name, kind.dtype):
+    if not isinstance(kind, _PLAIN_TYPES) and not _is_of_dimensions(name, kind.dtype):
         raise ValueError(
             f"its attribute {name} contains {kind.dtype}, which healmpi does not write"
         )
-    return count if varies and not isinstance(kind, h5t.TypeCompoundID) else 0
 
 
 def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
@@ -502,41 +424,6 @@ def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
         and listed is not None
         and h5py.check_ref_dtype(np.dtype(listed)) is h5py.Reference
     )
-
-
-def _check_chunks(table: h5py.Dataset, chunk: Sequence[int], filters: Sequence[int]) -> None:
-    size = math.prod(chunk) * table.id.get_type().get_size()
-    if size > LARGEST_CHUNK_BYTES:
-        raise ValueError(f"its chunks are too large: {size} bytes each")
-    # Compressed chunks are never much larger than their data. Anything larger could expand to any
-    # size.
-    most = size + size // 64 + 1024
-    found: list[tuple[int, tuple[int, ...]]] = []
-    if hasattr(table.id, "chunk_iter"):  # since HDF5 1.12.3
-        table.id.chunk_iter(lambda chunk: found.append((chunk.size, chunk.chunk_offset)))
-    longest = max((stored for stored, _ in found), default=0)
-    if longest > most:
-        raise ValueError(f"a chunk of {size} bytes takes up {longest} bytes on disk")
-    if h5py.h5z.FILTER_DEFLATE in filters and size > LARGEST_BLIND_BYTES:
-        for _, place in found:
-            _check_inflated(table, place, size, filters)
-
-
-def _check_inflated(
-    table: h5py.Dataset, place: tuple[int, ...], size: int, filters: Sequence[int]
-) -> None:
-    """Check the size of a decompressed chunk without decompressing all of it.
-
-    A checksum may follow the data, before or after compression.
-    """
-    skipped, packed = table.id.read_direct_chunk(place)
-    packs = not skipped >> filters.index(h5py.h5z.FILTER_DEFLATE) & 1
-    try:
-        longer = packs and len(zlib.decompressobj().decompress(packed, size + 5)) > size + 4
-    except zlib.error as error:
-        raise ValueError(f"a chunk of {size} bytes cannot be decompressed ({error})") from None
-    if longer:
-        raise ValueError(f"a chunk decompresses to more than its declared {size} bytes")
 
 
 def begin(data: h5py.Dataset | np.ndarray) -> Any:
@@ -592,6 +479,11 @@ class Passed:
         now = self._found.hexdigest() if complete else digest(self._table)
         if now != _text(self._table.attrs[DIGEST]):
             raise Wrong(self._table.name, CHANGED)
+
+
+def row_bytes(table: h5py.Dataset) -> int:
+    """Size of a row in bytes, at least 1."""
+    return max(1, math.prod(table.shape[1:]) * table.dtype.itemsize)
 
 
 def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.ndarray]:
@@ -760,55 +652,12 @@ def storable(value: Any) -> Any:
     )
 
 
-DEEPEST_CONFIG = 100
-"""The limit of healmpi/files/nesting.py, which the analysis cannot import."""
-
-
 def table_of(text: str) -> dict[str, Any]:
-    """Parse the JSON of a configuration.
-
-    Raises ValueError. NaN, infinity, repeated names and deep nesting are errors.
-    """
-    try:
-        table = json.loads(
-            text, parse_constant=_no_number, parse_float=_finite, object_pairs_hook=_fields
-        )
-        _check_depth(table, DEEPEST_CONFIG)
-    except RecursionError:
-        raise ValueError(
-            f"lists and tables are nested more than {DEEPEST_CONFIG} levels deep"
-        ) from None
-    if not isinstance(table, dict) or not all(
-        isinstance(section, dict) for section in table.values()
-    ):
+    """Parse the JSON of a configuration. Raises ValueError."""
+    table = nesting.parse_json(text)
+    if not isinstance(table, dict) or not all(isinstance(one, dict) for one in table.values()):
         raise ValueError("expected a JSON object with one object per section")
     return table
-
-
-def _check_depth(value: Any, levels: int) -> None:
-    if isinstance(value, dict | list):
-        if not levels:
-            raise RecursionError
-        for inner in value.values() if isinstance(value, dict) else value:
-            _check_depth(inner, levels - 1)
-
-
-def _no_number(word: str) -> NoReturn:
-    raise ValueError(f"{word:.40} is not a finite number")
-
-
-def _finite(digits: str) -> float:
-    value = float(digits)
-    return value if math.isfinite(value) else _no_number(digits)
-
-
-def _fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Reject repeated names, since JSON readers differ in which value they use."""
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        twice = Counter(name for name, _ in pairs).most_common(1)[0][0]
-        raise ValueError(f"it contains {twice:.40} twice")
-    return found
 
 
 def first_line(error: BaseException) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -17,27 +17,19 @@ import h5py
 import numpy as np
 from h5py import h5ds, h5s
 
+from healmpi.config.identity import text_of
 from healmpi.results import integrity, verdict
 from healmpi.results.blocks import of_all_nodes
 from healmpi.results.hosting import as_index
-from healmpi.results.integrity import member_of, set_attributes
-from healmpi.results.parts import FINISHED, Part, Run
+from healmpi.results.integrity import set_attributes
+from healmpi.results.joining import Joined, OfNodes, hub_groups, joined
+from healmpi.results.parts import Run
 from healmpi.results.reader import open_file
 from healmpi.results.schema import (
     CLASS_ACCURACY,
     CLASS_HITS,
-    CYCLE_COLUMNS,
     DIGEST_BYTES,
-    FAULT_COLUMNS,
-    GROUP_COLUMNS,
-    GROUP_OUTCOMES,
-    OF_ALL,
-    PHASES,
-    RANK_STATES,
-    SCHEMA,
-    SCHEMA_VERSION,
     TABLES,
-    VIEWS,
     Column,
     fact_column,
     figures_of,
@@ -53,6 +45,7 @@ from healmpi.results.writer import (
     reason_array,
     reserve,
     row_ranges,
+    text_array,
     write_rows,
 )
 
@@ -71,13 +64,14 @@ def write(path: Path, run: Run) -> None:
     file = open_file(path, "w", libver=LIBVER)
     try:
         reserve(file, 0)
-        _write_root(file, run)
+        root = joined(run)
+        _write_root(file, root)
         written: dict[str, integrity.Written] = {}
-        _write_ranks(Group(file, "ranks", written), run)
-        _write_cycles(Group(file, "cycles", written), run)
-        _write_overlay(Group(file, "overlay", written), run)
+        Group(file, "ranks", written).put_all(root["ranks"])
+        _write_cycles(Group(file, "cycles", written), root, run)
+        _write_overlay(Group(file, "overlay", written), root["overlay"])
         _write_groups(Group(file, "groups", written), run)
-        _write_faults(Group(file, "faults", written), run)
+        Group(file, "faults", written).put_all(root["faults"])
         _write_partition(Group(file, "partition", written), run)
         _write_models(Group(file, "models", written), run)
         reserve(file, 0)
@@ -89,121 +83,43 @@ def write(path: Path, run: Run) -> None:
         close_trimmed(file, path)
 
 
-def _write_root(file: h5py.File, run: Run) -> None:
-    attrs = run.attrs
-    first = integrity.Opened(run.file(run.first))
-    config = first["config"].attrs
+def _write_root(file: h5py.File, root: Joined) -> None:
+    config = root["config"].attrs
+    if "changed" not in config:
+        config["changed"] = text_of(json.loads(config["json"]))
     reserve(file, 4 * sum(len(text) for text in config.values()))
-    set_attributes(file.create_group("config"), config | {"hash": attrs["config_hash"]})
-    set_attributes(file.create_group("provenance"), first["provenance"].attrs)
-    # The result of the audit is in the part of rank 0.
-    audit = attrs if run.first.rank == 0 else {}
-    found = {
-        "schema": SCHEMA,
-        "schema_version": SCHEMA_VERSION,
-        "title": attrs["title"],
-        "run_id": attrs["run_id"],
-        "complete": int(_complete(run, config["json"])),
-        "nodes": run.nodes,
-        "ranks": len(run.states),
-        "view_size": attrs["view_size"],
-        "hub_count": attrs["hub_count"],
-        "audited": int(audit.get("audited", 0)),
-        "audit_reasons": reason_array(audit.get("audit", ())),
-    }
-    set_attributes(file, found)
+    for name in ("config", "provenance"):
+        _write_attributes(file.create_group(name), root[name].attrs)
+    _write_attributes(file, root.attrs)
 
 
-def _complete(run: Run, config_json: str) -> bool:
-    """Whether every rank has finished and recorded all configured cycles."""
-    wanted = json.loads(config_json).get("run", {})
-    expected = wanted.get("cycles", len(run.cycles)) + wanted.get("warmup_cycles", 0)
-    if wanted.get("seconds") or wanted.get("megabytes") or wanted.get("until_goal"):
-        expected = len(run.cycles)  # a rank finishes only at the budget or the goal
-    lengths = {len(run.cycles), *(part.committed["cycles"] for part in run.parts)}
-    return bool((run.states == FINISHED).all()) and lengths == {expected}
+def _write_attributes(group: h5py.Group, attrs: Mapping[str, Any]) -> None:
+    for name, value in attrs.items():
+        set_attributes(group, {name: text_array(value) if isinstance(value, tuple) else value})
 
 
-# Facts about ranks.
+# Cycles, views and hub groups.
 
 
-def _write_ranks(group: Group, run: Run) -> None:
-    group.attrs["states"] = list(RANK_STATES)
-    group.count("rank", len(run.states))
-    group.put("state", run.states)
-    facts = {part.rank: part.facts | _own_facts(part) for part in run.parts}
-    for rank, (_, what) in run.damage.items():
-        facts.setdefault(rank, {})["damage"] = what
-    known = list(_own_facts(run.first))
-    others = {name for one in facts.values() for name in one} - {*known, "rank", "state"}
-    for name in [*known, *sorted(others)]:
-        column = fact_column(name, [one.get(name) for one in facts.values()])
-        values = np.full(len(run.states), column.missing, column.dtype)
-        for rank, one in facts.items():
-            values[rank] = _fact(one.get(name), column)
-        group.put(column, values)
-
-
-def _own_facts(part: Part) -> dict[str, Any]:
-    """Facts about a rank that come from the attributes and row counts of its part."""
-    return {
-        "survivors_finished": int(part.attrs.get("survivors_finished", 0)),
-        "first_node": part.first,
-        "node_count": part.count,
-        "cycles": part.committed["cycles"],
-    }
-
-
-def _fact(value: str | int | float | None, column: Column) -> str | int | float | bytes:
-    if value is None:
-        return column.missing
-    return fixed(str(value), int(column.dtype[1:])) if column.dtype.startswith("S") else value
-
-
-# Cycles and views: copy the nodes of each part to their place.
-
-
-def _write_cycles(group: Group, run: Run) -> None:
-    kinds, carrying = run.attrs["kinds"], run.attrs["kinds_carrying_models"]
-    group.scale("cycle", run.cycles)
-    group.count("node", run.nodes)
-    group.scale("kind", kinds)
-    group.scale("phase", PHASES)
-    tested = _test_counts(run)
-    group.count("label", len(tested))
-    scores = run.attrs["scores"]
-    group.scale("score", scores)
-    group.put("score_unit", run.attrs["score_units"])
-    maximized = run.attrs["scores_to_maximize"]
-    group.put("higher_is_better", np.array([name in maximized for name in scores], np.int8))
-    group.put("carries_model", np.array([kind in carrying for kind in kinds], np.int8))
-    first = run.file(run.first)
-    for name in OF_ALL:
-        group.put(name, first[f"cycles/{name}"][: len(run.cycles)])
-    widths = {"node": run.nodes, "kind": len(kinds), "phase": len(PHASES), "score": len(scores)}
+def _write_cycles(group: Group, root: Joined, run: Run) -> None:
+    sources = group.put_all(root["cycles"])
     row_bytes = sum(
-        math.prod(widths[dim] for dim in column.dims[1:]) * np.dtype(column.dtype).itemsize
-        for column in CYCLE_COLUMNS
+        math.prod(one.shape[1:]) * np.dtype(one.column.dtype).itemsize for one in sources
     )
     # A chunk must not be longer than a block, so that blocks consist of whole chunks and stay
     # small.
     most_rows = max(1, BLOCK_BYTES // max(1, row_bytes))
-    loss = scores_of(group.file["cycles"])[0].loss_unit
+    loss = scores_of(root["cycles"])[0].loss_unit
     losses = "loss", "averaged_loss"
-    made = [
-        group.create(replace(column, unit=loss) if column.name in losses else column, most_rows)
-        for column in CYCLE_COLUMNS
-    ]
-    _fill(group, made, run, CYCLE_COLUMNS)
-    accuracy = made[[column.name for column in CYCLE_COLUMNS].index("accuracy")]
-    if first["provenance"].attrs.get(TESTED_ON) == OWN_SAMPLES:
+    made = {
+        one.name: group.create(replace(one, unit=loss) if one.name in losses else one, most_rows)
+        for one in (source.column for source in sources)
+    }
+    _fill(group, [*made.values()], sources)
+    tested = run.file(run.first)["partition/test_counts"][:]
+    if root["provenance"].attrs.get(TESTED_ON) == OWN_SAMPLES:
         tested = np.zeros_like(tested)  # nodes are asked different samples, so this stays NaN
-    _fill_classes(group.create(CLASS_ACCURACY), accuracy, tested, run)
-
-
-def _test_counts(run: Run) -> np.ndarray:
-    """Number of test samples of each class: int64 [classes]; empty if no data were loaded."""
-    return run.file(run.first).get("partition/test_counts", np.zeros(0, np.int64))[:]
+    _fill_classes(group.create(CLASS_ACCURACY), made["accuracy"], tested, run)
 
 
 def _fill_classes(
@@ -226,40 +142,29 @@ def _fill_classes(
         table[start:stop] = block
 
 
-def _write_overlay(group: Group, run: Run) -> None:
-    first = run.file(run.first)
-    recorded = first["overlay/cycle"][: run.first.committed["views"]]
-    group.scale("cycle", recorded[recorded <= run.last_cycle])
-    group.count("node", run.nodes)
-    group.count("slot", run.attrs["view_size"])
-    _fill(group, [group.create(VIEWS)], run, (VIEWS,))
+def _write_overlay(group: Group, overlay: Joined) -> None:
+    sources = group.put_all(overlay)
+    _fill(group, [group.create("views")], sources)
 
 
-def _fill(group: Group, made: Sequence[h5py.Dataset], run: Run, columns: Sequence[Column]) -> None:
+def _fill(group: Group, made: Sequence[h5py.Dataset], sources: Sequence[OfNodes]) -> None:
     """Copy the rows of all parts, one block at a time."""
     digests = [integrity.begin(table) for table in made]
-    ranges, missing = list(row_ranges(made)), [column.missing for column in columns]
-    for (start, _), blocks in zip(ranges, of_all_nodes(run, made, missing, ranges), strict=True):
+    ranges, folder = list(row_ranges(made)), Path(group.file.filename).parent
+    for (start, _), blocks in zip(ranges, of_all_nodes(sources, ranges, folder), strict=True):
         reserve(made[0].file, sum(block.nbytes for block in blocks))
         for table, block, digest in zip(made, blocks, digests, strict=True):
             if block.size:
                 write_rows(table, start, block)
             digest.update(block.data)
-    for column, digest in zip(columns, digests, strict=True):
-        group.known(column.name).sha256 = digest.hexdigest()
-
-
-# Reports of hub groups and faults, ordered by cycle, attempt and node.
+    for source, digest in zip(sources, digests, strict=True):
+        group.known(source.column.name).sha256 = digest.hexdigest()
 
 
 def _write_groups(group: Group, run: Run) -> None:
-    group.attrs["outcomes"] = list(GROUP_OUTCOMES)
-    values, order = _ordered(run, "groups", GROUP_COLUMNS)
-    group.count("report", len(order))
-    group.count("member", max(run.attrs["hub_count"], int(values["size"].max(initial=0))))
-    for column in GROUP_COLUMNS:
-        group.put(column, values[column.name])
-    table, lists = group.create("members"), _member_lists(run, order)
+    reports, lists = hub_groups(run)
+    group.put_all(reports)
+    table = group.create("members")
     for start, stop in row_ranges([table]):
         block = np.full((stop - start, table.shape[1]), -1, np.int32)
         for row, members in zip(block, lists[start:stop], strict=True):
@@ -268,65 +173,24 @@ def _write_groups(group: Group, run: Run) -> None:
         table[start:stop] = block
 
 
-def _write_faults(group: Group, run: Run) -> None:
-    group.attrs["scenario"] = run.attrs["scenario"]
-    values, order = _ordered(run, "faults", FAULT_COLUMNS)
-    group.count("fault", len(order))
-    for column in FAULT_COLUMNS:
-        group.put(column, values[column.name])
-
-
-def _ordered(
-    run: Run, source: str, columns: Sequence[Column]
-) -> tuple[dict[str, np.ndarray], np.ndarray]:
-    """The rows of all parts up to the last common cycle, sorted.
-
-    Also returns the original index of each row in the concatenated parts.
-    """
-    found: dict[str, list[np.ndarray]] = {column.name: [] for column in columns}
-    # The first part gives the types, even if no part has a row.
-    for part in [run.first, *(one for one in run.parts[1:] if one.committed[source])]:
-        file = run.file(part)
-        for name, pieces in found.items():
-            pieces.append(member_of(file, f"{source}/{name}")[: part.committed[source]])
-    values = {name: np.concatenate(pieces) for name, pieces in found.items()}
-    # This order does not depend on which rank hosts which node.
-    order = np.lexsort([values[key] for key in ("node", "attempt", "cycle") if key in values])
-    order = order[values["cycle"][order] <= run.last_cycle]
-    return {name: column[order] for name, column in values.items()}, order
-
-
-def _member_lists(run: Run, order: np.ndarray) -> list[np.ndarray]:
-    lists: list[np.ndarray] = []
-    for part in run.parts:
-        if part.committed["groups"]:
-            file = run.file(part)
-            sizes = file["groups/size"][: part.committed["groups"]]
-            flat = file["groups/members"][: part.committed["members"]]
-            lists += np.split(flat, np.cumsum(sizes)[:-1])
-    return [lists[index] for index in order]
-
-
 # Data sets and models of the nodes.
 
 
 def _write_partition(group: Group, run: Run) -> None:
-    sizes, classes = np.zeros(run.nodes, np.int64), 0
+    sizes, tested = np.zeros(run.nodes, np.int64), run.file(run.first)["partition/test_counts"][:]
+    classes = len(tested)
     for part in run.parts:
-        if part.has_partition:
-            source = run.file(part)
-            sizes[part.nodes] = np.diff(source["partition/node_offsets"][:])
-            classes = max(classes, source["partition/label_counts"].shape[1])
+        sizes[part.nodes] = np.diff(run.file(part)["partition/node_offsets"][:])
     offsets = np.concatenate([[0], np.cumsum(sizes)])
     group.count("node", run.nodes)
     group.count("label", classes)
     group.count("boundary", run.nodes + 1)
     group.count("sample", int(offsets[-1]))
     group.put("node_offsets", offsets)
-    group.put("test_counts", _test_counts(run))
+    group.put("test_counts", tested)
     counts, indices = group.create("label_counts"), group.create("sample_indices")
-    for part in run.with_nodes:
-        if not part.has_partition:
+    for part in run.parts:
+        if not part.count:
             continue
         source = run.file(part)
         found = source["partition/sample_indices"][:]
@@ -334,7 +198,8 @@ def _write_partition(group: Group, run: Run) -> None:
         for nodes in _runs(part.hosted):
             start, stop = offsets[nodes.start], offsets[nodes.stop]
             indices[start:stop], found = found[: stop - start], found[stop - start :]
-        counts[part.nodes] = source["partition/label_counts"][:]
+        if classes:
+            counts[part.nodes] = source["partition/label_counts"][:]
     _fill_lost(counts, run, 0)
 
 
@@ -360,16 +225,12 @@ def _runs(nodes: Sequence[int]) -> list[range]:
 def _write_models(group: Group, run: Run) -> None:
     group.count("node", run.nodes)
     reserve(group.file, room(np.dtype(f"S{DIGEST_BYTES}"), run.nodes))
-    digests, size = np.zeros(run.nodes, f"S{DIGEST_BYTES}"), 0
+    digests = np.zeros(run.nodes, f"S{DIGEST_BYTES}")
     for part in run.parts:
-        if part.state != FINISHED:
-            continue
-        source = run.file(part)
-        if "models/sha256" in source:
-            digests[part.nodes] = source["models/sha256"][:]
-        size = max(size, part.model_size)
+        if part.finished:
+            digests[part.nodes] = run.file(part)["models/sha256"][:]
     group.put("sha256", digests)
-    if size:
+    if size := max(part.model_size for part in run.parts):
         group.count("parameter", size)
         # One chunk per model, since the blocks of parts can end at any node.
         _fill_models(group.create("parameters", most_rows=1), run)
@@ -377,7 +238,7 @@ def _write_models(group: Group, run: Run) -> None:
 
 def _fill_models(table: h5py.Dataset, run: Run) -> None:
     step = max(1, BLOCK_BYTES // (4 * table.shape[1]))
-    for part in run.with_nodes:
+    for part in run.parts:
         if not part.model_size:
             table[part.nodes] = np.nan
             continue
@@ -519,6 +380,17 @@ class Group:
             return create_table(self._h5, name, dtype, shape, shape, missing, CHECKED)
         chunk = chunk_shape(shape, dtype.itemsize, most_rows)
         return create_table(self._h5, name, dtype, shape, chunk, missing, CHECKED | COMPRESSED)
+
+    def put_all(self, members: Joined) -> list[OfNodes]:
+        """Write the attributes and tables of a group. Returns those that are left, for their size."""
+        _write_attributes(self._h5, members.attrs)
+        for name, values in members.items():
+            column = self._declared.get(name) or fact_column(name, values.tolist())
+            if column.is_scale:
+                self.scale(name, values)
+            elif not isinstance(values, OfNodes):
+                self.put(column, values)
+        return [one for one in members.values() if isinstance(one, OfNodes)]
 
     def put(self, column: str | Column, values: np.ndarray | Sequence[str]) -> None:
         """Create a table with these values. Raises OSError."""

@@ -44,7 +44,6 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -53,7 +52,7 @@ import h5py
 import numpy as np
 
 from . import Damage
-from .integrity import FAULTS, attribute_of, digest, first_line, shape_text, value_text
+from .integrity import FAULTS, attribute_of, digest, first_line, row_bytes, shape_text, value_text
 from .schema import COMMITTED, GROWING, PART_TABLES
 
 FLUSHES, END_DIGEST = "flushes", "end_sha256"
@@ -69,7 +68,7 @@ Rows = Callable[[str, int, int], Iterable[np.ndarray]]
 """Function that returns rows START to STOP - 1 of a growing table, in pieces and in its type."""
 
 Found = Mapping[str, Any]
-"""All objects of a part by path, as in PART_TABLES; the file itself is '/'."""
+"""All objects of a part by path, as in PART_TABLES; the file itself is ''."""
 
 Head = tuple[str, int, str]
 """Describes a growing table.
@@ -199,7 +198,7 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
     rows = flushes[: rows_there(flushes)]
     rows = rows[: np.flatnonzero(rows.any(axis=1)).max(initial=0) + 1]
     tables = growing(found)
-    if not np.array_equal(rows[0], first_row(found["/"], _digests(found, "partition"), tables)):
+    if not np.array_equal(rows[0], first_row(found[""], _digests(found, "partition"), tables)):
         start = "the data written at the start (configuration, provenance, partition)"
         raise Damage(path, "/", f"fails the SHA-256 check of {start}")
     fitting = np.flatnonzero((rows == committed).all(axis=1))
@@ -240,11 +239,6 @@ def _follow(tables: Mapping[str, h5py.Dataset], rows: np.ndarray) -> tuple[int, 
     return len(rows) - 1, ""
 
 
-def row_bytes(table: h5py.Dataset) -> int:
-    """Size of a row in bytes, at least 1."""
-    return max(1, math.prod(table.shape[1:]) * table.dtype.itemsize)
-
-
 def rows_there(table: h5py.Dataset) -> int:
     """Largest number of rows that can be on disk. The shape alone may be wrong."""
     return min(len(table), table.id.get_storage_size() // row_bytes(table))
@@ -258,7 +252,7 @@ def _digests(found: Found, group: str) -> dict[str, str]:
 def check_end(found: Found, path: Path, last: np.ndarray) -> Damage | None:
     """Check what was written at the end. Returns the damage, or None."""
     try:
-        file, models = found["/"], _digests(found, "models")
+        file, models = found[""], _digests(found, "models")
         holds = (
             file.attrs["finished"] == 1
             and file.attrs[END_DIGEST] == end_digest(file, last, models).encode()

@@ -3,11 +3,8 @@
     check_part(path)         describes a good part, for `healmpi verify`
     collect(folder)          returns the run whose parts are in the folder
 
-A part is used up to its first damaged flush, see part_integrity.py. Digests only reveal changes
-since the file was written, so attributes, shapes and indices are also checked before use. Contents
-that healmpi never writes then lead to an error message instead of exhausted memory or a full disk.
-
-Parts of earlier versions have fewer tables, and before schema 1.5 no digests.
+A part is used up to its first damaged flush, see part_integrity.py. Parts before schema 1.5 have no
+digests, so their numbers are checked instead.
 """
 
 from __future__ import annotations
@@ -16,7 +13,6 @@ import io
 import os
 import re
 import time
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -26,59 +22,37 @@ import h5py
 import numpy as np
 
 from ..files import locks
-from . import Damage, ResultsError, Unreachable, hosting
-from .integrity import BLOCK_BYTES, Opened, Wrong, damage_of, is_utf8, plain_objects, storable
+from . import Damage, ResultsError, Unreachable, hosting, validation
+from .integrity import Wrong, damage_of, plain_attributes, plain_objects
+from .part_file import PartFile
 from .part_integrity import (
     END_ATTRIBUTES,
     FLUSHES,
+    ROW,
     Found,
     check_end,
     good_to,
     last_cycle,
-    row_bytes,
-    rows_there,
     undamaged,
 )
-from .reader import (
-    check_range,
-    check_schema,
-    configuration,
-    has_type,
-    once,
-    open_unchecked,
-    within,
-)
+from .reader import check_schema, closed_on_error, once, open_unchecked
 from .schema import (
     COMMITTED,
-    GROUP_OUTCOMES,
-    GROWING,
-    KIND_BYTES,
-    ONCE,
+    PART_ATTRIBUTES,
+    PART_COLUMNS,
     PART_FILES,
     PART_SCHEMA,
-    PART_TABLES,
-    PHASES,
     RANK_STATES,
     SCHEMA_VERSION,
     SEALED_SINCE,
-    SINCE,
     Column,
-    fact_column,
     minor_of,
 )
-from .upgrade import EARLIER_KINDS
 
 FINISHED, UNFINISHED, MISSING, UNREADABLE = range(len(RANK_STATES))
 
-MOST_RANKS = 2**24
-WIDEST_VIEW = 2**16
-"""Largest width of a view. A custom topology may declare wider views than there are nodes."""
-
-MOST_KINDS = 255
-"""Largest number of message kinds, as in messages.py."""
-
-_PARTITION, _MODEL_SIZE = "a partition", "floats per model"
-"""Keys of `Part.alike`."""
+MOST_HUBS = 2**16
+"""Largest `hub_count` above the number of nodes, which a custom topology may declare."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,12 +63,12 @@ class Part:
       only if the part is finished
     - hosted: ids of its nodes, ascending
     - facts: facts about the rank
-    - sources: SHA-256 of custom files
     - committed: number of valid rows for each entry of COMMITTED
     - last_cycle: number of the last valid cycle; None: there is none
     - finished: whether the part is complete and undamaged
     - damage: what is wrong with the rest of the part; a damaged part counts as unfinished
     - alike: values that must be equal in all parts of a run, keyed by their name in error messages
+    - model_size: number of floats in its final models; 0 without them
     - written: whether a run is writing the part
     - file: the open file; None: it is opened when it is needed
     """
@@ -103,14 +77,14 @@ class Part:
     attrs: dict[str, Any]
     hosted: Sequence[int]
     facts: dict[str, str | int | float]
-    sources: dict[str, str]
     committed: dict[str, int]
     last_cycle: int | None
     finished: bool
     damage: Damage | None
     alike: dict[str, Any]
+    model_size: int
     written: bool = False
-    file: h5py.File | None = None
+    file: PartFile | None = None
 
     @property
     def rank(self) -> int:
@@ -133,16 +107,6 @@ class Part:
         return hosting.as_index(self.hosted)
 
     @property
-    def has_partition(self) -> bool:
-        """Whether it says which samples its nodes have. Only for this schema version."""
-        return bool(self.alike[_PARTITION])
-
-    @property
-    def model_size(self) -> int:
-        """Number of floats in its final models; 0 without them. Only for this schema version."""
-        return int(self.alike.get(_MODEL_SIZE, 0))
-
-    @property
     def state(self) -> int:
         """FINISHED or UNFINISHED."""
         return FINISHED if self.finished else UNFINISHED
@@ -162,20 +126,9 @@ def rank_of(path: Path) -> int | None:
     return int(name[1]) if name and path.name == f"rank-{int(name[1]):05d}.h5" else None
 
 
-def open_part(path: Path) -> h5py.File:
-    """Open the part of a rank for reading, finished or not. Raises ResultsError."""
-    file = open_unchecked(path)[0]
-    _check_schema(path, file)
-    return file
-
-
-def _check_schema(path: Path, file: h5py.File) -> None:
-    try:
-        with damage_of(path):
-            check_schema(path, file, PART_SCHEMA)
-    except BaseException:
-        file.close()
-        raise
+def open_part(path: Path) -> PartFile:
+    """Open a part that has been examined, for reading. Raises ResultsError."""
+    return PartFile(open_unchecked(path))
 
 
 class _Apart(io.FileIO):
@@ -301,393 +254,83 @@ def examine(path: Path, verify: bool = True, reading: bool = False) -> Part:
 
     Raises ResultsError if it cannot be read at all.
     """
-    file, longest = open_unchecked(path, _open_growing if reading else None)
-    _check_schema(path, file)
-    try:
+    file = open_unchecked(path, _open_growing if reading else None)
+    with closed_on_error(file), damage_of(path):
+        check_schema(path, file, PART_SCHEMA)
         if path.is_symlink() and not reading:
             raise Damage(path, "the file", "is a symbolic link; a part must be a regular file")
-        objects = plain_objects(file, path, longest)
-        found = {name.lstrip("/") or "/": one for name, one in objects.items()}
-        with damage_of(path):
-            part = _examined(found, path, verify)
-    except BaseException:
-        file.close()
-        raise
+        part = _examined(plain_objects(file, path), path, verify)
     if reading:
-        return replace(part, file=file)
+        return replace(part, file=PartFile(file))
     file.close()
     return part
 
 
+_MODELS = {path: one for path, one in PART_COLUMNS.items() if path.startswith("models/")}
+_BEFORE_END = {path: one for path, one in PART_COLUMNS.items() if path not in _MODELS}
+_COUNTS = {"committed": Column("committed", "i8", ("count",), "1", 0, "")}
+_CHAIN = {FLUSHES: Column(FLUSHES, "i8", ("flush", "count"), "1", 0, "")}
+
+_SAME = (
+    "ranks", "total_nodes", "view_size", "hub_count", "kinds", "kinds_carrying_models", "config_hash", "schema_version", "run_id",
+)  # fmt: skip
+"""Attributes that must be equal in all parts of a run."""
+
+
 def _examined(found: Found, path: Path, verify: bool) -> Part:
-    file, attrs = found["/"], plain_attributes(found["/"])
-    exact, minor = attrs["schema_version"] == SCHEMA_VERSION, minor_of(attrs["schema_version"])
-    _add_earlier_attributes(found, attrs, minor)
-    provenance = plain_attributes(file["provenance"])
+    file = PartFile(found[""], found)
+    attrs = file.attrs
+    provenance = validation.check_attributes(file, attrs, PART_ATTRIBUTES)["provenance"]
     hosted = _hosted(attrs, provenance)
-    _check_attributes(attrs, exact)
-    config = plain_attributes(file["config"])
-    for place, why in configuration("config", config.get("json"), attrs["config_hash"]):
-        raise Wrong(place, why)
-    if not isinstance(config.get("toml"), str):
-        raise Wrong("config", "attribute 'toml' is missing or not a string")
-    if exact:
-        _check_facts("provenance", provenance)
-    _check_tables(found, attrs, exact, minor)
-    chained = verify and minor >= SEALED_SINCE
+    sealed = minor_of(attrs["schema_version"]) >= SEALED_SINCE
+    columns = _BEFORE_END | _COUNTS | (_CHAIN if sealed else {})
+    lengths = file.lengths | {"count": ROW if sealed else len(COMMITTED)}
+    validation.check_tables(file, columns, lengths, growing=True)
+    chained = verify and sealed
     rows, damage = found["committed"][:], None
     if chained:
         rows, damage = once(path, "flushes", lambda: undamaged(found, path))
     committed = dict(zip(COMMITTED, rows.tolist(), strict=False))
     if not chained:
-        _check_committed(found, committed)
-    _check_rows(found, attrs, committed)
-    if not chained:
-        once(path, "ranges", lambda: _check_ranges(found, committed))
+        nodes = attrs["total_nodes"]
+        once(path, "numbers", lambda: validation.check_numbers(file, _BEFORE_END, nodes, committed))
     finished = bool(attrs.get("finished")) and damage is None
     if finished and chained:
         damage = once(path, "end", lambda: check_end(found, path, rows))
         finished = damage is None
-    if finished and exact:
-        _check_end(found, attrs)
-    facts = plain_attributes(file["facts"]) if finished else {}
-    _check_facts("facts", facts)
+    if finished:
+        validation.check_tables(file, _MODELS, lengths)
+    alike = {name: attrs[name] for name in _SAME}
+    alike[hosting.RANK_OF_NODES] = provenance.get(hosting.RANK_OF_NODES)
+    alike["test_counts"] = file["partition/test_counts"][:].tolist()
     return Part(
         path=path,
         attrs={name: one for name, one in attrs.items() if finished or name not in END_ATTRIBUTES},
         hosted=hosted,
-        facts=facts,
-        sources={name: str(one) for name, one in provenance.items() if name.endswith("_sha256")},
+        facts=plain_attributes(file["facts"]) if finished else {},
         committed=committed,
         last_cycle=last_cycle(found, committed["cycles"]),
         finished=finished,
         damage=damage,
-        alike=_alike(found, attrs, provenance, finished) if exact else {},
+        alike=alike,
+        model_size=file["models/parameters"].shape[1] if finished else 0,
     )
-
-
-def plain_attributes(one: h5py.Group) -> dict[str, Any]:
-    """The attributes as plain Python values, arrays as tuples.
-
-    Bytes that are not UTF-8 are escaped. In parts with digests they count as damage.
-    """
-    found = {}
-    for name, value in Opened(one).attrs.items():
-        plain = value.tolist() if isinstance(value, np.ndarray | np.generic) else value
-        found[name] = tuple(map(storable, plain)) if isinstance(plain, list) else storable(plain)
-    return found
-
-
-def _alike(
-    found: Found, attrs: dict[str, Any], provenance: Mapping[str, Any], finished: bool
-) -> dict[str, Any]:
-    alike = {name: attrs[name] for name in ("title", "scenario")}
-    alike[hosting.RANK_OF_NODES] = provenance.get(hosting.RANK_OF_NODES)
-    alike[_PARTITION] = "partition" in found
-    if "partition" in found:
-        tested = found["partition/test_counts"][:].tolist()
-        alike["test samples per class"] = tuple(tested)
-    if finished:
-        models = found.get("models/parameters")
-        alike[_MODEL_SIZE] = 0 if models is None else models.shape[1]
-    return alike
-
-
-SCORE_ATTRIBUTES = ("scores", "score_units", "scores_to_maximize")
-"""Attributes of a part: names and units of its scores, and the scores where higher is better."""
-
-MOST_SCORES = 1000
-
-
-def _add_earlier_attributes(found: Found, attrs: dict[str, Any], minor: int) -> None:
-    """Add attributes that parts of earlier versions do not have, or have in other places."""
-    if minor == 0:
-        attrs.setdefault("run_id", "")
-    if minor < SINCE["cycles/scores"]:
-        attrs |= dict.fromkeys(SCORE_ATTRIBUTES, ())
-    if "scenario" in found["faults"].attrs:
-        attrs["scenario"] = found["faults"].attrs["scenario"]
-    if minor < SINCE["cycles/carries_model"]:
-        width = found["cycles/messages_out"].shape[2] if "cycles/messages_out" in found else 0
-        names = [*EARLIER_KINDS, *(f"kind_{number}" for number in range(len(EARLIER_KINDS), width))]
-        attrs["kinds"] = tuple(names[:width])
-        attrs["kinds_carrying_models"] = tuple(
-            name for name in attrs["kinds"] if EARLIER_KINDS.get(name)
-        )
-
-
-# Check attributes. These functions raise Wrong.
 
 
 def _hosted(attrs: Mapping[str, Any], provenance: Mapping[str, Any]) -> Sequence[int]:
-    """Check the attributes about ranks and nodes. Returns the nodes of the part."""
-    total = _whole(attrs, "total_nodes", 1, 2**31 - 1)
-    if hosting.RANK_OF_NODES in provenance:
-        ranks = _whole(attrs, "ranks", 1, MOST_RANKS)
-        nodes = (hosting.recorded(provenance, total, ranks) or [])[
-            _whole(attrs, "rank", 0, ranks - 1)
-        ]
-        for name, value in ("first_node", nodes[0] if nodes else -1), ("node_count", len(nodes)):
-            _whole(attrs, name, value, value)
-        return nodes
-    ranks = _whole(attrs, "ranks", 1, min(MOST_RANKS, total))  # each rank hosts at least one node
-    _whole(attrs, "rank", 0, ranks - 1)
-    first = _whole(attrs, "first_node", 0, total - 1)
-    count = _whole(attrs, "node_count", 1, total - first)
-    # No rank hosts more than twice as many nodes as another. So a part shows how many nodes the run
-    # can have.
-    if total > 2 * ranks * count:
-        raise Wrong(
-            "/", f"attribute 'node_count' is {count}, too small for {total} nodes on {ranks} ranks"
-        )
-    return range(first, first + count)
-
-
-def _check_attributes(attrs: Mapping[str, Any], exact: bool) -> None:
-    """Check the other attributes of the root.
-
-    - exact: whether the part is of this schema version
-    """
-    for name in ("view_size", "hub_count"):
-        _whole(attrs, name, 0, max(attrs["total_nodes"], WIDEST_VIEW))
-    needed = ("title", "scenario") if exact else ()
-    for name in {"config_hash", "run_id", *needed, *({"title", "scenario"} & attrs.keys())}:
-        if not isinstance(attrs.get(name), str):
-            raise Wrong("/", f"attribute {name!r} is {attrs.get(name)!r:.60}; expected a string")
-    kinds, carrying = (attrs.get(name, 0) for name in ("kinds", "kinds_carrying_models"))
-    if not (_are_names(kinds) and _are_names(carrying) and set(carrying) <= set(kinds)):
-        raise Wrong(
-            "/", "attribute 'kinds' or 'kinds_carrying_models' is not a valid list of message kinds"
-        )
-
-    given: list[Any] = [attrs.get(name) for name in SCORE_ATTRIBUTES]
-    if not all(isinstance(one, tuple) and len(set(one)) <= MOST_SCORES for one in given):
-        raise Wrong(
-            "/",
-            f"attributes {', '.join(SCORE_ATTRIBUTES)} must be lists of at most {MOST_SCORES} items",
-        )
-    scores, units, higher = given
-    if (
-        not all(isinstance(one, str) for one in (*scores, *units))
-        or len(units) != len(scores)
-        or not set(higher) <= set(scores)
-        or len(set(scores)) < len(scores)
-    ):
-        raise Wrong("/", f"attributes {', '.join(SCORE_ATTRIBUTES)} are invalid or inconsistent")
-
-
-def _whole(attrs: Mapping[str, Any], name: str, low: int, high: int) -> int:
-    value = attrs.get(name)
-    if type(value) is not int or not low <= value <= high:
-        raise Wrong(
-            "/", f"attribute {name!r} is {value!r:.60}; expected an integer from {low} to {high}"
-        )
-    return value
-
-
-def _are_names(value: Any) -> bool:
-    if not isinstance(value, tuple) or len(value) > MOST_KINDS or len(set(value)) < len(value):
-        return False
-    return all(
-        isinstance(one, str) and one.isascii() and one.isprintable() and 0 < len(one) <= KIND_BYTES
-        for one in value
-    )
-
-
-def _check_facts(group: str, found: Mapping[str, Any]) -> None:
-    """Check that facts are texts or numbers, and can be names of tables."""
-    for name, value in found.items():
-        number = type(value) is float or (type(value) is int and abs(value) < 2**63)
-        if not name.isidentifier() or not (isinstance(value, str) or number):
-            raise Wrong(
-                group, f"attribute {name!r:.60} has an invalid name, or is not a string or number"
-            )
-        kind = np.dtype(fact_column(name, [value]).dtype).kind
-        if group == "facts" and (
-            isinstance(value, str) != (kind == "S") or (kind == "i" and type(value) is not int)
-        ):
-            raise Wrong(group, f"attribute {name!r} has the wrong type: {value!r:.60}")
-
-
-# Check tables. These functions raise Wrong.
-
-
-def _check_tables(found: Found, attrs: Mapping[str, Any], exact: bool, minor: int) -> None:
-    """Check the types and shapes of tables. For growing tables, only the shape of a row matters.
-
-    - exact: whether the part is of this schema version; otherwise numbers can have another size
-    - minor: the minor schema version of the part
-    """
-    count = attrs["node_count"]
-    classes = 0
-    if "partition" in found:
-        classes = _partition(found, count) if exact else found["partition/label_counts"].shape[1]
-    widths = {"node": count, "phase": len(PHASES), "kind": len(attrs["kinds"])}
-    widths |= {"slot": attrs["view_size"], "label": classes, "score": len(attrs["scores"])}
-    for name, one in GROWING.items():
-        row = growing_shape(one, widths)
-        if 0 in row and name in found and exact:
-            raise Wrong(name, "should not exist, since its rows would be empty")
-        if 0 in row or (name not in found and SINCE.get(name, 0) > minor):
-            continue
-        if (there := _dataset(found, name, one, 1 + len(row), exact).shape[1:]) != row:
-            raise Wrong(name, f"has rows of shape {there}, not {row}")
-    numbers, whole = len(COMMITTED), Column("", "i8", (), "", 0, "")
-    if minor >= SEALED_SINCE:
-        numbers += 4
-        flushes = _dataset(found, FLUSHES, whole, 2, exact).shape
-        if flushes[1] != numbers or not flushes[0]:
-            raise Wrong(
-                FLUSHES, f"has the shape {flushes}; expected one or more rows of {numbers} numbers"
-            )
-    committed = _dataset(found, "committed", whole, 1, exact).shape
-    if committed != (numbers,):
-        raise Wrong("committed", f"has the shape {committed}, not ({numbers},)")
-
-
-def growing_shape(one: Column, widths: Mapping[str, int]) -> tuple[int, ...]:
-    """The shape of a row.
-
-    Dimensions without a known width are left out, since lists of members are concatenated.
-    """
-    return tuple(widths[dim] for dim in one.dims[1:] if dim in widths)
-
-
-def _partition(found: Found, count: int) -> int:
-    """Check the partition. Returns the number of classes."""
-    parts = {one.name: _once(found, "partition", one) for one in PART_TABLES["partition"]}
-    offsets, classes = parts["node_offsets"], len(parts["test_counts"])
-    expected = {"node_offsets": (count + 1,), "label_counts": (count, classes)}
-    for name, shape in expected.items():
-        if parts[name].shape != shape:
-            raise Wrong(f"partition/{name}", f"has the shape {parts[name].shape}, not {shape}")
-    places, samples = offsets[:], len(parts["sample_indices"])
-    if places[0] != 0 or (np.diff(places) < 0).any() or places[-1] != samples:
-        why = f"does not ascend from 0 to {samples}, the length of sample_indices"
-        raise Wrong("partition/node_offsets", why)
-    for name in ("sample_indices", "label_counts", "test_counts"):
-        within(f"partition/{name}", parts[name][:], 0, 2**62)
-    return classes
-
-
-def _check_end(found: Found, attrs: Mapping[str, Any]) -> None:
-    """Check what is written at the end of a run."""
-    for name in ("audited", "survivors_finished"):
-        _whole(attrs, name, 0, 1)
-    audit = attrs.get("audit")
-    if not (isinstance(audit, tuple) and all(isinstance(one, str) for one in audit)):
-        raise Wrong("/", "attribute 'audit' is not a list of strings")
-    for one in PART_TABLES["models"]:
-        if one.name == "sha256" or f"models/{one.name}" in found:
-            table = _once(found, "models", one)
-            if len(table) != attrs["node_count"] or 0 in table.shape[1:]:
-                raise Wrong(
-                    f"models/{one.name}",
-                    f"has the shape {table.shape}, but there are {attrs['node_count']} nodes",
-                )
-
-
-def _once(found: Found, group: str, one: Column) -> h5py.Dataset:
-    """Return a table that is written in one piece, and check that all of it is on disk."""
-    assert one.in_parts == ONCE
-    table = _dataset(found, f"{group}/{one.name}", one, len(one.dims), True)
-    if table.nbytes > (stored := table.id.get_storage_size()):
-        raise Wrong(
-            f"{group}/{one.name}", f"declares {table.nbytes} bytes, but stores only {stored}"
-        )
-    return table
-
-
-def _dataset(found: Found, name: str, one: Column, dims: int, exact: bool) -> h5py.Dataset:
-    table = found.get(name)
-    if not isinstance(table, h5py.Dataset):
-        raise Wrong(name, "is missing")
-    expected = np.dtype(one.dtype)
-    if table.ndim != dims or not (table.dtype == expected if exact else has_type(table, one)):
-        there = f"type {table.dtype} and {table.ndim} dimensions"
-        raise Wrong(name, f"has {there}; expected type {expected} and {dims} dimensions")
-    if exact and table.id.get_create_plist().get_nfilters():
-        raise Wrong(name, "uses an HDF5 filter, which is not allowed in a part file")
-    return table
-
-
-# Check numbers. These functions raise Wrong.
-
-
-def _check_committed(found: Found, committed: Mapping[str, int]) -> None:
-    """Check that tables have all committed rows. Needed only if no digests are checked."""
-    for name, one in GROWING.items():
-        rows = committed[one.in_parts]
-        if name in found and not 0 <= rows <= rows_there(found[name]):
-            raise Wrong(
-                "committed",
-                f"records {rows} rows for {name}, but that table has {len(found[name])}",
-            )
-
-
-def _check_ranges(found: Found, committed: Mapping[str, int]) -> None:
-    """Check the range of all numbers. Needed only if no digests are checked."""
-    for name, one in GROWING.items():
-        if name in found:
-            step = max(1, BLOCK_BYTES // row_bytes(found[name]))
-            rows = committed[one.in_parts]
-            for start in range(0, rows, step):
-                check_range(name, one, found[name][start : min(rows, start + step)])
-
-
-def _check_rows(found: Found, attrs: Mapping[str, Any], committed: Mapping[str, int]) -> None:
-    """Check numbers that are used as indices."""
-    nodes = attrs["total_nodes"]
-    cycles = found["cycles/cycle"][: committed["cycles"]]
-    recorded = found["overlay/cycle"][: committed["views"]]
-    if (np.diff(cycles) != 1).any():
-        raise Wrong("cycles/cycle", "does not increase in steps of 1")
-    if len(recorded) and not (
-        len(cycles)
-        and cycles[0] <= recorded[0]
-        and recorded[-1] <= cycles[-1]
-        and (np.diff(recorded) > 0).all()
-    ):
-        raise Wrong(
-            "overlay/cycle", "does not ascend, or contains cycles that are not in cycles/cycle"
-        )
-    most = {"node": nodes - 1, "coordinator": nodes - 1, "outcome": len(GROUP_OUTCOMES) - 1}
-    for name, high in {**most, "size": nodes}.items():
-        rows = within(f"groups/{name}", found[f"groups/{name}"][: committed["groups"]], 0, high)
-    members = rows.sum(dtype=np.int64)
-    if members != committed["members"]:
-        why = f"adds up to {members}, but groups/members has {committed['members']} entries"
-        raise Wrong("groups/size", why)
-    within("groups/members", found["groups/members"][: committed["members"]], 0, nodes - 1)
-    count = committed["faults"]
-    within("faults/node", found["faults/node"][:count], -1, nodes - 1)
-    if len(cycles):
-        within("faults/cycle", found["faults/cycle"][:count], int(cycles[0]), int(cycles[-1]))
-    for name in ("kind", "detail"):
-        for value in set(found[f"faults/{name}"][:count].tolist()):
-            if not is_utf8(value):
-                raise Wrong(f"faults/{name}", f"has {value!r:.60}, which is not UTF-8")
+    """The nodes of a part. Raises Wrong if its numbers of ranks, nodes and hubs do not fit."""
+    names = "rank", "ranks", "first_node", "node_count", "total_nodes", "hub_count"
+    rank, ranks, first, count, total, hubs = (attrs[name] for name in names)
+    recorded = hosting.recorded(provenance, total, ranks)
+    # With blocks, each rank hosts at least one node, and at most twice as many as another.
+    is_block = 0 <= first <= total - count and ranks <= total <= 2 * ranks * count
+    if rank >= ranks or hubs > max(total, MOST_HUBS) or not (recorded or is_block):
+        numbers = ", ".join(f"{name} = {attrs[name]}" for name in names)
+        raise Wrong("/", f"has attributes that do not fit together: {numbers}")
+    return recorded[rank] if recorded else range(first, first + count)
 
 
 # Find the parts of a run that belong together.
-
-_SAME = (
-    "ranks",
-    "total_nodes",
-    "view_size",
-    "hub_count",
-    "kinds",
-    "kinds_carrying_models",
-    "config_hash",
-    "schema_version",
-    "run_id",
-)
-"""Attributes that must be equal in all parts of a run."""
-
-
-class EarlierVersion(ResultsError):
-    """All parts of a run are of an earlier schema version, see merge.py."""
-
 
 MOST_OPEN = 32
 """Largest number of parts that are open at a time.
@@ -705,7 +348,7 @@ class Files:
     def __init__(self, parts: Sequence[Part]) -> None:
         self._open = {part.path: part.file for part in parts if part.file is not None}
 
-    def __call__(self, part: Part) -> h5py.File:
+    def __call__(self, part: Part) -> PartFile:
         """The open file of a part. Raises ResultsError."""
         if part.path not in self._open:
             if len(self._open) >= MOST_OPEN:
@@ -755,11 +398,6 @@ class Run:
         return self.parts[0]
 
     @property
-    def with_nodes(self) -> list[Part]:
-        """The parts that have nodes. The others lack the tables with a value for each node."""
-        return [part for part in self.parts if part.count]
-
-    @property
     def last_cycle(self) -> int:
         """Number of the last cycle that all parts contain; a very small number if there is none."""
         return int(self.cycles[-1]) if len(self.cycles) else int(np.iinfo(np.int32).min)
@@ -781,10 +419,17 @@ def collect(folder: Path) -> Run:
     """Collect the parts in a folder into a run, for merging.
 
     Raises ResultsError if no part can be read, if they do not belong together, or if they are of
-    another version.
+    a later version, whose additions would be lost.
     """
     parts, errors = read_parts(part_files(folder))
-    return _run(folder, _of_this_version(parts, errors), errors)
+    for part in parts:
+        version = part.attrs["schema_version"]
+        if minor_of(version) > minor_of(SCHEMA_VERSION):
+            raise ResultsError(
+                f"{part.path} has schema version {version}, but this version of healmpi merges "
+                f"only parts up to {SCHEMA_VERSION}"
+            )
+    return _run(folder, parts, errors)
 
 
 def collect_for_reading(folder: Path, verify: bool) -> Run:
@@ -820,7 +465,6 @@ def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError]) -> R
         raise ResultsError(f"{folder} contains no readable part: {next(iter(errors.values()))}")
     parts.sort(key=lambda part: part.rank)
     files = Files(parts)
-    parts = _alike_ones(parts, errors)
     _check_same_run(parts)
     _check_places(parts)
     states = np.full(parts[0].attrs["ranks"], MISSING, np.int8)
@@ -836,40 +480,6 @@ def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError]) -> R
         if part.damage is not None:
             damage[part.rank] = part.path, _without(part.path, part.damage)
     return Run(parts, states, _common_cycles(parts, files), damage, nobodys, files)
-
-
-def _of_this_version(parts: list[Part], errors: dict[Path, ResultsError]) -> list[Part]:
-    """The parts of this schema version. The others are added to `errors`.
-
-    Raises ResultsError if all parts are of another version.
-    """
-    kept = [part for part in parts if part.attrs["schema_version"] == SCHEMA_VERSION]
-    others = [part for part in parts if part.attrs["schema_version"] != SCHEMA_VERSION]
-    for part in others:
-        errors[part.path] = ResultsError(
-            f"{part.path} has schema version {part.attrs['schema_version']}, but this version of "
-            f"healmpi merges only parts of {SCHEMA_VERSION}"
-        )
-    if others and not kept:
-        known = minor_of(SCHEMA_VERSION)
-        earlier = all(minor_of(part.attrs["schema_version"]) < known for part in others)
-        raise (EarlierVersion if earlier else ResultsError)(str(errors[others[0].path]))
-    return kept
-
-
-def _alike_ones(parts: list[Part], errors: dict[Path, ResultsError]) -> list[Part]:
-    """The parts that agree with the majority. The others are added to `errors`."""
-    kept = list(parts)
-    for name in dict.fromkeys(name for part in parts for name in part.alike):
-        counts = Counter(part.alike[name] for part in kept if name in part.alike)
-        usual = counts.most_common(1)[0][0] if counts else None
-        for part in [one for one in kept if one.alike.get(name, usual) != usual]:
-            errors[part.path] = ResultsError(
-                f"{part.path} does not match the other parts: {name} = "
-                f"{part.alike[name]!r:.60}, not {usual!r:.60}"
-            )
-            kept.remove(part)
-    return kept
 
 
 def _without(path: Path, error: ResultsError) -> str:
@@ -893,7 +503,7 @@ def _common_cycles(parts: Sequence[Part], files: Files) -> np.ndarray:
     return first
 
 
-def _cycles(part: Part, file: h5py.File, common: int) -> tuple[np.ndarray, np.ndarray]:
+def _cycles(part: Part, file: PartFile, common: int) -> tuple[np.ndarray, np.ndarray]:
     """The numbers of the first `common` cycles, and of those among them that have views."""
     cycles, views = file["cycles/cycle"][:common], file["overlay/cycle"][: part.committed["views"]]
     return cycles, views[views <= cycles[-1]] if common else views[:0]
@@ -902,12 +512,12 @@ def _cycles(part: Part, file: h5py.File, common: int) -> tuple[np.ndarray, np.nd
 def _check_same_run(parts: Sequence[Part]) -> None:
     first = parts[0]
     for part in parts[1:]:
-        for name in _SAME:
-            mine, theirs = part.attrs.get(name), first.attrs.get(name)
+        for name, mine in part.alike.items():
+            theirs = first.alike[name]
             if mine != theirs:
                 raise ResultsError(
                     f"{part.path} and {first.path} belong to different runs: {name} is "
-                    f"{mine} in the first and {theirs} in the second"
+                    f"{mine!s:.100} in the first and {theirs!s:.100} in the second"
                 )
 
 

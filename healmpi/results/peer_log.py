@@ -17,7 +17,7 @@ from .integrity import FAULTS, damage_of, root_text
 from .peer_events import ACCESSES, DROPPED, FOUNDED, JOINED, LEFT, STARTED, TEXT_BYTES
 from .peer_events import CAME as CAME
 from .peer_events import WENT as WENT
-from .reader import check_signature, open_unchecked, schema_of
+from .reader import open_unchecked, schema_of
 from .schema import PEER_SCHEMA
 
 VERSION = "1.1"
@@ -106,9 +106,7 @@ def is_peer_log(path: Path) -> bool:
 @contextlib.contextmanager
 def opened(path: Path) -> Iterator[tuple[h5py.File, np.ndarray]]:
     """Context manager: the file and its COMMITTED. Its peer may be running. Raises ResultsError."""
-    check_signature(path)
-    file, _ = open_unchecked(path)
-    with file:
+    with open_unchecked(path) as file:
         with damage_of(path):
             schema, version = root_text(file, "schema"), root_text(file, "schema_version")
             if schema != PEER_SCHEMA:

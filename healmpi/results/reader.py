@@ -5,21 +5,13 @@
 
 Files are opened without HDF5's locks. Each file has only one writer, many parallel file systems
 have no locks, and a killed writer must not prevent others from reading.
-
-Digests only show that a file has not changed since it was written. So attributes, types and shapes
-are compared with those of its schema version, too. Files before version 1.5 have no digests. For
-these files the ranges of all numbers are checked. Each check is a generator that yields (table,
-what is wrong with it). Only the first problem is reported.
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
-import hashlib
-import math
 import os
-import re
 import resource
 import stat
 import time
@@ -28,20 +20,18 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import h5py
-import numpy as np
 
-from . import Damage, ResultsError, TooManyOpen, Unreachable, hosting, integrity, printable
+from . import Damage, ResultsError, TooManyOpen, Unreachable, integrity, printable, validation
 from .integrity import Wrong, damage_of
 from .schema import (
+    ATTRIBUTES,
     PART_SCHEMA,
     PEER_SCHEMA,
     PHASES,
     SCHEMA,
     SCHEMA_VERSION,
     SEALED_SINCE,
-    SIMULATED,
     SINCE,
-    STEPS,
     TABLES,
     Column,
     minor_of,
@@ -71,48 +61,43 @@ def open_file(path: Path, mode: str, **options: Any) -> h5py.File:
         return h5py.File(path, mode, **options)
 
 
-def open_results(
-    path: Path, verify: bool = True, *, later: Collection[str] = (), ranges: bool = True
-) -> h5py.File:
+def open_results(path: Path, verify: bool = True, *, later: Collection[str] = ()) -> h5py.File:
     """Open a merged results file for reading, and check it. An unchanged file is checked once.
 
     - verify: whether to check the SHA-256 of all data
     - later: tables whose digests the caller checks while it reads them, see `integrity.Passed`
-    - ranges: whether to check the ranges of numbers if the file has no digests; if not, the caller
-      can use `check_range`
 
     Raises ResultsError.
     """
-    file, longest = open_unchecked(path)
-    try:
-        with damage_of(path):
-            check_schema(path, file, SCHEMA)
+    file = open_unchecked(path)
+    with closed_on_error(file), damage_of(path):
+        check_schema(path, file, SCHEMA)
         if not is_known(path, CHECKED[verify]):
-            found = integrity.check(file, path, longest, verify, later)
-            with damage_of(path):
-                for table, why in _problems(found, verify and ranges):
-                    raise Wrong(table, why)
+            _validate(integrity.check(file, path, verify, later))
             if not later:
                 once(path, CHECKED[verify], lambda: None)
-    except BaseException:
-        file.close()
-        raise
     return file
 
 
-def open_unchecked(
-    path: Path, opening: Callable[[Path], h5py.File] | None = None
-) -> tuple[h5py.File, int]:
-    """Open an HDF5 file with any content.
+@contextlib.contextmanager
+def closed_on_error(thing: Any) -> Iterator[None]:
+    """Context manager: close a file, or anything else with `close`, if the block raises."""
+    try:
+        yield
+    except BaseException:
+        thing.close()
+        raise
+
+
+def open_unchecked(path: Path, opening: Callable[[Path], h5py.File] | None = None) -> h5py.File:
+    """Open an HDF5 file with any content. Raises ResultsError.
 
     - opening: opens the file; None: `open_file`
-
-    Also returns the length of its longest text, see `integrity.check_heaps`. Raises ResultsError.
     """
     check_signature(path)
     try:
-        longest = once(path, "heaps", lambda: integrity.check_heaps(path))
-        return opening(path) if opening else open_file(path, "r"), longest
+        once(path, "heaps", lambda: integrity.check_heaps(path))
+        return opening(path) if opening else open_file(path, "r")
     except integrity.FAULTS as error:
         if isinstance(error, OSError) and error.errno in _ACCESS:
             raise unreachable(path, error) from None
@@ -255,300 +240,40 @@ def _key(path: Path, what: Hashable) -> tuple[tuple, bool]:
     return key, now - changed_ns > _SETTLED_NS
 
 
-# Check whether a merged file has the attributes, types and shapes of its schema version.
+# Check a merged file.
 
-Problems = Iterator[tuple[str, str]]
-Found = dict[str, Any]
-"""All objects by path; the root is '/'."""
-
-LONGEST_NUMBER = 2**31 - 1
-
-_OPTIONAL_GROUPS = {"summary"}
 _FACTS = {"state", "survivors_finished", "first_node", "node_count", "cycles"}
 """Tables that always exist in /ranks."""
 
-_COUNTS = {
-    "complete": (0, 1), "audited": (0, 1), "nodes": (1, LONGEST_NUMBER), "ranks": (1, LONGEST_NUMBER), "view_size": (0, LONGEST_NUMBER),
-    "hub_count": (0, LONGEST_NUMBER),
-}  # fmt: skip
-_TEXTS = (
-    ("/", "schema"),
-    ("/", "schema_version"),
-    *(("/config", name) for name in ("json", "toml", "hash")),
-    ("/summary", "verdict"),
-)
-_LISTS = (
-    ("/", "audit_reasons"),
-    ("/summary", "reasons"),
-    ("/groups", "outcomes"),
-    ("/ranks", "states"),
-)
 
-
-def _problems(found: Found, ranges: bool) -> Problems:
-    """Everything that is wrong with a file.
-
-    - ranges: whether to check the ranges of all numbers if the file has no digests
-    """
-    sealed = integrity.is_sealed(found["/"])
-    if not sealed and minor_of(found["/"].attrs["schema_version"]) >= SEALED_SINCE:
-        yield (
-            "/",
-            f"lacks the attribute {integrity.ROOT_DIGEST!r}, which its schema version requires",
-        )
-    for name in ("config", "provenance", *TABLES):
-        if not isinstance(found.get(f"/{name}"), h5py.Group):
-            yield f"/{name}", "is missing or not a group"
-    yield from _attributes(found)
-    yield from configuration(
-        "/config", found["/config"].attrs["json"], found["/config"].attrs["hash"]
-    )
-    yield from _tables(found)
-    if ranges and not sealed:
-        yield from _values(found)
-    yield from _orders(found)
-
-
-def _attributes(found: Found) -> Problems:
-    root = found["/"].attrs
-    for name, (least, most) in _COUNTS.items():
-        value = root.get(name)
-        if not isinstance(value, np.integer) or not least <= value <= most:
-            yield "/", f"attribute {name!r} is not an integer from {least} to {most}"
-    if root["ranks"] > root["nodes"]:
-        yield "/", "attribute 'ranks' is larger than attribute 'nodes'"
-    for table, name in _TEXTS:
-        if not isinstance(found[table].attrs.get(name), str):
-            yield table, f"attribute {name!r} is missing or not a string"
-    for table, name in _LISTS:
-        if not _is_list(found[table].attrs.get(name)):
-            yield table, f"attribute {name!r} is missing or not a list of strings"
-    for table, name in (("/", "title"), ("/", "run_id"), ("/faults", "scenario")):
-        if not isinstance(found[table].attrs.get(name, ""), str | bytes):
-            yield table, f"attribute {name!r} is not a string"
-    verdict, reasons = (found["/summary"].attrs[name] for name in ("verdict", "reasons"))
-    if verdict not in ("VALID", "INVALID"):
-        yield "/summary", f"has the verdict {verdict!r}, which is neither VALID nor INVALID"
-    if (verdict == "VALID") != (len(reasons) == 0):
-        yield "/summary", f"has the verdict {verdict}, but lists {len(reasons)} reasons for INVALID"
-
-
-def _is_list(value: Any) -> bool:
-    return (
-        isinstance(value, np.ndarray)
-        and value.ndim == 1
-        and all(isinstance(one, str) for one in value)
-    )
-
-
-# Check a configuration.
-
-_WHOLE = (("run", "seed"), ("run", "cycles"), ("run", "nodes"), ("rule", "fanout"))
-"""Options that must be whole numbers, since the analysis computes with them."""
-
-_LARGEST_OPTION = 2**63 - 1
-
-
-def configuration(place: str, text: Any, expected_hash: str) -> Problems:
-    """Check the configuration in a merged file or part.
-
-    - place: the group that contains it
-    - text: its JSON
-    - expected_hash: see `Config.hash`
-    """
-    if not isinstance(text, str):
-        yield place, "attribute 'json' is missing or not a string"
-    found = hashlib.sha256(text.encode()).hexdigest()[:16]
-    if found != expected_hash:
-        yield place, f"attribute 'json' has the hash {found}; expected {expected_hash}"
-    try:
-        config = integrity.table_of(text)
-    except (ValueError, RecursionError) as error:
-        why = integrity.first_line(error)
-        yield place, f"attribute 'json' is not a valid configuration: {why}"
-    plan = config.get("faults", {}).get("plan", [])
-    if not isinstance(plan, list) or not all(isinstance(event, dict) for event in plan):
-        yield place, "attribute 'json' is invalid: faults.plan is not a list of tables"
-    numbers = [(name, config.get(section, {}).get(name, 0)) for section, name in _WHOLE]
-    wrong = [one for one in numbers if not isinstance(one[1], int)]
-    for fields in (config.get("faults", {}), *plan):
-        numbers += [one for one in fields.items() if re.search("cycle$|fraction$", one[0])]
-    wrong += [
-        one
-        for one in numbers
-        if not isinstance(one[1], int | float) or abs(one[1]) > _LARGEST_OPTION
-    ]
-    for name, value in wrong:
-        yield place, f"attribute 'json' contains an invalid value: {name} = {value!r:.40}"
-
-
-# Check types and shapes of tables.
-
-
-def _tables(found: Found) -> Problems:
-    root = found["/"].attrs
-    minor = minor_of(root["schema_version"])
-    lengths = {
-        "node": root["nodes"],
-        "rank": root["ranks"],
-        "slot": root["view_size"],
-        "boundary": root["nodes"] + 1,
-        "phase": len(PHASES),
+def _validate(found: dict[str, Any]) -> None:
+    """Raise Wrong if a file is not as its schema version declares. found: its objects by path."""
+    root = integrity.plain_attributes(found[""])
+    sealed, minor = integrity.is_sealed(found[""]), minor_of(root["schema_version"])
+    if not sealed and minor >= SEALED_SINCE:
+        why = f"lacks the attribute {integrity.ROOT_DIGEST!r}, which its schema version requires"
+        raise Wrong("/", why)
+    summary = validation.check_attributes(found, root, ATTRIBUTES)["summary"]
+    verdict, reasons = summary["verdict"], summary["reasons"]
+    if verdict != ("INVALID" if reasons else "VALID"):
+        raise Wrong("/summary", f"has the verdict {verdict!r} with {len(reasons)} reasons")
+    columns = {
+        f"{group}/{one.name}": one
+        for group, declared in TABLES.items()
+        for one in declared
+        if f"{group}/{one.name}" in found or _is_needed(group, one, minor)
     }
-    for group, columns in TABLES.items():
-        for column in columns:
-            path = f"/{group}/{column.name}"
-            if path in found:
-                yield from _table(path, found, column, lengths)
-            elif _is_needed(group, column, minor):
-                yield path, "is missing"
-    for path, fact in found.items():
-        if path.startswith("/ranks/") and (
-            not isinstance(fact, h5py.Dataset) or fact.shape != (root["ranks"],)
-        ):
-            yield path, f"does not have a value for each of {root['ranks']} ranks"
+    nodes = root["nodes"]
+    lengths = {"node": nodes, "boundary": nodes + 1, "phase": len(PHASES)}
+    lengths |= {"rank": root["ranks"], "slot": root["view_size"]}
+    validation.check_tables(found, columns, lengths)
+    if not sealed:
+        validation.check_numbers(found, columns, nodes)
 
 
 def _is_needed(group: str, column: Column, minor: int) -> bool:
-    if group in _OPTIONAL_GROUPS or "parameter" in column.dims:
+    if group == "summary" or "parameter" in column.dims:
         return False
     if group == "ranks" and not column.is_scale:
         return column.name in _FACTS
     return SINCE.get(f"{group}/{column.name}", 0) <= minor
-
-
-def _table(path: str, found: Found, column: Column, lengths: dict[str, int]) -> Problems:
-    """Check one table.
-
-    - lengths: lengths of dimensions that follow from the root's attributes; other dimensions have
-      the length of their own dataset
-    """
-    table = found[path]
-    if not isinstance(table, h5py.Dataset):
-        yield path, "is not a table"
-    if not has_type(table, column):
-        yield path, f"contains {table.dtype}, not {np.dtype(column.dtype)}"
-    if table.ndim != len(column.dims):
-        yield path, f"has {table.ndim} dimensions, not {len(column.dims)}"
-    for dim, length in zip(column.dims, table.shape, strict=True):
-        scale = found.get(f"{path.rpartition('/')[0]}/{dim}")
-        there = len(scale) if isinstance(scale, h5py.Dataset) else None
-        if length != (expected := lengths.get(dim, there)):
-            yield path, f"has a length of {length} along {dim}, not {expected}"
-    if not column.dims and not isinstance(table.attrs.get("unit"), str):
-        yield path, "has no unit"
-
-
-def has_type(table: h5py.Dataset, column: Column) -> bool:
-    """Whether a table contains whole numbers, other numbers, or texts, as declared.
-
-    The size of the numbers may differ. Since version 1.4 texts have variable length.
-    """
-    dtype, expected = table.dtype, np.dtype(column.dtype)
-    if expected.kind == "S":
-        return integrity.is_text(table) or (
-            dtype.kind == "S" and dtype.itemsize <= integrity.LONGEST_TEXT_BYTES
-        )
-    return dtype.kind == expected.kind or {dtype.kind, expected.kind} == {"i", "u"}
-
-
-# Check the numbers in tables.
-
-_ROUNDING = 1e-3
-"""Rounding can make a weighted mean of accuracies slightly larger than 1."""
-
-_LONGEST_S = 1e12
-
-_LIMITS = {
-    "bool": (0, 1),
-    "message": (0, math.inf),
-    "B": (0, math.inf),
-    "s": (-_LONGEST_S, _LONGEST_S),
-}
-"""Smallest and largest allowed value, by unit."""
-
-_LIMITS_OF = {
-    **dict.fromkeys(("accuracy", "averaged_accuracy", "own_accuracy", "class_accuracy", "backdoor_success"), (0.0, 1.0 + _ROUNDING)),
-    **dict.fromkeys(SIMULATED, (-_LONGEST_S, _LONGEST_S)), "incarnation": (0, math.inf), "staleness": (-1, math.inf),
-    **dict.fromkeys(STEPS, (-1, math.inf)), "consensus_distance": (0, math.inf),
-    "private_steps": (-1, math.inf), "sampling_rate": (0.0, 1.0), "models_averaged": (-1, math.inf), "global_share": (0, math.inf),
-}  # fmt: skip
-"""Smallest and largest allowed value, by column. These take precedence over _LIMITS."""
-
-
-def check_range(place: str, column: Column, block: np.ndarray) -> np.ndarray:
-    """Check the range of a block of a table's rows, and return the block.
-
-    - place: path of the table
-
-    Raises Wrong. NaN is allowed if it is the value for missing data.
-    """
-    limits = _LIMITS_OF.get(column.name, _LIMITS.get(column.unit))
-    may_be_nan = isinstance(column.missing, float) and math.isnan(column.missing)
-    return block if limits is None else within(place, block, *limits, may_be_nan)
-
-
-def within(
-    place: str, values: np.ndarray, low: float, high: float, nan: bool = False
-) -> np.ndarray:
-    """Return the values if all are from `low` to `high`. Otherwise raise Wrong.
-
-    - nan: whether NaN is allowed
-    """
-    if not values.size:
-        return values
-    with np.errstate(invalid="ignore"):
-        least = (np.fmin if nan else np.minimum).reduce(values, axis=None)
-        reduce = (np.fmax if nan else np.maximum).reduce
-        most = least if high == math.inf else reduce(values, axis=None)
-    if not (low <= least and most <= high) and not (nan and np.isnan(least)):
-        limits = f"at least {low}" if high == math.inf else f"{low} to {high}"
-        raise Wrong(place, f"contains numbers from {least} to {most}; expected {limits}")
-    return values
-
-
-def _values(found: Found) -> Problems:
-    """Check the range of all tables, block by block."""
-    nodes = int(found["/"].attrs["nodes"])
-    for group, columns in TABLES.items():
-        for column in columns:
-            path = f"/{group}/{column.name}"
-            for block in integrity.blocks(found[path]) if path in found else ():
-                check_range(path, column, block)
-                if column.unit == "node" and column.dims:
-                    within(path, block, -1, nodes)
-                if column.unit == "index":
-                    within(path, block, 0, len(found[f"/{group}"].attrs[f"{column.name}s"]) - 1)
-    yield from ()
-
-
-def _orders(found: Found) -> Problems:
-    """Check numbers that are used as indices."""
-    cycles = found["/cycles/cycle"][:].astype(np.int64)
-    if (np.diff(cycles) != 1).any():
-        yield "/cycles/cycle", "does not increase in steps of 1"
-    recorded = found["/overlay/cycle"][:].astype(np.int64)
-    if (np.diff(recorded) <= 0).any():
-        yield "/overlay/cycle", "does not ascend"
-    if len(cycles):
-        for path in ("/overlay/cycle", "/faults/cycle"):
-            within(path, found[path][:], int(cycles[0]), int(cycles[-1]))
-    offsets, samples = found["/partition/node_offsets"][:], len(found["/partition/sample_indices"])
-    if offsets[0] != 0 or offsets[-1] != samples or (np.diff(offsets) < 0).any():
-        yield "/partition/node_offsets", f"does not ascend from 0 to {samples}"
-    nodes, ranks = int(found["/"].attrs["nodes"]), found["/ranks"]
-    within("/faults/node", found["/faults/node"][:], -1, nodes - 1)
-    within("/ranks/state", ranks["state"][:], 0, len(ranks.attrs["states"]) - 1)
-    first, count = (ranks[name][:].astype(np.int64) for name in ("first_node", "node_count"))
-    there = count > 0
-    ends = first[there] + count[there]
-    hosted = hosting.recorded(found["/provenance"].attrs, nodes, len(first))
-    if hosted is not None:
-        if any(count[rank] != len(hosted[rank]) for rank in np.flatnonzero(there)):
-            yield "/ranks/node_count", f"does not match provenance/{hosting.RANK_OF_NODES}"
-    elif (first[there] < 0).any() or (ends > nodes).any() or (first[there][1:] < ends[:-1]).any():
-        yield "/ranks/first_node", "and node_count do not assign a block of nodes to each rank"
-    width = found["/groups/members"].shape[1]
-    if (found["/groups/size"][:] > width).any():
-        why = f"contains a size above {width}, the width of groups/members"
-        yield "/groups/size", why

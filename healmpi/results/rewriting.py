@@ -1,8 +1,7 @@
 """Copies the rows of parts into a new part, of this schema version and for any nodes.
 
-Merging needs this for parts of earlier versions. Resuming needs it for them too, and for another
-number of ranks. Rows that belong to no node (hub groups, faults, hits by class) go to the part that
-has the first node of the old one.
+Resuming needs this for parts of earlier versions, and for another number of ranks. Rows that belong
+to no node (hub groups, faults, hits by class) go to the part that has the first node of the old one.
 """
 
 from __future__ import annotations
@@ -12,13 +11,13 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-import h5py
 import numpy as np
 
 from healmpi.results.hosting import as_index, heir
+from healmpi.results.part_file import PartFile
 from healmpi.results.parts import Part, open_part
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
-from healmpi.results.schema import CYCLE_COLUMNS, FAULT_COLUMNS, GROUP_COLUMNS, SIMULATED
+from healmpi.results.schema import CYCLE_COLUMNS, FAULT_COLUMNS, GROUP_COLUMNS, OF_ALL, SIMULATED
 from healmpi.results.writer import Partition, PartWriter
 
 BLOCK_ROWS = 64
@@ -62,21 +61,13 @@ def copy_rows(parts: Sequence[Part], writer: PartWriter, layout: Layout) -> None
             writer.append(row, groups[row.cycle], faults[row.cycle])
 
 
-def partition_of(file: h5py.File) -> Partition | None:
+def partition_of(file: PartFile) -> Partition:
     """The partition of a part, as PartWriter needs it."""
-    if "partition" not in file:
-        return None
-    group = file["partition"]
-    ends = np.cumsum(group["node_sizes"][:]) if "node_sizes" in group else group["node_offsets"][1:]
-    counts = group["label_counts"][:]
-    # Without the number of test samples of each class there is no accuracy by class.
-    tested = (
-        group["test_counts"][:] if "test_counts" in group else np.zeros(counts.shape[1], np.int64)
-    )
-    return np.split(group["sample_indices"][:], ends[:-1]), counts, tested
+    indices = np.split(file["partition/sample_indices"][:], file["partition/node_offsets"][1:-1])
+    return indices, file["partition/label_counts"][:], file["partition/test_counts"][:]
 
 
-def features_of(file: h5py.File) -> int | None:
+def features_of(file: PartFile) -> int | None:
     """The number of features of a part's samples; None if they are not rows of numbers.
 
     Parts of all versions have it only in their description of the data.
@@ -108,33 +99,18 @@ def _block(part: Part, rows: slice, layout: Layout) -> _Block:
     places = [place for place, node in enumerate(part.hosted) if node in wanted]
     nodes, mine = [part.hosted[place] for place in places], as_index(places)
     with open_part(part.path) as file:
-        group, of_nodes = file["cycles"], {}
-        for one in CYCLE_COLUMNS:
-            width = len(part.attrs["scores"]) if "score" in one.dims else 0
-            if not nodes:
-                continue
-            shape = count, len(nodes), *[width] * (len(one.dims) - 2)
-            is_there = one.name in group
-            values = (
-                group[one.name][rows, mine] if is_there else np.full(shape, one.missing, one.dtype)
-            )
+        of_nodes = {}
+        for one in CYCLE_COLUMNS if nodes else ():
+            values = file[f"cycles/{one.name}"][rows, mine]
             if "kind" in one.dims:
                 values = _by_kind(values, part.attrs["kinds"], layout.kinds)
             of_nodes[one.name] = values
-        of_all = {
-            name: group[name][rows] if name in group else np.full(count, missing)
-            for name, missing in {
-                "cycle": 0,
-                "ticks": 0,
-                "time_s": np.nan,
-                "common_hubs": -1,
-            }.items()
-        }
+        of_all = {name: file[f"cycles/{name}"][rows] for name in ("cycle", *OF_ALL)}
         hits = np.zeros((count, len(layout.tested)), np.int64)
-        if "class_hits" in group and heir(part.hosted) in wanted:
+        if heir(part.hosted) in wanted:
             # A correction can change the test set. The accuracies by class stay as they were.
             before = file["partition/test_counts"][:]
-            hits = group["class_hits"][rows] * layout.tested // np.maximum(before, 1)
+            hits = file["cycles/class_hits"][rows] * layout.tested // np.maximum(before, 1)
         recorded = file["overlay/cycle"][: part.committed["views"]]
         views = {
             int(recorded[at]): file["overlay/views"][at, mine] if nodes else np.zeros(0)
@@ -178,7 +154,7 @@ def _cycles(blocks: Sequence[_Block]) -> Iterator[CycleRows]:
         )
 
 
-def _groups(file: h5py.File, committed: Mapping[str, int]) -> Iterator[GroupRow]:
+def _groups(file: PartFile, committed: Mapping[str, int]) -> Iterator[GroupRow]:
     count = committed["groups"]
     columns = {one.name: file[f"groups/{one.name}"][:count].tolist() for one in GROUP_COLUMNS}
     ends = np.cumsum(columns.pop("size"), dtype=int)
@@ -187,7 +163,7 @@ def _groups(file: h5py.File, committed: Mapping[str, int]) -> Iterator[GroupRow]
         yield GroupRow(**dict(zip(columns, values, strict=True)), members=tuple(those.tolist()))
 
 
-def _faults(file: h5py.File, committed: Mapping[str, int]) -> Iterator[FaultRow]:
+def _faults(file: PartFile, committed: Mapping[str, int]) -> Iterator[FaultRow]:
     columns = [file[f"faults/{one.name}"][: committed["faults"]].tolist() for one in FAULT_COLUMNS]
     for cycle, tick, node, kind, detail in zip(*columns, strict=True):
         yield FaultRow(cycle, tick, node, kind.decode(), detail.decode())

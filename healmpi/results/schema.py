@@ -418,7 +418,7 @@ _RANKS = (
 )  # fmt: skip
 
 
-def fact_column(name: str, values: Sequence[str | int | float | None]) -> Column:
+def fact_column(name: str, values: Sequence[str | bytes | int | float | None]) -> Column:
     """The column of a fact about ranks. For an undeclared fact it is derived from the values.
 
     - values: value of each rank; None: the rank does not have it
@@ -429,7 +429,7 @@ def fact_column(name: str, values: Sequence[str | int | float | None]) -> Column
     if declared is not None:
         return declared
     doc = name.replace("_", " ")
-    if any(isinstance(value, str) for value in values):
+    if any(isinstance(value, str | bytes) for value in values):
         return Column(name, _TEXT, _RANK, "text", b"", doc)
     whole = all(isinstance(value, int) for value in values if value is not None)
     dtype, missing = ("i8", 0) if whole else ("f8", np.nan)
@@ -579,20 +579,49 @@ run has them.
 
 PART_TABLES: dict[str, tuple[Column, ...]] = {
     group: (
-        *(one for one in columns if one.in_parts),
+        *(replace(one, dims=("member",)) if one is MEMBERS else one for one in columns if one.in_parts),
         *((CLASS_HITS,) if CLASS_ACCURACY in columns else ()),
     )
     for group, columns in TABLES.items()
-}
+}  # fmt: skip
 """Every dataset of a part by group, except `committed` and `flushes`."""
 
-GROWING = {
-    f"{group}/{one.name}": one
-    for group, columns in PART_TABLES.items()
-    for one in columns
-    if one.in_parts in COMMITTED
+PART_COLUMNS = {
+    f"{group}/{one.name}": one for group, columns in PART_TABLES.items() for one in columns
 }
+
+GROWING = {path: one for path, one in PART_COLUMNS.items() if one.in_parts in COMMITTED}
 """The growing tables of a part, by path."""
+
+Attributes = Mapping[str, Mapping[str, type | range]]
+"""The attributes that a file must have, by group; the root is ''.
+
+A range means a whole number in it, `list` a list of texts, and `set` one without repetitions.
+"""
+
+_FLAG, _COUNT, _POSITIVE = range(2), range(2**31), range(1, 2**31)
+
+ATTRIBUTES: Attributes = {
+    "": {
+        "complete": _FLAG, "audited": _FLAG, "audit_reasons": list, "nodes": _POSITIVE, "ranks": _POSITIVE, "view_size": _COUNT,
+        "hub_count": _COUNT,
+    },
+    "config": {"json": str, "toml": str, "hash": str},
+    "provenance": {},
+    "summary": {"verdict": str, "reasons": list},
+    "groups": {"outcomes": list},
+    "ranks": {"states": set},
+}  # fmt: skip
+
+PART_ATTRIBUTES: Attributes = {
+    "": {
+        "rank": _COUNT, "ranks": _POSITIVE, "first_node": range(-1, 2**31), "node_count": _COUNT, "total_nodes": _POSITIVE,
+        "view_size": _COUNT, "hub_count": _COUNT, "config_hash": str, "run_id": str, "title": str, "scenario": str, "kinds": set,
+        "kinds_carrying_models": set, "scores": set, "score_units": list, "scores_to_maximize": set,
+    },
+    "config": {"json": str, "toml": str},
+    "provenance": {},
+}  # fmt: skip
 
 SINCE = {
     "cycles/carries_model": 2, "cycles/own_accuracy": 3, "cycles/class_accuracy": 3, "cycles/label": 3, "partition/test_counts": 3,

@@ -54,7 +54,7 @@ from healmpi.results.part_integrity import (
     heads,
     next_row,
 )
-from healmpi.results.parts import examine, growing_shape
+from healmpi.results.parts import examine
 from healmpi.results.reader import open_file
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import (
@@ -592,7 +592,7 @@ class PartWriter:
         tables = {}
         groups = set()
         for name, one in GROWING.items():
-            row = growing_shape(one, widths)
+            row = tuple(widths[dim] for dim in one.dims[1:])
             if 0 in row:
                 continue
             size = max(1, math.prod(row) * np.dtype(one.dtype).itemsize)

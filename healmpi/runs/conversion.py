@@ -30,8 +30,8 @@ from healmpi.job.ranks import Ranks, refresh
 from healmpi.results import hosting, rewriting
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import RANK_OF_NODES
-from healmpi.results.integrity import FAULTS, Wrong, first_line
-from healmpi.results.parts import Part, open_part, plain_attributes
+from healmpi.results.integrity import FAULTS, Wrong, first_line, plain_attributes
+from healmpi.results.parts import Part, open_part
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, DIFFERENT_FROM, EARLIER, SCHEMA_VERSION
 from healmpi.runs import computation, rank_part
 from healmpi.runs.preparation import Prepared
@@ -128,7 +128,7 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
         return False
     for part in parts:
         with open_part(part.path) as file:
-            indices, _, tested = rewriting.partition_of(file) or ((), None, np.zeros(0))
+            indices, _, tested = rewriting.partition_of(file)
             features_before = rewriting.features_of(file)
         scores = tuple(name for name, _, _ in prepared.learner.scores)
         features = prepared.learner.dataset.input_shape[0]

@@ -1,4 +1,4 @@
-"""The analysis package rejects damaged and malicious files, and names the file and the table."""
+"""The analysis package rejects damaged files, and names the file and the table."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures import network, style
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import TABLES, read_all, read_record, without_damaged
-from healmpi_analysis.recovery import recoveries
 from healmpi_analysis.results import integrity, reader
 from support.analysis import analysis_damage as damage
 from support.analysis.analysis_sample import (
@@ -174,11 +173,7 @@ def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block
         if table != "own_accuracy":
             path.write_bytes(whole)
             with pytest.raises(
-                AnalysisError,
-                match=(
-                    f"/cycles/{table} does not match its stored SHA-256|cycles/{table} contains numbers "
-                    "from"
-                ),
+                AnalysisError, match=f"/cycles/{table} does not match its stored SHA-256"
             ):
                 read_record(flip(path, f"cycles/{table}", 0))
     path.write_bytes(whole)
@@ -219,19 +214,22 @@ def test_a_report_names_a_damaged_file_and_includes_the_others(tmp_path, capsys,
 
 
 def with_damaged(path: Path, table: str, **given) -> Path:
-    """Write a file without digests in which one table cannot be read: a bit differs from HDF5's
-    checksum.
+    """Write a file in which one table cannot be read: a bit differs from HDF5's checksum.
+
+    If digests are not checked, that shows only when the table is needed.
     """
     write(path, **given)
     with h5py.File(path, "a") as file:
         numbers = file[table][()]
         del file[table]
         file.create_dataset(table, data=numbers, chunks=True, fletcher32=True)
+        seal(file)
     return flip(path, table)
 
 
 def test_a_file_found_damaged_in_the_middle_of_a_report_is_left_out(tmp_path, capsys):
     write(tmp_path / "b.h5", config(run__seed=2))
+    options = ["-q", "--no-figures", "--no-verify"]
     models = np.ones((NODES, 2), np.float32)
     with_damaged(
         tmp_path / "a.h5",
@@ -239,16 +237,17 @@ def test_a_file_found_damaged_in_the_middle_of_a_report_is_left_out(tmp_path, ca
         settings=config(results__save_models=True),
         models=models,
     )
-    assert main([str(tmp_path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0
+    assert main([str(tmp_path), "-o", str(tmp_path / "out"), *options]) == 0
     printed = capsys.readouterr()
     assert (
         "a.h5 is damaged" in printed.err
         and "models/parameters" in printed.err
         and "1 of 1 runs, 1 file cannot be read" in printed.out
     )
-    assert main([str(tmp_path / "a.h5"), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 2
+    assert main([str(tmp_path / "a.h5"), "-o", str(tmp_path / "out"), *options]) == 2
 
 
+@source_module.verification(False)
 def test_a_file_found_damaged_while_figures_are_drawn_is_left_out(tmp_path):
     paths = [
         write(tmp_path / "b.h5"),
@@ -280,14 +279,14 @@ def test_compare_returns_3_if_b_is_damaged_and_2_if_a_is(tmp_path, capsys, seale
     assert main(["compare", str(good), str(sealed), "-q", "--include-invalid"]) == 3
     assert "MISSING OR INVALID:" in capsys.readouterr().out
     assert main(["compare", str(sealed), str(good), "-q", "--include-invalid"]) == 2
-    # Without digests the damage is found when the bits are compared.
+    # Without checking digests, the damage is found when the bits are compared.
     good, bad = write(tmp_path / "a.h5"), with_damaged(tmp_path / "b.h5", "cycles/loss")
-    assert main(["compare", str(good), str(bad), "-q"]) == 3
+    assert main(["compare", str(good), str(bad), "-q", "--no-verify"]) == 3
     assert "b.h5 is damaged" in " ".join(capsys.readouterr().out.split())
-    assert main(["compare", str(bad), str(good), "-q"]) == 2
+    assert main(["compare", str(bad), str(good), "-q", "--no-verify"]) == 2
 
 
-# Malicious files.
+# Implausible files without digests.
 
 
 def put(name: str, values: object):
@@ -352,15 +351,12 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("name", CHANGES)
-@pytest.mark.parametrize("digests", [False, True])
-def test_a_malicious_file_is_rejected_also_with_valid_digests(tmp_path, name, digests):
-    """tests/results/test_integrity.py has more of them, which are rejected when a file is opened."""
+def test_an_implausible_file_without_digests_is_rejected(tmp_path, name):
+    """tests/results/test_integrity.py has more of them."""
     change, message = CHANGES[name]
     path = write(tmp_path / "a file.h5")
     with h5py.File(path, "a") as file:
         change(file)
-        if digests and name != "a link":
-            seal(file)
     for verify in (True, False):
         with pytest.raises(AnalysisError, match=message) as caught:
             analysis.load(path, verify=verify)
@@ -418,16 +414,6 @@ def test_ticks_of_logarithmic_axes_are_powers_without_math_text():
     assert {"10⁻²", "10³", "2×10⁰"} <= named and not any("$" in name for name in named)
 
 
-def test_more_cycles_than_fit_into_memory_are_rejected(tmp_path, monkeypatch):
-    path = write(tmp_path / "a.h5")
-    monkeypatch.setattr(source_module, "_BYTES_OF_CYCLE", 2**40)
-    with pytest.raises(
-        AnalysisError,
-        match="the data of 6 cycles needs 6597069766656 bytes of memory, more than is available",
-    ):
-        read_record(path)
-
-
 # Parts.
 
 
@@ -450,10 +436,10 @@ PARTS = {
         committed(13, 6, 0, 0, 1),
         "committed records 13 rows for cycles/cycle, but that table has 12",
     ),
-    "few counts": (put("committed", np.arange(3)), "committed has the shape"),
+    "few counts": (put("committed", np.arange(3)), "committed has a length of 3"),
     "many nodes": (
         lambda file: file.attrs.update(total_nodes=2**20),
-        "'node_count' is 2, too small for 1048576 nodes on 2 ranks",
+        "do not fit together: .*total_nodes = 1048576",
     ),
     "no hubs": (lambda file: file["cycles"].pop("is_hub"), "cycles/is_hub is missing"),
     "half alive": (cell("cycles/alive", 7), "cycles/alive contains numbers from . to 7"),
@@ -520,7 +506,7 @@ def test_faults_of_cycles_that_some_parts_lack_are_ignored(tmp_path):
     with h5py.File(folder / "rank-00001.h5", "a") as file:
         file["committed"][:2] = 0
     record = read_record(folder)
-    assert not len(record.cycles) and recoveries(record)[0].episode.first == CRASH
+    assert not len(record.cycles) and record.faults.empty
 
 
 def test_parts_that_begin_with_different_cycles_are_rejected(tmp_path):

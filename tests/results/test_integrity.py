@@ -1,4 +1,4 @@
-"""Damaged and malicious results files are rejected, and files of all versions can be read."""
+"""Damaged results files are rejected, and files of all versions can be read."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import os
 import random
 import re
 import shutil
-import zlib
 from collections.abc import Callable
 from pathlib import Path
 
@@ -242,11 +241,11 @@ def test_a_change_of_any_attribute_is_noticed(copy, table):
             with pytest.raises(
                 integrity.Damage, match="is damaged: root group does not match its stored SHA-256"
             ):
-                integrity.check(file, copy, 0)
+                integrity.check(file, copy)
             file[table].attrs[name] = before
         file[table].attrs["added"] = 1
         with pytest.raises(integrity.Damage):
-            integrity.check(file, copy, 0)
+            integrity.check(file, copy)
 
 
 def test_a_change_of_names_is_noticed(copy):
@@ -305,7 +304,7 @@ def test_the_documented_program_computes_the_same_digests(made, copy, monkeypatc
         exec(program, {})
 
 
-# Malicious files.
+# Files that healmpi does not write.
 
 
 def replace(file: h5py.File, name: str, make: Callable[[h5py.Group, str], object]) -> None:
@@ -332,17 +331,6 @@ def virtual(group: h5py.Group, name: str) -> None:
     group.create_virtual_dataset(name, layout)
 
 
-def deep(file: h5py.File) -> None:
-    group = file
-    for _ in range(3000):
-        group = group.create_group("a")
-
-
-def many(file: h5py.File) -> None:
-    for number in range(10_100):
-        file.create_group(f"g/{number}")
-
-
 def not_utf8(file: h5py.File, where: str, name: str) -> None:
     kind = h5py.h5t.C_S1.copy()
     kind.set_size(h5py.h5t.VARIABLE)
@@ -367,7 +355,7 @@ def configured(file: h5py.File, text: str) -> None:
 VLEN = h5py.vlen_dtype(np.int32)
 REFERENCES = h5py.ref_dtype
 
-PREPARED: dict[str, Callable[[h5py.File], object]] = {
+FOREIGN: dict[str, Callable[[h5py.File], object]] = {
     "an external link": lambda f: replace(f, "cycles/ticks", lambda g, n: g.__setitem__(n, h5py.ExternalLink("b.h5", "/x"))),
     "a soft link": lambda f: replace(f, "cycles/ticks", lambda g, n: g.__setitem__(n, h5py.SoftLink("/cycles/alive"))),
     "a dangling link": lambda f: replace(f, "cycles/ticks", lambda g, n: g.__setitem__(n, h5py.SoftLink("/nowhere"))),
@@ -380,29 +368,27 @@ PREPARED: dict[str, Callable[[h5py.File], object]] = {
     "references": lambda f: f["cycles"].create_dataset("extra", data=np.array([f.ref], REFERENCES), dtype=REFERENCES),
     "lists": lambda f: f["cycles"].create_dataset("extra", (3,), VLEN),
     "a long text": lambda f: f["faults/detail"].__setitem__(0, "x" * 5000),
-    "texts in chunks": lambda f: replace(f, "faults/detail", lambda g, n: g.create_dataset(n, (1,), h5py.string_dtype(), chunks=(1,))),
     "a compound": lambda f: f["cycles"].create_dataset("extra", (3,), np.dtype([("a", "i4"), ("b", "f8")])),
     "opaque bytes": lambda f: f["cycles"].create_dataset("extra", (3,), np.dtype("V9")),
     "nothing at all": lambda f: f["cycles"].create_dataset("extra", data=h5py.Empty("i4")),
     "a named type": lambda f: f["cycles"].__setitem__("extra", np.dtype("i4")),
     "an unknown filter": lambda f: low_level(f["cycles"], "extra", (4,), (4,), 32_100),
-    "a filter twice": lambda f: low_level(f["cycles"], "extra", (4,), (4,), 1, 1),
     "a huge shape": lambda f: f["cycles"].create_dataset("extra", (2**40, 2**20), "i8", chunks=(8, 8)),
     "a huge shape of its own": lambda f: replace(
         f, "cycles/ticks", lambda g, n: g.create_dataset(n, (2**50,), "i4", chunks=(1024,), compression=1)
     ),
     "a huge chunk": lambda f: low_level(f["cycles"], "extra", (2**29,), (2**28,), 1),
     "a huge attribute": lambda f: f["cycles"].attrs.create("extra", np.zeros(8_400_000)),
-    "a long list of texts": lambda f: f["summary"].attrs.create("extra", ["x"] * 1001, dtype=h5py.string_dtype()),
     "an attribute of references": lambda f: f["cycles"].attrs.create("extra", f.ref, dtype=REFERENCES),
     "dimensions that are numbers": lambda f: listed(f["summary"], "DIMENSION_LIST"),
     "dimensions that are no pairs": lambda f: f["summary"].attrs.create("REFERENCE_LIST", np.zeros(2, [("a", "f8"), ("b", "i4")])),
     "an attribute of lists": lambda f: listed(f["cycles"]),
     "an empty attribute": lambda f: f["cycles"].attrs.create("title", h5py.Empty("S1")),
-    "deep groups": deep,
-    "many groups": many,
     "a name that moves the cursor": lambda f: f["cycles"].__setitem__("a\x1b[2J\nb", h5py.SoftLink("/x")),
-    # Invalid structures and values.
+}  # fmt: skip
+"""Objects that could make HDF5 read other files, load a plugin, crash or exhaust the memory."""
+
+INCONSISTENT: dict[str, Callable[[h5py.File], object]] = {
     "no nodes": lambda f: f.attrs.__setitem__("nodes", 0),
     "negative ranks": lambda f: f.attrs.__setitem__("ranks", -1),
     "other nodes": lambda f: f.attrs.__setitem__("nodes", 7),
@@ -412,7 +398,6 @@ PREPARED: dict[str, Callable[[h5py.File], object]] = {
     "nodes as a list": lambda f: f.attrs.__setitem__("nodes", [6, 6]),
     "another width of views": lambda f: f.attrs.__setitem__("view_size", 2**30),
     "maybe complete": lambda f: f.attrs.__setitem__("complete", 2),
-    "a title that is a number": lambda f: f.attrs.__setitem__("title", 7),
     "no verdict": lambda f: f["summary"].attrs.__delitem__("verdict"),
     "the verdict MAYBE": lambda f: f["summary"].attrs.__setitem__("verdict", "MAYBE"),
     "VALID for a reason": lambda f: f["summary"].attrs.__setitem__("reasons", np.array(["x"], h5py.string_dtype())),
@@ -421,17 +406,6 @@ PREPARED: dict[str, Callable[[h5py.File], object]] = {
     "one reason and no list": lambda f: f["summary"].attrs.__setitem__("reasons", "x"),
     "another configuration": lambda f: f["config"].attrs.__setitem__("json", f["config"].attrs["json"].replace("6", "7", 1)),
     "another hash": lambda f: f["config"].attrs.__setitem__("hash", "0" * 16),
-    "a configuration that is no JSON": lambda f: configured(f, "{"),
-    "a configuration that is a list": lambda f: configured(f, "[1]"),
-    "a section that is a number": lambda f: configured(f, '{"run": 3}'),
-    "a configuration with a number that is none": lambda f: configured(f, '{"run": {"seed": NaN}}'),
-    "a configuration of many brackets": lambda f: configured(f, "[" * 100_000),
-    "a configuration with a number without bounds": lambda f: configured(f, '{"run": {"x": 1e999}}'),
-    "an option twice": lambda f: configured(f, '{"run": {"seed": 1, "seed": 2}}'),
-    "a seed in words": lambda f: configured(f, '{"run": {"seed": "one"}}'),
-    "a seed beyond counting": lambda f: configured(f, '{"run": {"seed": 1' + "0" * 400 + "}}"),
-    "a plan of numbers": lambda f: configured(f, '{"faults": {"plan": [3]}}'),
-    "a fault in cycle x": lambda f: configured(f, '{"faults": {"crash_cycle": "x"}}'),
     "no configuration": lambda f: f.__delitem__("config"),
     "no cycles": lambda f: f.__delitem__("cycles"),
     "no table of who lives": lambda f: f.__delitem__("cycles/alive"),
@@ -443,28 +417,28 @@ PREPARED: dict[str, Callable[[h5py.File], object]] = {
     "cycles far apart": lambda f: f["cycles/cycle"].__setitem__(3, 9),
     "views of no cycle": lambda f: f["overlay/cycle"].__setitem__(-1, 9),
     "a fault of no cycle": lambda f: f["faults/cycle"].__setitem__(0, 9),
-    "a fact of too many ranks": lambda f: f["ranks"].create_dataset("extra", data=np.zeros(3)),
     "a figure without a unit": lambda f: f["summary/wall_s"].attrs.__delitem__("unit"),
 }  # fmt: skip
 
 
-# These are rejected before digests are checked. Some are also tested in files without digests.
-PLAIN = list(PREPARED)[list(PREPARED).index("no nodes") :: 8]
-
-
-@pytest.mark.parametrize(
-    ("what", "version"),
-    [*((what, "sealed") for what in PREPARED), *((what, "old") for what in PLAIN)],
-)
-def test_a_malicious_file_is_rejected_in_one_line(copy, capsys, what, version):
-    if version == "old":
-        old(copy)
+@pytest.mark.parametrize("what", FOREIGN)
+def test_a_foreign_object_is_rejected_also_with_valid_digests(copy, capsys, what):
     with h5py.File(copy, "r+") as file:
-        PREPARED[what](file)
-        if version == "sealed" and not what.startswith("a huge"):
-            # The author of a malicious file can add valid digests.
+        FOREIGN[what](file)
+        if not what.startswith("a huge"):
             with contextlib.suppress(*integrity.FAULTS):
                 integrity.seal(file)
+    assert_rejected_in_one_line(copy, capsys)
+
+
+@pytest.mark.parametrize("what", INCONSISTENT)
+def test_an_inconsistent_file_without_digests_is_rejected(copy, capsys, what):
+    with h5py.File(old(copy), "r+") as file:
+        INCONSISTENT[what](file)
+    assert_rejected_in_one_line(copy, capsys)
+
+
+def assert_rejected_in_one_line(copy: Path, capsys) -> None:
     with pytest.raises(ResultsError):
         info.describe(copy, verify=False)
     assert dispatch.main(["verify", str(copy)]) == 3
@@ -486,52 +460,6 @@ def test_texts_that_are_not_utf8_are_shown_with_escapes(copy, capsys):
     printed = capsys.readouterr().out
     assert r"\udcff\udcfe: 6 nodes" in printed and r"started \udcff\udcfe" in printed
     assert r"on r\xe9s" in printed
-
-
-def bomb(file: h5py.File) -> None:
-    """Add a compressed chunk that becomes a thousand times larger when it is read."""
-    table = file["provenance"].create_dataset(
-        "bomb", (4 * 2**20,), "i4", chunks=(4 * 2**20,), compression=1
-    )
-    packer = zlib.compressobj(9)
-    table.id.write_direct_chunk(
-        (0,), b"".join(packer.compress(bytes(2**24)) for _ in range(8)) + packer.flush()
-    )
-
-
-def many_of_the_longest(file: h5py.File) -> None:
-    file["provenance"].attrs["x"] = np.array(["A" * 2**20] + ["b"] * 400, h5py.string_dtype())
-
-
-def compact_texts(file: h5py.File) -> None:
-    creation = h5py.h5p.create(h5py.h5p.DATASET_CREATE)
-    creation.set_layout(h5py.h5d.COMPACT)
-    kind = h5py.h5t.py_create(h5py.string_dtype(), logical=True)
-    h5py.h5d.create(file["provenance"].id, b"texts", kind, h5py.h5s.create_simple((4,)), creation)
-
-
-@pytest.mark.parametrize("prepare", [bomb, many_of_the_longest, compact_texts])
-def test_a_file_that_would_need_gigabytes_is_rejected_before_it_is_read(copy, prepare):
-    with h5py.File(copy, "r+") as file:
-        prepare(file)
-    with pytest.raises(ResultsError, match=r"is damaged: /provenance"):
-        info.describe(copy, verify=False)
-
-
-def test_overlapping_string_heaps_are_rejected_quickly(copy):
-    """Each of the 200,000 strings is also the beginning of a heap with the same end. Walking
-    through all of them would take hours.
-    """
-    count = 200_000
-    length = HEADER.size + count * (OBJECT.size + HEADER.size)
-    places = range(HEADER.size + OBJECT.size, length, OBJECT.size + HEADER.size)
-    texts = b"".join(
-        OBJECT.pack(1, 0, 0, HEADER.size) + HEADER.pack(START, length - place) for place in places
-    )
-    with copy.open("ab") as file:
-        file.write(HEADER.pack(START, length) + texts)
-    with pytest.raises(ResultsError, match="global heap"):
-        info.describe(copy)
 
 
 @pytest.mark.parametrize(
@@ -582,8 +510,8 @@ def test_output_contains_no_control_characters_and_is_limited(copy, capsys):
 RANGES: dict[str, tuple[str, object]] = {
     "cycles/alive": ("numbers from 2 to 2; expected 0 to 1", 2), "cycles/accuracy": ("1.5; expected 0.0 to 1.001", 1.5),
     "cycles/cycle": ("does not increase in steps of 1", 1), "overlay/views": ("7; expected -1 to 6", 7),
-    "groups/outcome": ("6; expected 0 to 5", 6), "groups/size": ("a size above", 6), "ranks/state": ("9; expected 0 to 3", 9),
-    "ranks/first_node": ("a block of nodes", 1), "partition/node_offsets": ("does not ascend from 0", -1),
+    "groups/outcome": ("6; expected 0 to 5", 6), "groups/size": ("6; expected 0 to", 6), "ranks/state": ("9; expected 0 to 3", 9),
+    "ranks/first_node": ("a block of nodes", 1), "partition/node_offsets": ("does not ascend from 0", 1),
     "faults/node": ("99; expected -1 to 6", 99),
 }  # fmt: skip
 
@@ -595,7 +523,7 @@ def test_invalid_numbers_in_a_file_without_digests_are_noticed(copy, table):
         file[table][...] = value
     text = rejection_of(copy)
     assert f"is damaged: /{table} " in text and why in text
-    with contextlib.suppress(ResultsError):
+    with pytest.raises(ResultsError):
         info.describe(copy, verify=False)
 
 

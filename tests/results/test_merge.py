@@ -482,7 +482,7 @@ def test_parts_of_a_later_version_are_neither_merged_nor_removed(tmp_path, monke
     )
     with pytest.raises(
         ResultsError,
-        match=rf"rank-00000.h5 has schema version 1.999, but this version of healmpi merges only parts of {SCHEMA_VERSION}",
+        match=rf"rank-00000.h5 has schema version 1.999, but this version of healmpi merges only parts up to {SCHEMA_VERSION}",
     ):
         merge.merge(out, remove_parts=True)
     assert len(PartsFolder(out).parts()) == 2

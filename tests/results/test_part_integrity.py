@@ -12,7 +12,6 @@ import re
 import shutil
 import sys
 import time
-import types
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -43,7 +42,7 @@ from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder
-from healmpi.results.integrity import FAULTS, Damage, digest
+from healmpi.results.integrity import Damage, digest
 from healmpi.results.part_integrity import (
     END_DIGEST,
     end_digest,
@@ -372,6 +371,7 @@ def as_schema_1_1(part: Path) -> None:
         for name in ("kinds", "kinds_carrying_models", "title", "scenario", END_DIGEST):
             del file.attrs[name]
         file.attrs["schema_version"] = "1.1"
+        del file["config"].attrs["changed"]
         counts, sizes = (
             file["committed"][: len(COMMITTED)],
             np.diff(file["partition/node_offsets"][:]),
@@ -439,7 +439,7 @@ def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
     part.write_bytes(part.read_bytes()[:3000])
     assert [note.startswith(f"{part} is ") for note in merged(out)] == [True]
     with h5py.File(out) as file:
-        assert file["ranks/state"][:].tolist() == [0, 2]  # finished, missing
+        assert file["ranks/state"][:].tolist() == [0, 3]  # finished, unreadable
 
 
 @pytest.mark.parametrize("earlier", [False, True], ids=["this version", "an earlier version"])
@@ -589,9 +589,7 @@ def test_verify_reports_how_many_cycles_a_part_has(tmp_path):
 
 
 def seal(path: Path) -> None:
-    """Compute valid digests for the changed content, so that only its plausibility remains to be
-    checked.
-    """
+    """Compute valid digests for the changed content."""
     with h5py.File(path, "r+") as file:
         tables, flushes = growing(file), file["flushes"]
         row = first_row(
@@ -615,6 +613,13 @@ def seal(path: Path) -> None:
                 file, row, {f"models/{name}": digest(one) for name, one in file["models"].items()}
             )
         )
+
+
+def of_an_earlier_version(file: h5py.File) -> None:
+    file.attrs["schema_version"] = "1.3"
+    counts = file["committed"][: len(COMMITTED)]
+    del file["flushes"], file["committed"]
+    file["committed"] = counts
 
 
 def attribute(name: str, value) -> Callable[[h5py.File], None]:
@@ -660,97 +665,82 @@ def hard_loop(file: h5py.File) -> None:
 
 # error -> (how it is made, pattern of the message)
 WRONG = {
-    "ranks of a billion": (attribute("ranks", 2**31), "'ranks' is 2147483648"),
-    "more ranks than nodes": (attribute("ranks", 5), "'ranks' is 5"),
-    "no ranks": (attribute("ranks", 0), "'ranks' is 0"),
-    "ranks as text": (attribute("ranks", "2"), "'ranks' is '2'"),
-    "ranks as fraction": (attribute("ranks", 2.0), "'ranks' is 2.0"),
-    "rank beyond": (attribute("rank", 2), "'rank' is 2"),
-    "hubs without end": (attribute("hub_count", 2**30), "'hub_count' is 1073741824"),
-    "views without end": (attribute("view_size", 2**30), "'view_size' is 1073741824"),
-    "views of another width": (attribute("view_size", 4), "overlay/views has rows of shape"),
-    "fewer nodes": (attribute("node_count", 1), "has the shape|has rows of shape"),
-    "more nodes": (attribute("node_count", 3), "'node_count' is 3"),
-    "nodes elsewhere": (attribute("first_node", -1), "'first_node' is -1"),
+    "many nodes": (attribute("total_nodes", 2**20), "total_nodes = 1048576"),
+    "a member that is no node": (number("groups/members", (0,), 9), "groups/members contains numbers from . to 9"),
+    "ranks of a billion": (attribute("ranks", 2**31), "'ranks' cannot be 2147483648"),
+    "more ranks than nodes": (attribute("ranks", 5), "do not fit together: .*ranks = 5"),
+    "no ranks": (attribute("ranks", 0), "'ranks' cannot be 0"),
+    "ranks as text": (attribute("ranks", "2"), "'ranks' cannot be '2'"),
+    "ranks as fraction": (attribute("ranks", 2.0), "'ranks' cannot be 2.0"),
+    "rank beyond": (attribute("rank", 2), "do not fit together: rank = 2"),
+    "hubs without end": (attribute("hub_count", 2**30), "hub_count = 1073741824"),
+    "views without end": (attribute("view_size", 2**30), "along slot, not 1073741824"),
+    "views of another width": (attribute("view_size", 4), "overlay/views has a length of 3 along slot"),
+    "fewer nodes": (attribute("node_count", 1), "a length of 2 along node, not 1"),
+    "more nodes": (attribute("node_count", 3), "node_count = 3"),
+    "nodes elsewhere": (attribute("first_node", -1), "first_node = -1"),
     "kinds of nothing": (attribute("kinds", 7), "kinds"),
-    "kinds without ASCII": (attribute("kinds", np.array(["ä", "model"], h5py.string_dtype())), "kinds"),
     "another configuration": (lambda file: file["config"].attrs.__setitem__("json", '{"run": {"cycles": 3}}'), "'json' has the hash"),
     "another hash": (attribute("config_hash", "0" * 16), "'json' has the hash"),
-    "a title that is a number": (attribute("title", 3), "'title' is 3"),
+    "a title that is a number": (attribute("title", 3), "'title' cannot be 3"),
     "no configuration": (without("config"), "cannot be read|config"),
     "no provenance": (without("provenance"), "cannot be read|provenance"),
     "no hubs": (without("cycles/is_hub"), "cycles/is_hub is missing"),
     "no overlay": (without("overlay"), "overlay/cycle is missing"),
-    "no flushes": (without("flushes"), "flushes is missing"),
     "nothing committed": (without("committed"), "committed is missing"),
     "half a partition": (without("partition/test_counts"), "partition/test_counts is missing"),
     "a table as group": (lambda file: (file.__delitem__("cycles/loss"), file.create_group("cycles/loss")), "cycles/loss is missing"),
-    "another type": (instead("cycles/loss", data=np.zeros((8, COUNT))), "cycles/loss has type float64"),
-    "another width": (instead("cycles/loss", data=np.zeros((8, 3), "f4")), "cycles/loss has rows of shape"),
-    "too few rows": (instead("cycles/loss", shape=(3, COUNT), dtype="f4"), "flushes from"),
+    "another width": (instead("cycles/loss", data=np.zeros((8, 3), "f4")), "cycles/loss has a length of 3"),
+    "too few rows": (instead("cycles/loss", shape=(3, COUNT), dtype="f4"), "records 7 rows for cycles/loss"),
     "a shape of nothing": (instead("cycles/loss", shape=(2**40, COUNT), dtype="f4", chunks=(4, COUNT)), "bytes declared"),
-    "compressed": (instead("cycles/loss", data=np.zeros((8, COUNT), "f4"), compression=1), "filter"),
-    "texts of any length": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.string_dtype()), "has type object"),
+    "texts of any length": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.string_dtype()), "contains object"),
     "references": (instead("cycles/loss", shape=(8, COUNT), dtype=h5py.ref_dtype), "which healmpi does not write"),
     "a link to elsewhere": (external, "to another place"),
     "a soft link": (soft, "to another place"),
     "another file's numbers": (virtual, "in another file"),
     "a group that holds itself": (hard_loop, "contains itself"),
     "cycles with a gap": (number("cycles/cycle", (3,), 9), "cycles/cycle does not increase"),
-    "views of no cycle": (number("overlay/cycle", (6,), 9), "overlay/cycle does not ascend"),
+    "views of no cycle": (number("overlay/cycle", (6,), 9), "overlay/cycle contains numbers from 1 to 9"),
     "a size beyond": (number("groups/size", (5,), 2**27 + 2), "groups/size contains numbers from 2 to 134217730"),
-    "a size below": (number("groups/size", (5,), -1), "groups/size contains numbers from -1"),
+    "a size below": (number("groups/size", (5,), -1), "groups/size adds up to 11"),
     "sizes of others": (number("groups/size", (5,), 3), "groups/size adds up to 15, but groups/members has 14"),
-    "a member that is no node": (number("groups/members", (0,), 4), "groups/members contains numbers from . to 4"),
-    "a reporter that is no node": (number("groups/node", (0,), 4), "groups/node contains numbers from . to 4"),
     "a fault of no node": (number("faults/node", (2,), 4), "faults/node contains numbers from . to 4"),
     "an outcome of nothing": (number("groups/outcome", (2,), 6), "groups/outcome contains numbers from 0 to 6"),
-    "a detail without UTF-8": (number("faults/detail", (2,), b"\xff"), "faults/detail has"),
+    "a detail without UTF-8": (number("faults/detail", (2,), b"\xff"), "faults/detail contains a string that is not UTF-8"),
     "samples backwards": (number("partition/node_offsets", (1,), 9), "node_offsets does not ascend"),
     "samples beyond": (number("partition/node_offsets", (2,), 2**40), "node_offsets does not ascend"),
     "samples below": (number("partition/sample_indices", (0,), -1), "sample_indices contains numbers from -1"),
-    "a fact that is a path": (lambda file: file["facts"].attrs.__setitem__("../cycles/x", 1), "facts attribute"),
-    "a fact of many numbers": (lambda file: file["facts"].attrs.__setitem__("many", np.arange(3)), "facts attribute"),
-    "a time that is a text": (lambda file: file["facts"].attrs.__setitem__("wall_s", "long"), "facts attribute 'wall_s'"),
-    "an audit that is a number": (attribute("audit", 3), "audit"),
-    "models of other nodes": (instead("models/sha256", data=np.array([b"x"] * 3, "S64")), "models/sha256 has the shape"),
-    "committed without end": (number("committed", (0,), 2**62), "committed does not match"),
-    "committed below": (number("committed", (0,), -1), "committed does not match"),
-    "committed of an earlier flush": (number("committed", slice(0, 5), (2, 2, 2, 4, 2)), "committed does not match"),
-    "committed zeroed": (number("committed", slice(None), 0), "committed does not match"),
+    "models of other nodes": (instead("models/sha256", data=np.array([b"x"] * 3, "S64")), "models/sha256 has a length of 3"),
+    "committed without end": (number("committed", (0,), 2**62), "committed records"),
+    "committed below": (number("committed", (0,), -1), "committed records -1"),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("what", WRONG)
 def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_path, what):
+    """With digests any change is damage. Without them, the message says what is implausible."""
     change, expected = WRONG[what]
-    sayings = []
-    for sealed in (False, True):
+    for sealed in (True, False):
         _, part = copied(good, tmp_path)
         with h5py.File(part, "r+") as file:
+            if not sealed:
+                of_an_earlier_version(file)
             change(file)
-        if sealed:
-            try:
-                seal(part)
-            except FAULTS:
-                # The error removes what the digests are computed from, or was repaired by computing
-                # them.
-                continue
-        if "committed" in what and sealed:
-            continue
-        with pytest.raises(Damage) as caught:
+        with pytest.raises(Damage, match=None if sealed else expected) as caught:
             check_part(part)
-        sayings.append(str(caught.value))
-        last = part.read_bytes()
-    part.write_bytes(last)
-    parts, errors = read_parts([PartsFolder(good).part(0), part])
-    assert [one.rank for one in parts if one.damage is None] == [0], (
-        "only rank 0 has an undamaged part"
-    )
-    assert [str(error) for error in errors.values()] + [
-        str(one.damage) for one in parts if one.damage
-    ] == [sayings[-1]]
-    assert any(re.search(expected, saying) for saying in sayings), sayings
+        parts, errors = read_parts([PartsFolder(good).part(0), part])
+        assert [one.rank for one in parts if one.damage is None] == [0]
+        found = [*errors.values(), *(one.damage for one in parts if one.damage)]
+        assert [str(error) for error in found] == [str(caught.value)]
+
+
+@pytest.mark.parametrize("counts", [(2**62, 0, 0, 0, 0), (2, 2, 2, 4, 2), (0, 0, 0, 0, 0)])
+def test_committed_counts_that_match_no_flush_are_damage(good, tmp_path, counts):
+    _, part = copied(good, tmp_path)
+    with h5py.File(part, "r+") as file:
+        file["committed"][:5] = counts
+    with pytest.raises(Damage, match="committed does not match any row"):
+        check_part(part)
 
 
 # Random changes of bytes.
@@ -826,19 +816,6 @@ def with_one_class(file: h5py.File) -> None:
         )
 
 
-def with_wider_models(file: h5py.File) -> None:
-    values = file["models/parameters"][:]
-    del file["models/parameters"]
-    file["models/parameters"] = np.concatenate([values, values], axis=1)
-
-
-def of_an_earlier_version(file: h5py.File) -> None:
-    file.attrs["schema_version"] = "1.3"
-    counts = file["committed"][: len(COMMITTED)]
-    del file["flushes"], file["committed"]
-    file["committed"] = counts
-
-
 @pytest.fixture(scope="module")
 def three_ranks(tmp_path_factory) -> Path:
     out = tmp_path_factory.mktemp("three") / "out.h5"
@@ -848,39 +825,48 @@ def three_ranks(tmp_path_factory) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
-    [
-        (lambda file: recoded(file, "title"), "is not UTF-8"),
-        (lambda file: recoded(file["provenance"], "healmpi"), "is not UTF-8"),
-        (lambda file: recoded(file["config"], "toml"), "is not UTF-8"),
-        (
-            lambda file: file.attrs.modify("title", "a chord"),
-            "does not match the other parts: title = 'a chord', not 'a ring'",
-        ),
-        (with_one_class, "does not match the other parts: test samples per class"),
-        (with_wider_models, "does not match the other parts: floats per model"),
-        (
-            of_an_earlier_version,
-            "has schema version 1.3, but this version of healmpi merges only parts of",
-        ),
-    ],
-    ids=["title", "provenance", "toml", "other title", "classes", "models", "version"],
+    ("place", "name"), [("/", "title"), ("provenance", "healmpi"), ("config", "toml")]
 )
-def test_a_part_that_contradicts_the_others_is_left_out(three_ranks, tmp_path, change, words):
+def test_a_part_with_a_text_that_is_not_utf8_is_left_out(three_ranks, tmp_path, place, name):
     out, _ = copied(three_ranks, tmp_path)
     part = PartsFolder(out).part(2)
     with h5py.File(part, "r+") as file:
-        change(file)
-    if "schema version" not in words and "UTF-8" not in words:
-        seal(part)
-    notes = merged(out)
-    assert len(notes) == 1 and words in notes[0] and str(part) in notes[0]
+        recoded(file[place], name)
+    (note,) = merged(out)
+    assert "is not UTF-8" in note and str(part) in note
     with h5py.File(out) as file:
         assert file["ranks/state"][:].tolist() == [0, 0, 3]
 
 
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (with_one_class, r"test_counts is \[2\] in the first and \[2, 2\]"),
+        (of_an_earlier_version, r"schema_version is 1\.3 in the first"),
+        (
+            lambda file: file["provenance"].attrs.create("rank_of_nodes", "0 1 2 0 1 2"),
+            "rank_of_nodes is 0 1 2 0 1 2 in the first and None",
+        ),
+    ],
+    ids=["classes", "version", "placement"],
+)
+def test_parts_from_before_and_after_a_conversion_are_not_mixed(
+    three_ranks, tmp_path, change, words
+):
+    """A resumed run keeps its id, but can have other data, another version or placement."""
+    out, _ = copied(three_ranks, tmp_path)
+    part = PartsFolder(out).part(2)
+    with h5py.File(part, "r+") as file:
+        change(file)
+    if change is not of_an_earlier_version:
+        seal(part)
+    with pytest.raises(ResultsError, match=rf"rank-00002\.h5 and .* different runs: {words}"):
+        merged(out)
+    assert not out.exists()
+
+
 def test_a_part_without_digests_may_have_a_title_that_is_not_utf8(tmp_path):
-    part = write_part(tmp_path / "out.h5", 0, ranks=1)
+    part = write_part(tmp_path / "out.h5", 0)
     with h5py.File(part, "r+") as file:
         of_an_earlier_version(file)
         recoded(file, "title")
@@ -1052,32 +1038,16 @@ for cycle in range(1, 100_000):
             )
 
 
-def test_declared_sizes_are_checked_before_memory_is_allocated(good, tmp_path, monkeypatch):
-    def claimed(**sizes: int) -> Path:
-        out, _ = copied(good, tmp_path)
-        for path in PartsFolder(out).parts():
-            with h5py.File(path, "r+") as file:
-                file.attrs.update(sizes)
-            seal(path)
-            assert check_part(path) == "good, finished, 7 cycles"
-        return out
-
-    with pytest.raises(Damage, match="'node_count' is 2, too small for 1048576 nodes on 2 ranks"):
-        claimed(total_nodes=2**20)
-    full, small = lambda path: types.SimpleNamespace(free=1000), lambda name: 9
-    for module, name, value in ((merge.shutil, "disk_usage", full), (merge.os, "sysconf", small)):
-        with monkeypatch.context() as patch:
-            patch.setattr(module, name, value)
-            with pytest.raises(
-                ResultsError, match="they claim 1000 nodes on 900 ranks, which need about"
-            ):
-                merged(claimed(total_nodes=1000, ranks=900))
+def test_the_few_parts_that_are_left_of_a_large_run_are_merged(good, tmp_path):
+    out, _ = copied(good, tmp_path)
+    for path in PartsFolder(out).parts():
+        with h5py.File(path, "r+") as file:
+            file.attrs.update(total_nodes=1000, ranks=900)
+        seal(path)
     before = time.process_time()
-    assert merged(claimed(total_nodes=1000, ranks=900)) == []
-    assert (
-        "996 of 1000 nodes have no readable part" in info.conclusion(tmp_path / "out.h5")[0]
-        and time.process_time() - before < 10
-    )
+    assert merged(out) == []
+    assert "996 of 1000 nodes have no readable part" in info.conclusion(out)[0]
+    assert time.process_time() - before < 10
 
 
 # Parts in a run.

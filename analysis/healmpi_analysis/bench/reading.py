@@ -73,8 +73,7 @@ class Bench:
 
 def read(path: Path) -> Bench:
     """Read a file. Raises AnalysisError if it does not exist, is damaged, or has another format."""
-    file, longest = open_unchecked(path)
-    with file:
+    with open_unchecked(path) as file:
         with damage_of(path):
             found, schema = (text(root_text(file, name)) for name in ("format", "schema"))
         if found != FORMAT:
@@ -84,7 +83,7 @@ def read(path: Path) -> Bench:
             )
         if schema.partition(".")[0] != MAJOR:
             raise AnalysisError(f"{path} has schema version {schema}; this package reads {MAJOR}.x")
-        plain_objects(file, path, longest)
+        plain_objects(file, path)
         with damage_of(path, "/cases"):
             cases = _cases(file["cases"])
         with damage_of(path):

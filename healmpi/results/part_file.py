@@ -1,0 +1,119 @@
+"""Shows the part of a rank, of any schema version 1.x, in today's form.
+
+    file = PartFile(opened)
+    file["cycles/steps_kept"][10:20]        # -1, "not counted", if the part is older than that table
+
+Merging, resuming and the analysis read parts through this view, and know no version. Digests are
+those of the stored file, so they are checked without the view.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Mapping
+from typing import Any
+
+import h5py
+import numpy as np
+
+from .integrity import member_of, plain_attributes
+from .schema import COMMITTED, ONCE, PART_COLUMNS, PHASES, SINCE, minor_of
+from .upgrade import EARLIER_KINDS
+
+
+class PartFile:
+    """An open part, to be read like an h5py.File; a context manager.
+
+    It has all tables of schema.PART_TABLES. Those that are not stored have the value `missing`
+    everywhere and take no memory: later ones, those with empty rows, and a partition or models
+    that the run does not have.
+
+    - opened: objects that need not be opened again, by path
+    """
+
+    def __init__(self, file: h5py.File, opened: Mapping[str, Any] | None = None):
+        self._file, self._opened = file, opened or {}
+
+    def __enter__(self) -> PartFile:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._file.close()
+
+    def __getitem__(self, path: str) -> Any:
+        found = self.get(path)
+        if found is None:
+            raise KeyError(f"{path} is missing")
+        return found
+
+    def get(self, path: str) -> Any:
+        """The table or group at a path; None if the part should have it, but does not."""
+        found = self._stored(path)
+        return self._made(path) if found is None and path in PART_COLUMNS else found
+
+    @functools.cached_property
+    def attrs(self) -> dict[str, Any]:
+        """The `plain_attributes` of the root. `run_id` and `scenario` are empty if unknown."""
+        attrs = plain_attributes(self._file)
+        minor = minor_of(attrs["schema_version"])
+        if minor == 0:
+            attrs.setdefault("run_id", "")
+        if minor < SINCE["cycles/scores"]:
+            attrs |= dict.fromkeys(("scores", "score_units", "scores_to_maximize"), ())
+        if minor < SINCE["cycles/carries_model"]:
+            width = self._width("cycles/messages_out")
+            unnamed = (f"kind_{number}" for number in range(len(EARLIER_KINDS), width))
+            attrs["kinds"] = (*EARLIER_KINDS, *unnamed)[:width]
+            attrs["kinds_carrying_models"] = tuple(filter(EARLIER_KINDS.get, attrs["kinds"]))
+        if "title" not in attrs:
+            attrs["title"] = json.loads(self["config"].attrs["json"])["run"]["algorithm"]
+        if "scenario" not in attrs:
+            attrs["scenario"] = plain_attributes(self["faults"]).get("scenario", "")
+        return attrs
+
+    @functools.cached_property
+    def lengths(self) -> dict[str, int]:
+        """The lengths of the dimensions that are fixed at the start of a run."""
+        attrs = self.attrs
+        return {
+            "node": attrs["node_count"],
+            "boundary": attrs["node_count"] + 1,
+            "kind": len(attrs["kinds"]),
+            "phase": len(PHASES),
+            "score": len(attrs["scores"]),
+            "slot": attrs["view_size"],
+            "label": self._width("partition/label_counts"),
+        }
+
+    def _stored(self, path: str) -> Any:
+        try:
+            return self._opened[path] if path in self._opened else member_of(self._file, path)
+        except KeyError:
+            return None
+
+    def _width(self, path: str) -> int:
+        table = self._stored(path)
+        return 0 if table is None else int(table.shape[-1])
+
+    def _made(self, path: str) -> Any:
+        """A table that is not stored under its name."""
+        # Up to schema 1.1, three tables had another place or form.
+        if path == "models/sha256" and "sha256" in self._file:
+            return self["sha256"]
+        if path == "models/parameters" and isinstance(self._stored("models"), h5py.Dataset):
+            return self["models"]
+        if path == "partition/node_offsets" and "partition/node_sizes" in self._file:
+            return np.cumsum([0, *self["partition/node_sizes"][:]])
+        column, group = PART_COLUMNS[path], path.partition("/")[0]
+        shape = [self.lengths.get(dim, 0) for dim in column.dims]
+        is_later = SINCE.get(path, 0) > minor_of(self.attrs["schema_version"])
+        is_unused = column.in_parts == ONCE and group not in self._file
+        if not (is_later or is_unused or 0 in shape[1:]):
+            return None
+        if column.in_parts in COMMITTED:
+            shape[0] = len(self[f"{group}/cycle"])
+        return np.broadcast_to(np.array(column.missing, column.dtype), shape)
