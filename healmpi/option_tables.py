@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.config import earlier_names
+from healmpi.files.stored_options import with_todays_values
 from healmpi.plugins.finding import path_of
 from healmpi.plugins.objects import offered
 from healmpi.settings import UsageError, read_toml
@@ -113,8 +113,8 @@ class CodeOffering:
         return plain(given, text)
 
     def table(self, options: Mapping[str, Any]) -> Table:
-        """A dictionary of options as nested tables, with today's names."""
-        return earlier_names.renamed(nested(self.values(options)))
+        """A dictionary of options as nested tables, with today's spelling of values."""
+        return with_todays_values(nested(self.values(options)))
 
 
 def read(
@@ -126,4 +126,4 @@ def read(
     if not isinstance(options, str | os.PathLike):
         raise UsageError("options", options, "expected a dictionary, or the path of a TOML file")
     path = path_of(os.fspath(options))
-    return earlier_names.renamed(read_toml("options", path)), path.parent
+    return with_todays_values(read_toml("options", path)), path.parent

@@ -52,26 +52,7 @@ RESULTS, RECORD, LENGTH, NOTHING = "results", "record", "length", "nothing"
 - NOTHING: nothing in the results file
 """
 
-RENAMED_VALUES = {
-    "clock.kind": ("virtual", "simulated"),
-    "elevator.backward_contacts": ("peers", "neighbours"),
-    "network.profile": ("peers", "homes"),
-}
-"""Option -> the earlier name of one of its values, and today's.
-
-Users may write either (config/earlier_names.py), and read today's. Sections, results and hashes of
-configurations contain the earlier one.
-"""
-
 _LIST = "a list in brackets"
-
-
-def shown_value(name: str, value: Any) -> Any:
-    """A value of the option 'section.field' as users read it."""
-    if name not in RENAMED_VALUES or not isinstance(value, str):
-        return value
-    stored, shown = RENAMED_VALUES[name]
-    return shown if value == stored else value
 
 
 class UsageError(ValueError):
@@ -88,7 +69,6 @@ class UsageError(ValueError):
         name, value, allowed = self.args
         if allowed is None:
             return name
-        value = shown_value(name, value)
         return f"{name} = {value!r} is not allowed: {allowed}{_quotes_missing(value, allowed)}"
 
 
@@ -146,8 +126,6 @@ def option(default: Any, doc: str, **limits: Any) -> Any:
 
     - meanings: choice -> short explanation
     - section: title of another section that the option belongs to
-    - usual: a value that means the same as the default: it does not count as a change
-      (config/identity.py)
     - decides: RECORD, LENGTH or NOTHING if the results do not depend on the option; it may then
       differ when a run is resumed (config/identity.py)
     """
@@ -349,7 +327,7 @@ def _check_limits(name: str, value: Any, limits: types.MappingProxyType) -> None
     ranges = [(*how, limits[one]) for one, how in _RANGES.items() if limits.get(one) is not None]
     for one in value if isinstance(value, tuple) else (value,):
         if "choices" in limits and one not in limits["choices"]:
-            choices = [repr(shown_value(name, choice)) for choice in limits["choices"]]
+            choices = map(repr, limits["choices"])
             raise UsageError(name, one, f"expected one of {', '.join(choices)}")
         if not all(holds(one, limit) for _, holds, limit in ranges):
             allowed = " and ".join(f"{word} {limit}" for word, _, limit in ranges)
@@ -480,23 +458,17 @@ def override(table: dict[str, Any], text: str, sections: Mapping[str, type[Secti
 
 
 def toml_lines(
-    section: Section,
-    title: str,
-    inner: Mapping[str, Section] | None = None,
-    as_stored: bool = False,
+    section: Section, title: str, inner: Mapping[str, Section] | None = None
 ) -> list[str]:
     """The section as lines of TOML with an explanation of each option.
 
     - inner: options that are tables of custom options, as sections
-    - as_stored: whether RENAMED_VALUES have their earlier names
     """
     inner = inner or {}
     lines = [*_said_of(section), f"[{title}]"]
     for item in fields(section):
         if item.name not in inner:
-            name = f"{title}.{item.name}"
-            value = getattr(section, item.name)
-            lines += _option_lines(name, item, value if as_stored else shown_value(name, value))
+            lines += _option_lines(item, getattr(section, item.name))
     lines.append("")
     for name, settings in inner.items():
         lines += toml_lines(settings, f"{title}.{name}")
@@ -509,7 +481,7 @@ def _broken(text: str, first: str = "", others: str = "") -> tuple[str, ...]:
     return tuple(textwrap.wrap(text, COLUMNS - 2, initial_indent=first, subsequent_indent=others))
 
 
-def _option_lines(name: str, item: dataclasses.Field, value: Any) -> list[str]:
+def _option_lines(item: dataclasses.Field, value: Any) -> list[str]:
     """An option as TOML. Its explanation follows on the same line if it fits, else precedes it."""
     line, doc = f"{item.name} = {toml_value(value)}", item.metadata["doc"]
     meanings = item.metadata.get("meanings", {})
@@ -517,7 +489,7 @@ def _option_lines(name: str, item: dataclasses.Field, value: Any) -> list[str]:
         return [f"{line}  # {doc}"]
     lines = [*_broken(doc)]
     for choice, text in meanings.items():
-        lines += _broken(f"{shown_value(name, choice)}: {text}", "  ", "      ")
+        lines += _broken(f"{choice}: {text}", "  ", "      ")
     return [*(f"# {one}" for one in lines), line]
 
 

@@ -56,7 +56,7 @@ SHARED = {
         "peer_log",
         "peer_events",
     )
-} | {"healmpi.files.atomic", "healmpi.files.locks"}
+} | {"healmpi.files.atomic", "healmpi.files.locks", "healmpi.files.stored_options"}
 
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {
@@ -299,11 +299,10 @@ def test_tests_share_helpers_and_import_no_other_tests():
 NAMED = {*TOPOLOGIES, *RULES} - {"none"}
 HOMONYMS = {
     "allreduce": ("healmpi/bench/",),
-    "central": ("healmpi/config/earlier_names.py",),
+    "heal": ("analysis/", "healmpi/config/protocol/sections.py"),
     "complete": ("healmpi/results/", "analysis/"),
     "elevator": (
         "analysis/healmpi_analysis/published/",
-        "healmpi/config/earlier_names.py",
         "healmpi/config/protocol/checks.py",
         "healmpi/overlay/elevator/node.py",
     ),
@@ -314,7 +313,7 @@ HOMONYMS = {
     "uniform": ("healmpi/network/",),
 }
 """Files in which a name of a topology or rule means something else: whether a run is complete, an
-algorithm of a publication, a suite, a section of the settings, a probability distribution, a kind of
+algorithm, a suite, a section of the settings, a probability distribution, a kind of
 message, the collective of MPI, or a stored attribute.
 """
 
@@ -345,13 +344,15 @@ def names_used(path: Path) -> Iterator[str]:
 
 
 def test_no_code_mentions_a_topology_or_rule_by_name():
-    assert_none(offence for path in ALL_FILES for offence in names_used(path))
+    # The door for stored configurations knows the names that old files have.
+    files = [path for path in ALL_FILES if path.name != "stored_options.py"]
+    assert_none(offence for path in files for offence in names_used(path))
 
 
 def test_the_search_for_names_finds_them_in_any_expression(tmp_path):
     lines = [
         'a == "ring"', 'a in ("star", b)', 'f(x="gossip")', 'f("elevator")', '{"chord": 1}', '{1: ["fedlay"]}', 'b["random-regular"]',
-        'c = "multi-star"', "match a:\n    case 'uniform': pass", "match a:\n    case 'central' | 'newscast': pass",
+        'c = "multi-star"', "match a:\n    case 'uniform': pass", "match a:\n    case 'heal' | 'newscast': pass",
     ]  # fmt: skip
     (tmp_path / "a.py").write_text("\n".join([*lines, 'a = "a ring, or a star"', 'f("none")']))
     assert len(list(names_used(tmp_path / "a.py"))) == 11

@@ -186,7 +186,9 @@ def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True)
     """
     rules = rules or Rules()
     base, other = (read_all([place], quiet=quiet) for place in (a, b))
-    records, count = harmonized([*base.records, *other.records]), len(base.records)
+    # A correction between the two sides is among what they are compared for.
+    records = harmonized([*base.records, *other.records], corrections=False)
+    count = len(base.records)
     base, other = replace(base, records=records[:count]), replace(other, records=records[count:])
     if base.refused:
         raise AnalysisError(base.refused[0][1])
@@ -479,7 +481,7 @@ def _by_repeat(runs: Sequence[Record]) -> dict[Hashable, Record]:
 
 
 def _is_virtual(run: Record) -> bool:
-    return run.config.get("clock.kind") == "virtual"
+    return run.config.get("clock.kind") == "simulated"
 
 
 def _in_turns(a: Sequence[Record], b: Sequence[Record]) -> bool:

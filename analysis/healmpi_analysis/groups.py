@@ -27,9 +27,7 @@ from healmpi_analysis.records import Record, by, options_of
 from healmpi_analysis.results.caveats import NEWCOMER_IDS
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
-
-SEED = "run.seed"
-"""The option that does not separate groups."""
+from healmpi_analysis.settings import SEED
 
 HOW_IT_IS_RECORDED = ("evaluation.", "results.", "limits.", "task.goals")
 """Prefixes of options that affect only how a run is recorded or limited."""

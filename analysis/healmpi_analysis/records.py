@@ -8,8 +8,6 @@ with the first recorded cycle and include warm-up cycles.
 from __future__ import annotations
 
 import functools
-import json
-import re
 import zlib
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -19,7 +17,7 @@ from typing import Any, TypeVar
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import terminal
+from healmpi_analysis import settings, terminal
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
 from healmpi_analysis.results.hosting import as_index, of_ranks
 from healmpi_analysis.results.peer_log import is_peer_log
@@ -627,37 +625,11 @@ def read_all(places: Sequence[Path], *, quiet: bool = True) -> Reading:
     return Reading(harmonized(kept), refused, copies, found.foreign)
 
 
-_ONCE_IN_ALL_FILES = {
-    "topology.view_size", "topology.degree", "topology.servers", "elevator.hub_count", "rule.fanout", "rule.group_attempts",
-}  # fmt: skip
-"""Options that files up to schema 1.1 always contain. Later files contain them only if the topology
-or rule uses them."""
-
-
-def harmonized(records: Sequence[Record]) -> list[Record]:
-    """Make configurations of different versions comparable.
-
-    Options that a version did not have yet are set to their defaults, and faults get the same
-    wording. Both are taken from runs of later versions in the list. Without such runs, nothing
-    changes.
-    """
-    later = {one.config.get("run.algorithm"): one for one in records if "rule.name" in one.config}
-    records = [_renamed(one, later.get(one.config.get("run.algorithm"))) for one in records]
-    defaults, of_events = dict[str, object](), dict[str, object]()
-    used: dict[tuple, set[str]] = {}
-    for record in records:
-        if record.facts.changed is not None:
-            changed, options = flatten(record.facts.changed), record.config.items()
-            used.setdefault(_pair(record), set()).update(changed)
-            defaults |= {name: value for name, value in options if name not in changed}
-            events = (
-                one.get("faults", {}).get("plan", [])
-                for one in (record.facts.config, record.facts.changed)
-            )
-            for event, kept in zip(*events, strict=False):
-                of_events |= {name: value for name, value in event.items() if name not in kept}
-    unused = {pair: _ONCE_IN_ALL_FILES & {*defaults} - changed for pair, changed in used.items()}
-    found = [_completed(one, defaults, of_events, unused.get(_pair(one), set())) for one in records]
+def harmonized(records: Sequence[Record], corrections: bool = True) -> list[Record]:
+    """Make runs comparable: see settings.py. Faults get their wording from runs that record one."""
+    runs = [settings.Run(one.config, one.facts.provenance) for one in records]
+    options = settings.comparable(runs, corrections)
+    found = [replace(record, config=own) for record, own in zip(records, options, strict=True)]
     words = {_faults(record): record.facts.scenario for record in found if record.facts.scenario}
     scenarios = [one.facts.scenario or words.get(_faults(one), "") for one in found]
     return [
@@ -666,48 +638,9 @@ def harmonized(records: Sequence[Record]) -> list[Record]:
     ]
 
 
-def _renamed(record: Record, later: Record | None) -> Record:
-    """Translate the options of schema 1.0, which had the section `heal` and named no topology.
-
-    - later: a run of the same algorithm with a later schema
-    """
-    if later is None or "heal.fanout" not in record.config:
-        return record
-    config = {re.sub(r"^heal\.", "rule.", name): value for name, value in record.config.items()}
-    config["topology.view_size"] = config.pop("elevator.view_size", None)
-    config["topology.name"], config["rule.name"] = _pair(later)
-    return replace(record, config=config)
-
-
-def _pair(record: Record) -> tuple:
-    """Return topology and rule."""
-    return record.config.get("topology.name"), record.config.get("rule.name")
-
-
 def _faults(record: Record) -> tuple:
     """Return the fault section in a form that can be compared."""
     return tuple(one for one in options_of(record) if one[0].startswith("faults."))
-
-
-def _completed(
-    record: Record,
-    defaults: dict[str, object],
-    of_events: dict[str, object],
-    unused: Collection[str],
-) -> Record:
-    """Add missing options.
-
-    - defaults: default value of each option
-    - of_events: default value of each field of an event in the fault plan
-    - unused: options that the topology and rule of the run do not have
-    """
-    removed = unused if "topology.factory" not in record.config else ()
-    config = {name: value for name, value in record.config.items() if name not in removed}
-    plan = record.facts.config.get("faults", {}).get("plan", [])
-    if plan and of_events:
-        config["faults.plan"] = json.dumps([of_events | event for event in plan], sort_keys=True)
-    missing = {name: value for name, value in defaults.items() if name not in config}
-    return replace(record, config=config | missing)
 
 
 Made = TypeVar("Made")

@@ -11,6 +11,8 @@ import json
 import re
 from collections.abc import Sequence
 
+from healmpi_analysis.files import stored_options
+
 FAULT_FREE = "no faults"
 """Scenario of a run without faults."""
 
@@ -32,24 +34,6 @@ _OFF = ("", "none", "start", "random", "state", "reused", "auto")
 
 _DETAIL_OF = {"newcomer": "churn"}
 """First word of an option's name -> the fault without which the option has no effect."""
-
-RENAMED_VALUES = {
-    "clock.kind": ("virtual", "simulated"),
-    "elevator.backward_contacts": ("peers", "neighbours"),
-    "network.profile": ("peers", "homes"),
-}
-"""Option -> a value as results store it, and as users write it; the same as in healmpi.settings."""
-
-
-def shown_option(config: dict, name: str) -> object:
-    """Return the value of an option in a flat configuration as users write it; None if absent.
-
-    This is only for text that people read. Programs select by labels, data frames, CSV and JSON, so
-    those keep the stored value.
-    """
-    stored, shown = RENAMED_VALUES.get(name, (None, None))
-    value = config.get(name)
-    return shown if value == stored else value
 
 
 def flatten(config: dict, prefix: str = "") -> dict:
@@ -74,7 +58,11 @@ def scenario_of(faults: dict) -> str:
     For example 'crash_fraction=0.2, spare_hubs=true, crash_cycle=10'. Returns FAULT_FREE if no
     option is on.
     """
-    return ", ".join(_active(faults)) or FAULT_FREE
+    changed = stored_options.changed({"faults": faults}).get("faults", {})
+    cycles = {name: value for name, value in faults.items() if name.endswith("cycle")}
+    entries = zip(faults.get("plan", []), changed.get("plan", []), strict=True)
+    plan = [{"kind": whole["kind"], "cycle": whole["cycle"]} | own for whole, own in entries]
+    return ", ".join(_active(cycles | changed | {"plan": plan})) or FAULT_FREE
 
 
 def _active(faults: dict) -> list[str]:

@@ -31,7 +31,7 @@ from healmpi_analysis.paired.differences import Comparison
 from healmpi_analysis.ratios import LOSES, WINS
 from healmpi_analysis.records import Reading, Record, by
 from healmpi_analysis.results.scores import ACCURACY
-from healmpi_analysis.scenario import FAULT_FREE, shown_option
+from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.statistics import FEWEST_SEEDS
 from healmpi_analysis.timing import warnings
 
@@ -563,15 +563,15 @@ def _options(groups: Sequence[Group]) -> str:
         seeds, config = [run.seed for run in group.runs], group.config
         if config.get("faults.plan", "[]") != "[]":
             config = config | {"faults.plan": group.runs[0].scenario}
-        options = [_plain(shown_option(config, name)) for name in columns]
+        options = [_plain(config.get(name)) for name in columns]
         rows.append((group.label, len(group.runs), _values(seeds), _values(group.ranks), *options))
     of_algorithms = [
-        (name, *(_plain(shown_option(alike[0], name)) for alike in by_algorithm.values()))
+        (name, *(_plain(alike[0].get(name)) for alike in by_algorithm.values()))
         for name in differing
         if name not in varied
     ]
     same = [
-        (name, _plain(shown_option(configs[0], name)))
+        (name, _plain(configs[0].get(name)))
         for name in (configs[0] if configs else {})
         if name not in differing
     ]

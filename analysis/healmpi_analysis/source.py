@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import hashlib
+import fnmatch
 import itertools
 import os
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -26,10 +26,17 @@ import pandas as pd
 
 from healmpi_analysis import results
 from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.files import stored_options
 from healmpi_analysis.results import parts, peer_log, reader
 from healmpi_analysis.results.integrity import FAULTS, Passed, damage_of, table_of
 from healmpi_analysis.results.joining import Joined, joined
-from healmpi_analysis.results.schema import CYCLE_COLUMNS, FAULT_COLUMNS, PART_SCHEMA, SCHEMA
+from healmpi_analysis.results.schema import (
+    CYCLE_COLUMNS,
+    FAULT_COLUMNS,
+    OUTDATED,
+    PART_SCHEMA,
+    SCHEMA,
+)
 from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, scores_of
 from healmpi_analysis.results.upgrade import Upgraded
 
@@ -101,7 +108,6 @@ class Facts:
     hub_count: 0 if the algorithm has no hubs, or no fixed number of them.
     title, scenario: as stored; the scenario is empty if unknown.
     run_id: identifies this execution; empty if unknown.
-    changed: the options that are not at their default, nested; None if unknown.
     scores: the scores of its task, the main one first.
     epsilons: the figures of merit in EPSILONS that it has; empty for parts.
     """
@@ -123,7 +129,6 @@ class Facts:
     title: str
     scenario: str
     run_id: str = ""
-    changed: dict | None = None
     scores: tuple[StoredScore, ...] = (ACCURACY,)
     epsilons: dict[str, float] = field(default_factory=dict)
 
@@ -278,24 +283,10 @@ def open_merged(path: Path, later: Collection[str] = ()) -> h5py.File:
     return reader.open_results(path, _verifying.get(), later=later)
 
 
-def _config_facts(config: h5py.AttributeManager, stored_hash: str) -> dict[str, Any]:
-    """Return the fields of Facts that come from the group /config.
-
-    config_hash is the hash that `healmpi run --dry-run` prints. Older files have only the hash of
-    all options, which is used instead.
-    """
-    changed = config.get("changed")
-    hashed = changed and hashlib.sha256(changed.encode()).hexdigest()[:16]
-    return {
-        "config": printable(table_of(config["json"])),
-        "config_hash": hashed or stored_hash,
-        "changed": None if changed is None else printable(table_of(changed)),
-    }
-
-
 def _facts(path: Path, root: Upgraded | Joined) -> Facts:
     attrs, cycles, summary = root.attrs, root["cycles"], root["summary"]
     kinds, phases = (tuple(map(text, cycles[name][:])) for name in ("kind", "phase"))
+    config = stored_options.read(table_of(root["config"].attrs["json"]))
     return Facts(
         path=path,
         nodes=int(attrs["nodes"]),
@@ -314,7 +305,8 @@ def _facts(path: Path, root: Upgraded | Joined) -> Facts:
         run_id=text(attrs["run_id"]),
         scores=tuple(map(_printable_score, scores_of(cycles))),
         epsilons={name: float(summary[name][()]) for name in EPSILONS if name in summary},
-        **_config_facts(root["config"].attrs, text(root["config"].attrs["hash"])),
+        config=printable(config),
+        config_hash=stored_options.config_hash(config),
     )
 
 
@@ -471,9 +463,10 @@ def _inside(folder: Path) -> list[Path]:
     )
 
 
-def _has_trials(folder: Path) -> bool:
-    """Whether `healmpi suite --tune` has written this folder. It is read only if it is named."""
-    return folder.name == "tuning" and folder.with_name("tuned.toml").exists()
+def _is_set_aside(folder: Path) -> bool:
+    """Whether a suite keeps trials or outdated runs in this folder. It is read only if it is named."""
+    has_trials = folder.name == "tuning" and folder.with_name("tuned.toml").exists()
+    return has_trials or fnmatch.fnmatch(folder.name, f"{OUTDATED}????????-??????")
 
 
 def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
@@ -496,5 +489,5 @@ def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
             merged = entry.with_name(entry.name.removesuffix(".parts"))
             if parts.part_files(entry) and not merged.exists():
                 yield entry
-        elif entry.is_dir() and not _has_trials(entry):
+        elif entry.is_dir() and not _is_set_aside(entry):
             yield from _walk(entry, seen)

@@ -21,9 +21,10 @@ from healmpi.config.effects.conditions import Condition, OneOf
 from healmpi.config.effects.needs import CATALOGUES, OF_SECTION, needs_of
 from healmpi.config.sections import SECTIONS
 from healmpi.faults.plan import FaultEvent
+from healmpi.files.stored_options import RENAMED_VALUES
 from healmpi.network import profiles
 from healmpi.results.schema import FIGURES, MEANINGS, TABLES, Column
-from healmpi.settings import RENAMED_VALUES, Section, hints_of, shown_value, toml_value
+from healmpi.settings import Section, hints_of, toml_value
 from healmpi.suites import suite_file
 
 DOCUMENT = Path(__file__).resolve().parents[1] / "reference.md"
@@ -43,8 +44,7 @@ prints all options with the values that a run would use. An option has an effect
 *applies to* are met. If it is set otherwise, the run is refused or prints a note, as it does for a fault that hits nothing. A suite
 notes an option only if it has an effect in none of the experiments that set it. An option at its default counts as not set.
 
-Some values have an earlier name, which may be written too. Results files have that name, and so do labels of runs, data frames,
-and CSV and JSON files.
+Some values have an earlier name, which may be written too. Only the attributes `json` and `changed` of a results file have it.
 """
 
 DATASETS_TEXT = """[The results file](results.md) explains units, missing values, booleans and strings. Each dimension is also a dataset of
@@ -143,7 +143,7 @@ def _section(title: str, kind: type[Section]) -> list[str]:
         if values := item.metadata.get("meanings") or _values(option):
             lines += _table(
                 (f"`{option}`", "meaning"),
-                ((f"`{shown_value(option, name)}`", text) for name, text in values.items()),
+                ((f"`{name}`", text) for name, text in values.items()),
             )
     return lines
 
@@ -178,7 +178,7 @@ def _type(hint: Any) -> str:
 
 def _allowed(option: str, limits: Mapping[str, Any]) -> str:
     if "choices" in limits:
-        choices = [shown_value(option, choice) for choice in limits["choices"]]
+        choices = limits["choices"]
         return (
             "see below"
             if "meanings" in limits
@@ -215,7 +215,7 @@ def _applies_to(title: str, name: str) -> str:
 
 def _condition(title: str, need: Condition) -> str:
     if isinstance(need, OneOf):
-        return f"`{need.option.removeprefix(f'{title}.')}`: {', '.join(need.shown_values)}"
+        return f"`{need.option.removeprefix(f'{title}.')}`: {', '.join(need.values)}"
     return need.text
 
 

@@ -14,7 +14,7 @@ import numpy as np
 
 from healmpi.api import labels
 from healmpi.api.inputs import flat
-from healmpi.config.identity import changed
+from healmpi.files.stored_options import changed
 from healmpi.results.overview import HONEST, Overview
 from healmpi.results.scores import AVERAGED
 from healmpi.settings import UsageError

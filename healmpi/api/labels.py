@@ -49,7 +49,7 @@ def _numbered(labels: Sequence[str]) -> list[str]:
 def is_setting(option: str) -> bool:
     """Whether an option affects the results, and is not the seed."""
     section, _, field = option.partition(".")
-    return option != SEED and decides(section, field) not in (NOTHING, RECORD)
+    return option != SEED and decides(f"{section}.{field}") not in (NOTHING, RECORD)
 
 
 def _options(run: Overview) -> dict[str, str]:

@@ -164,7 +164,7 @@ class Suite:
             folder = None
         elif isinstance(self._suite, str):
             name = self._suite
-            table = suite_file.read(name, () if seeds else only)
+            table = suite_file.read(name)
             folder = suite_file.folder_of(name)
         else:
             allowed = "expected the name of a suite, the path of a TOML file, or a dictionary"

@@ -7,6 +7,7 @@ is deterministic, so `record` repeats it and watches its transport. Other runs p
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from typing import cast
 
@@ -27,17 +28,17 @@ from healmpi.messages import GROUP_REDUCTION
 from healmpi.results import final_models, info, preflight
 from healmpi.results.schema import ResultsError
 from healmpi.runs.preparation import prepare
-from healmpi.settings import UsageError, plural, shown_value
+from healmpi.settings import UsageError, plural
 from healmpi.transport.interface import Transport
 
 MOST_MESSAGES = 10_000_000
 """Largest run that is recorded. The first rank needs about 300 bytes for each message."""
 
 
-def record(ranks: Ranks, results: Path, out: Path, force: bool) -> int:
+def record(ranks: Ranks, results: Path, out: Path, force: bool, edited: Sequence[str] = ()) -> int:
     """Write the pattern of a run, and return the exit code. Raises Refused."""
     with ranks.refuse_together():
-        config, counted = _finished_run(results, ranks.size)
+        config, counted = _finished_run(results, ranks.size, edited)
         if out.exists() and out.samefile(results):
             raise UsageError("-o", str(out), "expected another file than the results")
     ranks.of_first(lambda: preflight.check_output(out, force, 0))
@@ -67,7 +68,9 @@ def record(ranks: Ranks, results: Path, out: Path, force: bool) -> int:
     return process.exit_code_of(ranks, VALID)
 
 
-def _finished_run(results: Path, ranks: int) -> tuple[Config, Counter[tuple[int, str]]]:
+def _finished_run(
+    results: Path, ranks: int, edited: Sequence[str]
+) -> tuple[Config, Counter[tuple[int, str]]]:
     """The configuration of a run, and its bytes by sender and kind. Raises UsageError."""
     try:
         complete, identity = info.identity(results)
@@ -78,17 +81,16 @@ def _finished_run(results: Path, ranks: int) -> tuple[Config, Counter[tuple[int,
             sizes = file["cycles/bytes_out"][:].sum(axis=0).tolist()
     except ResultsError as error:
         raise UsageError("OUT.h5", str(results), str(error)) from None
-    clock = identity.config.get("clock", {}).get("kind", LOCKSTEP)
+    clock = identity.config["clock"]["kind"]
     if clock != LOCKSTEP or not complete:
-        kind = shown_value("clock.kind", clock)
-        found = f"this one has clock.kind = {kind!r}" if complete else "this one is incomplete"
+        found = f"this one has clock.kind = {clock!r}" if complete else "this one is incomplete"
         raise UsageError("OUT.h5", str(results), f"expected a complete run in lockstep; {found}")
     if messages > MOST_MESSAGES:
         allowed = f"at most {MOST_MESSAGES} messages, but it has {messages}; use fewer run.cycles"
         raise UsageError("OUT.h5", str(results), allowed)
     # Evaluation and audit send no messages.
-    silent = {"evaluation": {"every": 0}, "results": {"audit": "off"}}
-    config = rebuilt(results, identity, folder, ranks, silent)
+    silent = {"evaluation.every": 0, "evaluation.every_s": 0.0, "results.audit": "off"}
+    config = rebuilt(results, identity, folder, ranks, silent, edited=edited)
     counted = {
         (node, kind): size
         for node, row in enumerate(sizes)

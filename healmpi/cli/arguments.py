@@ -12,7 +12,7 @@ from healmpi.api import running
 from healmpi.engine.stop_conditions import Limits
 from healmpi.job import process
 from healmpi.plugins.finding import path_of
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, toml_value
 
 AS_WRITTEN = argparse.RawDescriptionHelpFormatter
 """Help formatter that keeps the line breaks of a text."""
@@ -28,6 +28,20 @@ def add_overrides(parser: argparse.ArgumentParser, text: str) -> None:
     parser.add_argument(
         "--set", action="append", default=[], metavar=name, dest="overrides", help=text
     )
+
+
+def add_edited(parser: argparse.ArgumentParser) -> None:
+    text = (
+        "you have edited this file of custom code since the run began, and it computes the same, as "
+        "after an import has moved (repeatable)"
+    )
+    parser.add_argument("--edited", action="append", default=[], metavar="FILE.py", help=text)
+
+
+def overrides_of(options: argparse.Namespace) -> list[str]:
+    """The values of --set, and --edited as one of them."""
+    edited = [f"run.edited_files={toml_value(options.edited)}"] if options.edited else []
+    return [*options.overrides, *edited]
 
 
 def add_world(parser: argparse.ArgumentParser) -> None:

@@ -17,7 +17,6 @@ import time
 from collections.abc import Iterable, Sequence
 from importlib import import_module
 from types import ModuleType
-from typing import Any
 
 from healmpi.api.hygiene import borrowed_process
 from healmpi.engine.stop_conditions import Rejoining
@@ -149,28 +148,11 @@ class BadArguments(Exception):
     """The command line is wrong. The text says why."""
 
 
-LATER_OPTIONS = {
-    "--trace",
-    "--trace-cycles",
-    "--training",
-    "--ranks",
-    "--tune",
-    "--seeds",
-    "--spread",
-}
-"""Options that begin like an earlier one of their command."""
-
-
 class _Parser(argparse.ArgumentParser):
     """Raises BadArguments instead of printing, so that only one process prints the error."""
 
     def error(self, message: str):
         raise BadArguments(f"{without_secrets(message)}; see `{self.prog} --help`")
-
-    def _get_option_tuples(self, option_string: str) -> list[Any]:
-        """The options that an abbreviation can mean. It keeps the meaning that it had first."""
-        found = super()._get_option_tuples(option_string)
-        return [one for one in found if one[1] not in LATER_OPTIONS] or found
 
 
 def parser() -> argparse.ArgumentParser:

@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Mapping
 from pathlib import Path
 
+from healmpi.cli.arguments import add_edited
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.job.process import VALID
 from healmpi.plugins.finding import path_of
@@ -37,14 +38,15 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     )
     export.add_argument("--node", type=int, metavar="N", help=text)
     export.add_argument("--force", action="store_true", help="replace an existing file")
+    add_edited(export)
 
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
     from healmpi.finished_runs.model_export import export
 
-    write = _export_team if options.file.is_dir() else export
-    print(write(options.file, options.out, options.node, options.force))
+    arguments = options.file, options.out, options.node, options.force
+    print(_export_team(*arguments) if options.file.is_dir() else export(*arguments, options.edited))
     return VALID
 
 

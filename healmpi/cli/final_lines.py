@@ -17,7 +17,7 @@ from healmpi.job.process import FAULT, INVALID, USAGE, VALID, say
 from healmpi.results import baselines, info, printable
 from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
-from healmpi.suites.run_suite import OPEN, Outcome, result_path, state
+from healmpi.suites.run_suite import OPEN, Outcome, result_path, states
 from healmpi.suites.suite_file import Experiment, Suite
 
 
@@ -264,7 +264,6 @@ def listing(suite: Suite, folder: Path | None, verify: bool = True) -> str:
     - verify: whether to check digests
     """
     width = max(len(one.name) for one in suite.experiments)
-    return "\n".join(
-        f"{one.name:{width}}  {OPEN if folder is None else state(one, folder, verify)[0]}"
-        for one in suite.experiments
-    )
+    found = [OPEN] * len(suite.experiments) if folder is None else states(suite, folder, verify)
+    rows = zip(suite.experiments, found, strict=True)
+    return "\n".join(f"{one.name:{width}}  {state}" for one, state in rows)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from healmpi.cli.arguments import AS_WRITTEN, add_exit_file
+from healmpi.cli.arguments import AS_WRITTEN, add_edited, add_exit_file
 from healmpi.job import process
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
@@ -52,6 +52,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     parser.add_argument("--message-cost", type=float, metavar="SECONDS", help=text)
     text = "simgrid: a group of all ranks uses SMPI's allreduce, which is simulated much faster"
     parser.add_argument("--collective", action="store_true", default=None, help=text)
+    add_edited(parser)
     add_exit_file(parser)
 
 
@@ -81,7 +82,7 @@ def execute(options: argparse.Namespace) -> int:
     if records:
         from healmpi.bench.pattern_record import record
 
-        return record(ranks, path, options.out, options.force)
+        return record(ranks, path, options.out, options.force, options.edited)
     from healmpi.bench.pattern_replay import replay
 
     return replay(ranks, path, options.repeat, options.timeout)

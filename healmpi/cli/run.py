@@ -9,12 +9,14 @@ from healmpi.api import running
 from healmpi.cli import job_scripts
 from healmpi.cli.arguments import (
     AS_WRITTEN,
+    add_edited,
     add_exit_file,
     add_limits,
     add_overrides,
     add_world,
     key_file_of,
     limits_of,
+    overrides_of,
 )
 from healmpi.config.configuration import Config
 from healmpi.config.effects.notes import notes_on
@@ -93,6 +95,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     run.add_argument("--trace-cycles", metavar="FIRST-LAST", help=text)
     text = "print the complete configuration, its memory and its hash without running it"
     run.add_argument("--dry-run", action="store_true", help=text)
+    add_edited(run)
     add_world(run)
     add_exit_file(run)
 
@@ -113,7 +116,7 @@ def execute(options: argparse.Namespace) -> int:
     options.file = options.preset or options.file
     if options.dry_run and options.world == "auto" and not process.launched():
         request_of(options.trace, options.trace_cycles)
-        given = Config.load(options.file, options.overrides).with_local_files(is_preview=True)
+        given = Config.load(options.file, overrides_of(options)).with_local_files(is_preview=True)
         config = given.resolve().with_owners()
         unused_options.check_all(config)
         for text in notes_on([config]):
@@ -136,7 +139,7 @@ def execute(options: argparse.Namespace) -> int:
             rejoins=options.rejoins,
             trace=trace,
         )
-        given = Config.load(options.file, options.overrides)
+        given = Config.load(options.file, overrides_of(options))
     config = running.resolved(given, ranks, out, how)
     if options.dry_run:
         return _dry_run(config, ranks)

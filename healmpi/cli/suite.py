@@ -7,6 +7,7 @@ import argparse
 from healmpi.api import running
 from healmpi.cli.arguments import (
     AS_WRITTEN,
+    add_edited,
     add_exit_file,
     add_limits,
     add_no_verify,
@@ -14,6 +15,7 @@ from healmpi.cli.arguments import (
     add_world,
     key_file_of,
     limits_of,
+    overrides_of,
 )
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.job import process
@@ -69,6 +71,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     text = "replace files and parts that are damaged or belong to another configuration"
     suite.add_argument("--force", action="store_true", help=text)
     add_no_verify(suite)
+    add_edited(suite)
     add_world(suite)
     add_limits(suite, "FOLDER/STOP")
     add_exit_file(suite)
@@ -100,7 +103,7 @@ def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
         if options.seeds:
             raise UsageError("--seeds", options.seeds, "it cannot be combined with --tune")
         trials = suites.Trials(
-            options.file, options.overrides, ranks.size, options.only, options.out
+            options.file, overrides_of(options), ranks.size, options.only, options.out
         )
     first = (trials.experiment(key, {}) for key in trials.steps)
     ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
@@ -115,7 +118,7 @@ def _load(options: argparse.Namespace, ranks: int) -> suites.Suite:
     if options.tune:
         raise UsageError("--tune", True, "it cannot be combined with --list")
     suite = suites.load(
-        options.file, options.overrides, ranks, options.only, options.out, options.seeds
+        options.file, overrides_of(options), ranks, options.only, options.out, options.seeds
     )
     return suite.spreading(options.spread)
 

@@ -70,8 +70,6 @@ class Chosen(ChosenProtocol):
     model: Model
     learner: LearnerKind
     task: Task
-    spares_embeddings: bool = False
-    """Whether the weight decay is 0 by default, in place of the task's."""
     local: LocalFiles | None = None
     """With `data.local`, the files of all ranks."""
 

@@ -10,24 +10,24 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import hashlib
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from healmpi.algorithms.averaging import Average
-from healmpi.config import earlier_names
-from healmpi.config.catalogue import CUSTOM, Chosen, name_of
+from healmpi.config.catalogue import CUSTOM, DIGEST, Chosen, name_of
 from healmpi.config.data_owners import count_owners
-from healmpi.config.identity import Identity, text_of
+from healmpi.config.effects import needs
+from healmpi.config.effects.run import Run
+from healmpi.config.identity import INPUT_FILES, Identity, defaults_in
 from healmpi.config.protocol.sections import sections_of
 from healmpi.config.resolution import local, steps
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.config.sections import SECTIONS
 from healmpi.datasets.local_files import NO_FILES, LocalFiles
 from healmpi.faults import plan
+from healmpi.files import stored_options
 from healmpi.plugins.finding import beside, path_of
 from healmpi.settings import (
     Section,
@@ -39,14 +39,6 @@ from healmpi.settings import (
 )
 
 
-def hash_of(text: str) -> str:
-    """First 16 hexadecimal digits of the SHA-256 of `text`.
-
-    The text is canonical JSON of a configuration or of a part of it.
-    """
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
-
-
 @dataclass(frozen=True)
 class Config:
     """A complete configuration. Each section is an attribute: `config.run.nodes`.
@@ -55,6 +47,7 @@ class Config:
     - _chosen: what the options name, once `resolve` has been called
     - _folder: folder of the configuration file; relative paths may refer to it
     - _local: with `data.local`, the files of all ranks, once `with_local_files` has been called
+    - given: the options that the user has set, named as in `stored_options.by_name`
     """
 
     sections: dict[str, Any] = field(
@@ -63,12 +56,17 @@ class Config:
     _chosen: Chosen | None = field(default=None, compare=False, repr=False)
     _folder: Path | None = field(default=None, compare=False, repr=False)
     _local: LocalFiles | None = field(default=None, compare=False, repr=False)
+    given: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
 
     def __getattr__(self, title: str) -> Any:
-        name = earlier_names.SECTIONS.get(title, title)
-        if name not in SECTIONS:
+        if title not in SECTIONS:
             raise AttributeError(title)
-        return self.sections[name]
+        return self.sections[title]
+
+    def _with(
+        self, sections: dict[str, Any], chosen: Chosen | None, files: LocalFiles | None = None
+    ) -> Config:
+        return Config(sections, chosen, self._folder, files, self.given)
 
     @property
     def chosen(self) -> Chosen:
@@ -84,7 +82,8 @@ class Config:
 
         Raises UsageError.
         """
-        return Config(sections_of(table, SECTIONS), _folder=folder)
+        sections = sections_of(table, SECTIONS)
+        return Config(sections, _folder=folder, given=frozenset(stored_options.by_name(table)))
 
     @staticmethod
     def load(path: str | None, overrides: Sequence[str] = ()) -> Config:
@@ -109,11 +108,11 @@ class Config:
                 return (self if self._local else self.with_local_files())._resolved_locally()
             if steps.has_node_per_owner(self.sections):
                 return _AwaitingOwners(self, ranks)
-            return Config(*steps.resolve(self.sections, ranks), self._folder)
+            return self._with(*steps.resolve(self.sections, ranks))
 
     def _resolved_locally(self) -> Config:
         try:
-            return Config(*steps.resolve(self.sections, 1, 0, self._local), self._folder)
+            return self._with(*steps.resolve(self.sections, 1, 0, self._local))
         except UsageError as error:
             name, value, allowed = error.args
             if name != "run.nodes" or local.WITH_LOCAL in allowed:
@@ -135,11 +134,11 @@ class Config:
             return self
         with beside(self._folder):
             sections, files = local.survey(self.sections, rank, allgather or (lambda one: [one]))
-        return Config(sections, None, self._folder, files._replace(is_preview=is_preview))
+        return self._with(sections, None, files._replace(is_preview=is_preview))
 
     def without_local_files(self) -> Config:
         """A copy of a stored configuration that can be resolved where its local files are not."""
-        return Config(self.sections, None, self._folder, NO_FILES)
+        return self._with(self.sections, None, NO_FILES)
 
     def with_owners(self) -> Config:
         """The resolved configuration, with a node for each owner in the data if it asks for that.
@@ -171,7 +170,7 @@ class Config:
         run = dataclasses.replace(self.run, nodes=nodes)
         evaluated = min(self.evaluation.nodes, nodes)
         evaluation = dataclasses.replace(self.evaluation, nodes=evaluated)
-        return Config(self.sections | {"run": run, "evaluation": evaluation}, _folder=self._folder)
+        return self._with(self.sections | {"run": run, "evaluation": evaluation}, None)
 
     @property
     def learns(self) -> bool:
@@ -192,23 +191,18 @@ class Config:
 
     def with_average(self, average: Average) -> Config:
         """A copy that uses this averaging rule. It is still resolved."""
-        return Config(
-            self.sections, dataclasses.replace(self.chosen, average=average), self._folder
-        )
+        return self._with(self.sections, dataclasses.replace(self.chosen, average=average))
 
-    def with_decay_of_task(self) -> Config | None:
-        """A resolved copy with the task's weight decay; None unless the model's default replaced it."""
-        chosen, decay = self.chosen, self.chosen.task.weight_decay
-        if not chosen.spares_embeddings:
-            return None
-        learner = type(chosen.learner)(
-            dataclasses.replace(chosen.learner.settings, weight_decay=decay)
-        )
-        sections = self.sections | {
-            "learner": dataclasses.replace(self.learner, weight_decay=decay)
-        }
-        chosen = dataclasses.replace(chosen, learner=learner, spares_embeddings=False)
-        return Config(sections, chosen, self._folder)
+    def with_defaults(self, values: Mapping[str, Any]) -> Config:
+        """A copy of a resolved configuration, with these values in place of today's defaults.
+
+        - values: named as in `stored_options.by_name`
+
+        Raises UsageError.
+        """
+        given = {title: table_of(section) for title, section in self.chosen.given.items()}
+        table = stored_options.with_values(given, {"run.nodes": self.run.nodes, **values})
+        return self._with(sections_of(table, SECTIONS), None, self.chosen.local).resolve()
 
     def fault_events(self) -> tuple[Any, ...]:
         """The entries of the fault plan."""
@@ -218,32 +212,56 @@ class Config:
         """The configuration as nested dictionaries that JSON and TOML can represent."""
         return {title: table_of(section) for title, section in self.sections.items()}
 
+    @functools.cached_property
+    def unused(self) -> frozenset[str]:
+        """The options that have no effect, named like `given`; none are known until it is resolved."""
+        if self._chosen is None:
+            return frozenset()
+        return needs.unused_in(Run(self.sections, self.chosen))
+
+    def stored_table(self) -> stored_options.Table:
+        """The table that files store and hash.
+
+        A default that has no effect is stored as the option's first one. So if it has changed, the
+        run still has the configuration of those before.
+        """
+        table = self.to_table()
+        idle = {
+            option: first
+            for option, value, first, today in defaults_in(table)
+            if value == today and option in self.unused
+        }
+        return stored_options.with_values(table, idle)
+
     def to_json(self) -> str:
-        """Canonical JSON: sorted keys, no white space."""
-        return json.dumps(self.to_table(), sort_keys=True, separators=(",", ":"))
+        """The configuration as files store it."""
+        return stored_options.text_of(self.stored_table())
 
     def hash(self) -> str:
-        """16 hexadecimal digits that identify the configuration.
+        """16 hexadecimal digits that identify the configuration."""
+        return stored_options.config_hash(self.stored_table())
 
-        Fields at their default do not count.
-        """
-        return hash_of(text_of(self.to_table()))
-
-    def identity(self) -> Identity:
+    def identity(self, sources: Mapping[str, str] | None = None) -> Identity:
         """What distinguishes this run from others.
 
-        Reads the custom files and data files, if they exist.
+        - sources: see Identity. None: the custom files and data files are read, if they exist
         """
-        return Identity(self.to_table(), self.chosen.sources() | self.chosen.file_sources())
+        if sources is None:
+            sources = self.chosen.sources() | self.chosen.file_sources()
+        edited = frozenset(key for file in self.run.edited_files for key in self.digests_of(file))
+        return Identity(self.stored_table(), sources, self.given, self.unused, edited)
 
-    def to_toml(self, as_stored: bool = False) -> str:
-        """The configuration as a TOML file that `Config.load` can read.
+    def digests_of(self, file: str) -> list[str]:
+        """The keys of `Identity.sources` under which a file of custom code has its digest."""
+        sources, path = self.chosen.sources(), self.path_of(file).resolve()
+        code = [what for what in self.chosen.choices if what in sources and what not in INPUT_FILES]
+        return [what + DIGEST for what in code if Path(sources[f"{what}_file"]).resolve() == path]
 
-        It contains an explanation of each field. as_stored: values are named as in results.
-        """
+    def to_toml(self) -> str:
+        """The configuration as a TOML file that `Config.load` can read, with explanations."""
         lines = []
         for title, section in self.sections.items():
-            lines += toml_lines(section, title, self._own_settings(title), as_stored)
+            lines += toml_lines(section, title, self._own_settings(title))
         return "\n".join(lines)
 
     def _own_settings(self, title: str) -> dict[str, Section]:
@@ -266,15 +284,15 @@ class _AwaitingOwners(Config):
     configuration without doing so gets the same values: the first access calls it.
     """
 
-    def __init__(self, given: Config, ranks: int):
-        self._given, self._ranks = given.sections, ranks
-        vars(self)["_folder"] = given._folder
+    def __init__(self, unresolved: Config, ranks: int):
+        self._unresolved, self._ranks = unresolved.sections, ranks
+        vars(self).update(_folder=unresolved._folder, given=unresolved.given)
 
     @functools.cached_property
     def _complete(self) -> Config:
         with beside(self._folder):
-            found = steps.resolve(self._given, self._ranks, count_owners(self._given))
-        return Config(*found, self._folder)
+            found = steps.resolve(self._unresolved, self._ranks, count_owners(self._unresolved))
+        return self._with(*found)
 
     def with_owners(self) -> Config:
         return self._complete
@@ -287,14 +305,8 @@ class _AwaitingOwners(Config):
 
 
 def overridden(table: Mapping[str, Any], overrides: Sequence[str]) -> dict[str, Any]:
-    """The tables of a configuration with `section.field=value` applied, and with today's names.
-
-    An override takes precedence under either name of its option. Raises UsageError.
-    """
-    found, alone = earlier_names.renamed(table), dict[str, Any]()
+    """A copy of the tables of a configuration with `section.field=value` applied. Raises UsageError."""
+    found = {title: dict(one) if isinstance(one, dict) else one for title, one in table.items()}
     for text in overrides:
-        override(alone, text, SECTIONS)
-        name, equals, value = text.partition("=")
-        override(found, earlier_names.option_name(name.strip()) + equals + value, SECTIONS)
-    earlier_names.renamed(alone)  # refuses overrides that contradict each other
+        override(found, text, SECTIONS)
     return found

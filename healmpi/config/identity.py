@@ -1,38 +1,29 @@
 """Decides whether two configurations describe the same run.
 
-Fields at their default are left out of the comparison and of the hash. Therefore a new option
-changes no hash, and runs of earlier versions can be compared field by field. The contents of custom
-files and data files are compared as well.
+All options that have an effect are compared, and so are the contents of custom files and data
+files. A stored configuration comes in today's form from files/stored_options.py.
 """
 
 from __future__ import annotations
 
-import json
+import functools
+import re
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, fields
-from typing import Any, get_args
+from dataclasses import dataclass, field
+from typing import Any
 
-from healmpi.config.catalogue import DIGEST, RULES, TOPOLOGIES
+from healmpi.config.catalogue import DIGEST
 from healmpi.config.sections import MOST_CYCLES, SECTIONS
-from healmpi.settings import (
-    LENGTH,
-    NOTHING,
-    RECORD,
-    RESULTS,
-    Section,
-    defaults_of,
-    full_name,
-    hints_of,
-    shown_value,
-)
-
-Table = Mapping[str, Mapping[str, Any]]
-"""A configuration as nested dictionaries: section -> field -> value."""
+from healmpi.faults.plan import FaultEvent
+from healmpi.files import stored_options
+from healmpi.files.nesting import parse_json
+from healmpi.files.stored_options import PLAN, Table, by_name
+from healmpi.settings import LENGTH, NOTHING, RECORD, RESULTS, defaults_of, fields_of
 
 MAY_CHANGE = (NOTHING, RECORD, LENGTH)
 """Options may differ on resuming if their `decides` (`settings.option`) is one of these."""
 
-_FILES = {
+INPUT_FILES = {
     "samples": "the data file",
     "pretrained": "the file of model.pretrained",
     "base": "the file that the adapter in model.pretrained relies on",
@@ -42,67 +33,7 @@ _FILES = {
     "trace": "the trace in faults.plan",
     "start": "the file of model.start",
 }
-
-
-def changed(config: Table) -> dict[str, dict[str, Any]]:
-    """The fields that differ from today's defaults, in a resolved configuration of any version."""
-    used = _without_unused(config).items()
-    found = {title: _changed(SECTIONS.get(title), values) for title, values in used}
-    return {title: values for title, values in found.items() if values}
-
-
-def text_of(config: Table) -> str:
-    """The result of `changed` as canonical JSON. Its hash identifies the configuration."""
-    return json.dumps(changed(config), sort_keys=True, separators=(",", ":"))
-
-
-def _changed(kind: type[Section] | None, values: Mapping[str, Any]) -> dict[str, Any]:
-    """The fields that differ from their default.
-
-    - kind: the section that declares the fields; None: this version has no such section
-    """
-    if kind is None:
-        return dict(values)
-    defaults, usual, found = defaults_of(kind), _usual(kind), {}
-    for name, value in values.items():
-        inner = [
-            one
-            for one in get_args(hints_of(kind).get(name))
-            if isinstance(one, type) and issubclass(one, Section)
-        ]
-        plain = [_changed(inner[0], one) for one in value] if inner else value
-        if name not in defaults or plain not in (defaults[name], usual.get(name, defaults[name])):
-            found[name] = plain
-    return found
-
-
-def _usual(kind: type[Section]) -> dict[str, Any]:
-    """Values that mean the same as the default."""
-    return {item.name: item.metadata["usual"] for item in fields(kind) if "usual" in item.metadata}
-
-
-_FILLED_IN_UNTIL_1_1 = {
-    *("topology.view_size", "topology.degree", "topology.servers"),
-    *("rule.fanout", "rule.group_attempts", "elevator.hub_count"),
-}
-
-
-def _without_unused(config: Table) -> Table:
-    """The configuration without options that its topology and rule do not have.
-
-    Up to schema 1.1 these options were filled in for all topologies and rules.
-    """
-    topology, rule = (config.get(title, {}) for title in ("topology", "rule"))
-    if not topology or "factory" in topology:
-        return config
-    chosen = [TOPOLOGIES.get(topology.get("name", "")), RULES.get(rule.get("name", ""))]
-    kinds = [one.Settings for one in chosen if one is not None]
-    used = {full_name(kind, item) for kind in kinds for item in fields(kind)}
-    unused = _FILLED_IN_UNTIL_1_1 - used
-    return {
-        title: {name: one for name, one in values.items() if f"{title}.{name}" not in unused}
-        for title, values in config.items()
-    }
+"""The sources that are no code, and what messages call them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,16 +42,33 @@ class Identity:
 
     - sources: names and SHA-256 of the files, with the keys of `Chosen.sources`; a missing digest
       is unknown and is not compared
+    - given: the options that the user has set, named as in `stored_options.by_name`
+    - unused: the options that have no effect; they may differ in another run
+    - edited: the keys of the digests that may differ, because of `run.edited_files`
     """
 
     config: Table
     sources: Mapping[str, str]
+    given: frozenset[str] = field(default=frozenset(), compare=False)
+    unused: frozenset[str] = frozenset()
+    edited: frozenset[str] = frozenset()
+
+    @staticmethod
+    def stored(text: str, facts: Mapping[str, Any]) -> Identity:
+        """The identity of a stored run of any version.
+
+        - text: its configuration as JSON
+        - facts: the attributes of its /provenance, or its sources
+        """
+        config = stored_options.read(parse_json(text))
+        sources = {name: str(one) for name, one in facts.items() if name.endswith(DIGEST)}
+        return Identity(config, sources, stored_options.given_in(facts, config))
 
     @property
     def cycles(self) -> int:
         """Number of learning cycles; the largest possible one if seconds or bytes end the run."""
         run = self.config["run"]
-        return MOST_CYCLES if run.get("seconds") or run.get("megabytes") else int(run["cycles"])
+        return MOST_CYCLES if run["seconds"] or run["megabytes"] else int(run["cycles"])
 
     def difference(self, there: Identity, passed_over: Collection[str] = (NOTHING,)) -> str:
         """The first difference from another run, as the end of a sentence about that run.
@@ -132,32 +80,53 @@ class Identity:
         """
         return next(self._differences(there, passed_over), "")
 
+    def differing(self, there: Identity) -> dict[str, Any]:
+        """The options with an effect that have other values in another run, with those values."""
+        mine, theirs = by_name(self.config), by_name(there.config)
+        names = (name for name in mine | theirs if name not in self.unused)
+        return {name: theirs.get(name) for name in names if mine.get(name) != theirs.get(name)}
+
+    def changed_files(self, there: Identity) -> list[str]:
+        """The keys of the digests that differ in another run."""
+        return [
+            name
+            for name, digest in self.sources.items()
+            if name.endswith(DIGEST)
+            and digest
+            and there.sources.get(name) not in (digest, "", None)
+        ]
+
+    def edits(self, there: Identity) -> str:
+        """The files that have been edited since another run, with their digests in that run."""
+        files = {
+            self.sources[f"{key.removesuffix(DIGEST)}_file"]: there.sources[key]
+            for key in self.changed_files(there)
+        }
+        return ", ".join(f"{file} (its SHA-256 was {digest})" for file, digest in files.items())
+
     def _differences(self, there: Identity, passed_over: Collection[str]) -> Iterator[str]:
-        mine, theirs = changed(self.config), changed(there.config)
-        for title in dict.fromkeys([*self.config, *theirs]):
-            here, before = mine.get(title, {}), theirs.get(title, {})
-            kind = SECTIONS.get(title)
-            defaults = defaults_of(kind) | _usual(kind) if kind else {}
-            for name in dict.fromkeys([*self.config.get(title, {}), *before]):
-                there_is, here_is = (one.get(name, defaults.get(name)) for one in (before, here))
-                if there_is == here_is:
-                    continue
-                effect = decides(title, name)
-                why = _planned_by_length(self.config) if effect == LENGTH else ""
-                if _decides_the_end(self.config, title, name):
-                    why = ", and run.until_goal depends on it"
-                if why or effect not in passed_over:
-                    option = f"{title}.{name}"
-                    was, now = shown_value(option, there_is), shown_value(option, here_is)
-                    yield f"{option} was {was!r} but is now {now!r}{why}"
-        for name, digest in self.sources.items():
-            known = there.sources.get(name)
-            if name.endswith(DIGEST) and digest and known not in (digest, "", None):
-                what = name.removesuffix(DIGEST)
-                file = _FILES.get(what, f"the file of your {what}")
-                path = _first_changed(self.sources.get(f"{what}_file", ""), digest, known)
-                file = "the data set" if what == "samples" and not path else file
-                yield f"{file}{f', {path},' if path else ''} has changed since the run started"
+        for option, before in self.differing(there).items():
+            effect = decides(option)
+            why = _planned_by_length(self.config) if effect == LENGTH else ""
+            if _decides_the_end(self.config, option):
+                why = ", and run.until_goal depends on it"
+            if why or effect not in passed_over:
+                now = by_name(self.config).get(option)
+                yield f"{option} was {before!r} but is now {now!r}{why}"
+        for name in self.changed_files(there):
+            if name not in self.edited:
+                yield self._on_file(name, there.sources[name])
+
+    def _on_file(self, key: str, before: str) -> str:
+        """Say which file has changed. before: its digest in the other run."""
+        what = key.removesuffix(DIGEST)
+        file = INPUT_FILES.get(what, f"the file of your {what}")
+        path = _first_changed(self.sources.get(f"{what}_file", ""), self.sources[key], before)
+        file = "the data set" if what == "samples" and not path else file
+        text = f"{file}{f', {path},' if path else ''} has changed since the run started"
+        if what in INPUT_FILES or not path.endswith(".py"):
+            return text
+        return f"{text} (if it still computes the same, say so with --edited {path})"
 
 
 def _first_changed(files: str, digests: str, before: str) -> str:
@@ -168,26 +137,46 @@ def _first_changed(files: str, digests: str, before: str) -> str:
     return next(name for name, one, other in zip(names, now, then, strict=True) if one != other)
 
 
-def _decides_the_end(config: Table, title: str, name: str) -> bool:
+def _decides_the_end(config: Table, option: str) -> bool:
     """Whether a field that otherwise affects only the record decides when this run ends."""
-    is_about_goal = title == "evaluation" or (title, name) == ("task", "goals")
-    return is_about_goal and bool(config.get("run", {}).get("until_goal"))
+    is_about_goal = option.startswith("evaluation.") or option == "task.goals"
+    return is_about_goal and bool(config["run"]["until_goal"])
 
 
 def _planned_by_length(config: Table) -> str:
     """Why the first cycles of a run depend on its length, as the end of a sentence; '' if not."""
-    learner = config.get("learner", {})
-    if learner.get("schedule", "constant") != "constant":
+    learner, privacy = config["learner"], config["privacy"]
+    if learner["schedule"] != "constant":
         return f", and learner.schedule = {learner['schedule']!r} depends on it"
-    if 0 < learner.get("warmup", 0) < 1:
+    if 0 < learner["warmup"] < 1:
         return f", and learner.warmup = {learner['warmup']} is a share of all steps"
-    privacy = config.get("privacy", {})
-    if privacy.get("epsilon") and not privacy.get("trainings"):
+    if privacy["epsilon"] and not privacy["trainings"]:
         return ", and the noise for privacy.epsilon was planned from it, without privacy.trainings"
     return ""
 
 
-def decides(title: str, name: str) -> str:
-    """What a field affects, as declared in `settings.option`; RESULTS by default."""
-    declared = {item.name: item for item in fields(SECTIONS[title])} if title in SECTIONS else {}
+def decides(option: str) -> str:
+    """What 'section.field' affects, as declared in `settings.option`; RESULTS by default."""
+    title, _, name = option.partition(".")
+    declared = fields_of(SECTIONS[title]) if title in SECTIONS else {}
     return declared[name].metadata.get("decides", RESULTS) if name in declared else RESULTS
+
+
+def defaults_in(config: Table) -> Iterator[tuple[str, Any, Any, Any]]:
+    """For each option whose default has changed: its name, value, first default and today's."""
+    for option, value in by_name(config).items():
+        general = re.sub(r"\[\d+\]", "", option) if option.startswith(PLAN) else option
+        if general in _changed_defaults():
+            yield option, value, *_changed_defaults()[general]
+
+
+@functools.cache
+def _changed_defaults() -> dict[str, tuple[Any, Any]]:
+    """Option -> its first default and today's, where these differ."""
+    first = stored_options.first_defaults()
+    return {
+        f"{title}.{name}": (first[title][name], default)
+        for title, kind in (SECTIONS | {PLAN: FaultEvent}).items()
+        for name, default in defaults_of(kind).items()
+        if default != first[title][name]
+    }

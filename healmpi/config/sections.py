@@ -25,13 +25,12 @@ from healmpi.config.protocol.sections import LOCKSTEP as LOCKSTEP
 from healmpi.config.protocol.sections import MOST_CYCLES as MOST_CYCLES
 from healmpi.config.protocol.sections import RANDOM as RANDOM
 from healmpi.config.protocol.sections import REALTIME as REALTIME
+from healmpi.config.protocol.sections import SIMULATED as SIMULATED
 from healmpi.config.protocol.sections import TIMED as TIMED
-from healmpi.config.protocol.sections import VIRTUAL as VIRTUAL
 from healmpi.config.protocol.sections import RunSection as ProtocolRunSection
 from healmpi.faults import plan
 from healmpi.learning.augmentation import augment_option
 from healmpi.learning.privacy.options import PrivacySettings
-from healmpi.learning.tasks.classification import Classification
 from healmpi.network import machines, profiles
 from healmpi.settings import NOTHING, RECORD, Section, option
 
@@ -59,6 +58,12 @@ class RunSection(ProtocolRunSection):
                 "since these have the lowest ids"
             ),
         },
+        decides=NOTHING,
+    )
+    edited_files: tuple[str, ...] = option(
+        (),
+        "Files of custom code that you have edited since the run began, without changing what they "
+        "compute, as for an import that has moved. The run then goes on, and records the edit.",
         decides=NOTHING,
     )
 
@@ -153,7 +158,6 @@ class TaskSection(Section):
             custom=OWN,
             auto="from `factory` if set, otherwise the data set's default task",
         ),
-        usual=Classification.name,
     )
     factory: str = option("", "'module:Class' of a custom task, see docs/models.md.")
     options: dict[str, Any] = option({}, "Options of the custom task.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Sequence
 from dataclasses import fields
 from itertools import chain
 from pathlib import Path
@@ -22,6 +23,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.plugins import global_generators
 from healmpi.results import final_models
 from healmpi.runs import local_data
+from healmpi.runs.conversion import EDITED
 from healmpi.runs.preparation import without_clock
 from healmpi.settings import UsageError
 
@@ -29,12 +31,15 @@ PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classificati
 """Tasks for which transformers needs a `problem_type` to choose its loss and activation."""
 
 
-def export(results: Path, out: Path, node: int | None, force: bool) -> str:
+def export(
+    results: Path, out: Path, node: int | None, force: bool, edited: Sequence[str] = ()
+) -> str:
     """Write the network of a run. Returns a sentence about it.
 
     - node: the node whose model is exported; None: the average over the live nodes that are not
       Byzantine
     - force: replace an existing file
+    - edited: see `run.edited_files`
 
     Raises UsageError, ResultsError and OSError.
     """
@@ -43,8 +48,10 @@ def export(results: Path, out: Path, node: int | None, force: bool) -> str:
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
-    config, learner = _loaded(results, model)
+    config, learner = _loaded(results, model, edited)
     facts, scored = _facts(learner), "not scored, since the samples stay with their owners"
+    if edited and (edits := config.identity(config.chosen.sources()).edits(model.identity)):
+        facts[EDITED] = edits
     if not config.data.local:
         (found,) = learner.evaluate([model.vector])
         name = learner.task.scores[0].name
@@ -136,10 +143,12 @@ def _filled(network: Any, trained: Any) -> Any:
     return network.eval()
 
 
-def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]:
+def _loaded(
+    results: Path, model: final_models.FinalModel, edited: Sequence[str] = ()
+) -> tuple[Config, Any]:
     """The configuration of the run, and a serial learner whose network holds the model."""
     with same_data.required(results, model.computation):
-        config = _config(results, model)
+        config = _config(results, model, edited)
         if isinstance(config.chosen.model, HuggingFace):
             # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
             config.chosen.model.is_strict = False
@@ -160,9 +169,9 @@ def _loaded(results: Path, model: final_models.FinalModel) -> tuple[Config, Any]
     return config, learner
 
 
-def _config(results: Path, model: final_models.FinalModel) -> Config:
+def _config(results: Path, model: final_models.FinalModel, edited: Sequence[str]) -> Config:
     """The configuration of the run, for this machine. Raises UsageError if a file has changed."""
-    config = rebuilt(results, model.identity, model.folder, needs_samples=False)
+    config = rebuilt(results, model.identity, model.folder, needs_samples=False, edited=edited)
     lacks_base = config.model.lora_rank and "base_sha256" not in model.identity.sources
     if lacks_base and "base_sha256" in config.identity().sources:
         allowed = (
@@ -171,7 +180,7 @@ def _config(results: Path, model: final_models.FinalModel) -> Config:
         )
         raise UsageError("OUT.h5", str(results), allowed)
     # Use the serial learner, which holds a torch module, and the CPU, which every machine has.
-    table = dict(model.identity.config)
+    table = config.to_table()
     common = {one.name for one in fields(LearnerSettings)}
     options = {name: one for name, one in table["learner"].items() if name in common}
     table["learner"] = {**options, "kind": "serial", "device": "cpu"}

@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.config.catalogue import DIGEST
-from healmpi.config.configuration import hash_of
-from healmpi.config.identity import Identity, changed, decides
+from healmpi.config.identity import Identity, decides
 from healmpi.config.sections import REALTIME
 from healmpi.files.atomic import write_whole
+from healmpi.files.stored_options import changed, hash_of, with_stored_values
 from healmpi.finished_runs.reference_file import Reference, Unusable, encoded
 from healmpi.job.process import INVALID, VALID
 from healmpi.results import info
@@ -76,7 +76,7 @@ def run_of(path: Path) -> Run:
             if len(reasons := summary.attrs["reasons"]):
                 raise Unusable(f"{path} is not valid: {reasons[0]}")
             names = [f"{scores_of(file['cycles'])[0].name}_mean", *COUNTS]
-            on_wall_clock = identity.config.get("clock", {}).get("kind") == REALTIME
+            on_wall_clock = identity.config["clock"]["kind"] == REALTIME
             return Run(
                 configuration_of(identity),
                 _platform(file, identity),
@@ -90,10 +90,11 @@ def run_of(path: Path) -> Run:
 def configuration_of(identity: Identity) -> str:
     """Hash of the options and files that a run and its reference must share."""
     fixed = {
-        f"{title}.{name}": value
-        for title, values in changed(identity.config).items()
+        option: value
+        for title, values in with_stored_values(changed(identity.config)).items()
         for name, value in values.items()
-        if title != "results" and decides(title, name) != NOTHING and f"{title}.{name}" not in FREE
+        if title != "results" and decides(option := f"{title}.{name}") != NOTHING
+        if option not in FREE
     }
     files = {name: one for name, one in identity.sources.items() if name.endswith(DIGEST) and one}
     return hash_of(json.dumps([fixed, files], sort_keys=True))
@@ -104,7 +105,7 @@ def _platform(file: Any, identity: Identity) -> dict[str, str]:
     found = {name: str(facts[name]) for name in OF_PROVENANCE if name in facts}
     found["python"] = str(facts.get("python", "")).rpartition(".")[0]
     found["libc"] = str(facts.get("platform", "")).partition("-with-")[2]
-    found["device"] = str(identity.config["learner"].get("device", "cpu"))
+    found["device"] = str(identity.config["learner"]["device"])
     for name in ("cpu_model", "cpu_capability"):
         found[name] = ", ".join(sorted(set(ranks[name].asstr()[:]))) if name in ranks else ""
     return found

@@ -8,15 +8,16 @@ from typing import Any, NamedTuple
 from healmpi.clocks.choose import links_of
 from healmpi.clocks.realtime.journal import entries, pace_of
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
-from healmpi.config.configuration import Config
+from healmpi.config import continuation
 from healmpi.engine import provenance
 from healmpi.faults.kinds import Byzantine
+from healmpi.files import stored_options
 from healmpi.files.nesting import parse_json
 from healmpi.finished_runs import same_data
 from healmpi.messages import KIND_OF, named
 from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
-from healmpi.results.schema import COMPUTED_DIFFERENTLY, has_secret_noise
+from healmpi.results.schema import COMPUTED_DIFFERENTLY, UNRECORDED, has_secret_noise
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared, without_clock
 from healmpi.settings import UsageError
@@ -80,7 +81,7 @@ def replay(out: Path) -> Report:
     played = Replay(config, prepared.learner, pace_of(head["pace"]), kinds, links)
     findings = played.play(entries(path) for path in folder.journals_there())
     wrong = differences(findings, crc, cycles)
-    corrected = computation.differences(prepared, facts.get("computation", computation.UNRECORDED))
+    corrected = computation.differences(prepared, facts.get("computation", UNRECORDED))
     # Nodes that send other messages than those in the journal do not get as far as a wrong model.
     has_failed = bool(wrong or findings.left)
     if has_failed and (why := "; ".join(corrected) or facts.get(COMPUTED_DIFFERENTLY)):
@@ -93,11 +94,11 @@ def replay(out: Path) -> Report:
 
 
 def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
-    given = Config.from_table(head["config"])
+    stored = stored_options.read(head["config"])
     try:
-        config = given.resolve()
+        config = continuation.resolved(stored, None)
     except UsageError as error:
-        if not given.data.local:
+        if not stored["data"]["local"]:
             raise
         allowed = "a run with data.local can be replayed only where the files of all owners are"
         raise UsageError("OUT.h5", str(out), f"{allowed} ({error})") from None

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from healmpi.datasets import corrections
-from healmpi.runs.computation import UNRECORDED
+from healmpi.results.schema import UNRECORDED
 from healmpi.settings import UsageError
 
 WAY_OUT = "healmpi 0.6.0 reads the data as the run did, and can export and replay it"

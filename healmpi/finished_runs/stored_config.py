@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from healmpi.config import continuation
 from healmpi.config.catalogue import DIGEST
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
+from healmpi.files.stored_options import with_values
 from healmpi.settings import UsageError
 
 
@@ -17,22 +19,24 @@ def rebuilt(
     identity: Identity,
     folder: Path | None,
     ranks: int = 1,
-    sections: Mapping[str, Any] | None = None,
+    options: Mapping[str, Any] | None = None,
     needs_samples: bool = True,
+    edited: Sequence[str] = (),
 ) -> Config:
     """The resolved configuration. Raises UsageError if an input file of the run has changed.
 
     - folder: where the relative paths of the configuration start
-    - sections: tables that replace those of the run
+    - options: values that replace those of the run, by 'section.field'
     - needs_samples: if False, the files of `data.local` are not looked for
+    - edited: the value of `run.edited_files`
     """
-    table = {title: dict(values) for title, values in identity.config.items()}
-    config = Config.from_table({**table, **(sections or {})}, folder)
-    config = (config if needs_samples else config.without_local_files()).resolve(ranks)
-    sources = dict(config.identity().sources)
+    table = with_values(identity.config, {**(options or {}), "run.edited_files": [*edited]})
+    config = continuation.resolved(table, folder, ranks, needs_samples)
+    mine = config.identity()
+    sources = dict(mine.sources)
     if config.data.local and not needs_samples:
         sources.pop(f"samples{DIGEST}", None)
-    if changed := Identity(identity.config, sources).difference(identity):
+    if changed := Identity(identity.config, sources, edited=mine.edited).difference(identity):
         allowed = f"the run's input files must be unchanged, but {changed}"
         raise UsageError("OUT.h5", str(results), allowed)
     return config

@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.files.text_tables import dialect
-from healmpi.settings import Section, UsageError, from_table, option, read_toml, shown_value
+from healmpi.settings import Section, UsageError, from_table, option, read_toml
 
 SHIPPED = resources.files("healmpi") / "network" / "shipped"
 
@@ -199,7 +199,6 @@ NAMES = (NONE, UNIFORM, *shipped())
 
 def load(name: str, path: Path) -> Network:
     """The shipped profile with this name, or the one in the file `path`. Raises UsageError."""
-    name = shown_value("network.profile", name)
     place: Any = SHIPPED / f"{name}.toml" if name in shipped() else path
     allowed = (
         f"expected {NONE!r}, {UNIFORM!r}, one of {', '.join(shipped())}, or a TOML file ({{}})"

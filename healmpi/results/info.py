@@ -17,10 +17,10 @@ from typing import Any, TypeVar
 import h5py
 import numpy as np
 
-from healmpi.config.catalogue import DIGEST
-from healmpi.config.configuration import Config, hash_of
-from healmpi.config.identity import Identity, changed, text_of
+from healmpi.config.configuration import Config
+from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
+from healmpi.files.stored_options import Table, changed, config_hash
 from healmpi.results import peer_log
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
@@ -99,10 +99,7 @@ def identity(path: Path, *, verify: bool = True) -> tuple[bool, Identity]:
 
 def identity_of(file: h5py.File) -> Identity:
     """The identity of the run in an open results file or part."""
-    sources = {
-        name: str(one) for name, one in file["provenance"].attrs.items() if name.endswith(DIGEST)
-    }
-    return Identity(parse_json(file["config"].attrs["json"]), sources)
+    return Identity.stored(file["config"].attrs["json"], file["provenance"].attrs)
 
 
 def _read(
@@ -218,7 +215,7 @@ def _saved_cycle(folder: PartsFolder) -> str | None:
 
 
 def _heading(file: h5py.File) -> list[str]:
-    table = parse_json(file["config"].attrs["json"])
+    table = identity_of(file).config
     run, data = (table.get(name, {}) for name in ("run", "data"))
     nodes, ranks = (plural(int(file.attrs[f"{one}s"]), one) for one in ("node", "rank"))
     cycles = plural(len(file["cycles/cycle"]), "cycle")
@@ -235,7 +232,7 @@ def _heading(file: h5py.File) -> list[str]:
         overlay += f", {plural(int(file.attrs['hub_count']), 'hub')} wanted"
     # Scripts search for the hash after this word, so it has a line of its own, which is never
     # wrapped.
-    return [what, f"{overlay}, seed {run.get('seed')}", f"configuration {hash_of(text_of(table))}"]
+    return [what, f"{overlay}, seed {run.get('seed')}", f"configuration {config_hash(table)}"]
 
 
 def _data(file: h5py.File) -> list[str]:
@@ -250,13 +247,13 @@ def _data(file: h5py.File) -> list[str]:
     return lines + str(facts.get("privacy_remarks", "")).splitlines()
 
 
-def _algorithm(table: dict[str, Any]) -> str:
+def _algorithm(table: Table) -> str:
     """The name of the algorithm, for files without a title."""
     name = table.get("run", {}).get("algorithm", "a run")
     return f"{_chosen(table, 'topology')}+{_chosen(table, 'rule')}" if name == "custom" else name
 
 
-def _chosen(table: dict[str, Any], section: str, name: str = "name") -> str:
+def _chosen(table: Table, section: str, name: str = "name") -> str:
     """The custom class that a section names, or else the value of its option `name`."""
     values = table.get(section, {})
     return values.get("factory") or values.get(name, "?")
@@ -274,7 +271,7 @@ _SHOWN = (
 
 def _differences(file: h5py.File) -> list[str]:
     """Options that differ from their defaults and do not follow from the heading."""
-    table = parse_json(file["config"].attrs["json"])
+    table = identity_of(file).config
     defaults = _defaults(table, int(file.attrs["ranks"]))
     brief = changed(table)  # an entry of the fault plan has the fields of all kinds of faults
     found = [
@@ -288,7 +285,7 @@ def _differences(file: h5py.File) -> list[str]:
     return ["options that differ from their defaults:", *found]
 
 
-def _defaults(table: dict[str, Any], ranks: int) -> dict[str, Any]:
+def _defaults(table: Table, ranks: int) -> dict[str, Any]:
     # The file may contain options of another version, or name a custom class that is not available.
     for options in (_SHOWN, _SHOWN[:2]):
         known: dict[str, dict[str, Any]] = {}

@@ -57,7 +57,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.19"
+SCHEMA_VERSION = "1.20"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -112,6 +112,15 @@ DIFFERENT_FROM = "computed_differently_from"
 They say who computed which cycles, what was corrected on the way, and the first cycle after the
 last correction.
 """
+
+CORRECTED_IN = "corrected_in"
+"""Attribute of `provenance`: the first value of `computation` that computes the run in this way."""
+
+UNRECORDED = 2
+"""The `computation` of results that record none: those of healmpi 0.1."""
+
+OUTDATED = "outdated-"
+"""How the folders begin to which a suite moves the runs that a correction concerns."""
 
 PRIVACY_PLAN = "privacy_plan"
 """Attribute of `provenance` in a private run, a JSON object.

@@ -27,8 +27,8 @@ import h5py
 import numpy as np
 from h5py import h5d, h5p, h5s
 
-from healmpi.config.configuration import hash_of
 from healmpi.files.atomic import replacing
+from healmpi.files.stored_options import hash_of
 from healmpi.messages import Kind
 from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import (

@@ -33,9 +33,6 @@ from healmpi.runs.preparation import Prepared
 
 VERSION = 9
 
-UNRECORDED = 2
-"""The version to assume for results that record none: those of healmpi 0.1."""
-
 HIGHEST_ORDER_BEFORE = 63
 """The highest order of the Rényi divergence with which version 3 planned noise."""
 
@@ -183,12 +180,18 @@ def differences(prepared: Prepared, before: int) -> list[str]:
     """What this version computes differently from version `before`, in this run."""
     if before > VERSION:
         return ["the checkpoint is of a later version of healmpi, whose corrections this one lacks"]
+    return [text for since, text in _concerning(prepared) if since > before]
+
+
+def last_correction(prepared: Prepared) -> int:
+    """The first version that computes this run as the present one does."""
+    return max((since for since, _ in _concerning(prepared)), default=1)
+
+
+def _concerning(prepared: Prepared) -> list[tuple[int, str]]:
+    """The version and the text of each correction that concerns a run."""
     learner = prepared.learner
     if learner is None:
         return []
-    newer = [correction for correction in CORRECTIONS if correction.since > before]
-    of_training = [
-        correction.text for correction in newer if correction.concerns(prepared, learner)
-    ]
-    of_data = [one.text for one in sorted(prepared.corrected) if one.since > before]
-    return [*of_training, *of_data]
+    of_training = [(one.since, one.text) for one in CORRECTIONS if one.concerns(prepared, learner)]
+    return [*of_training, *sorted(prepared.corrected)]

@@ -21,6 +21,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.clocks.realtime import journal
+from healmpi.config.identity import MAY_CHANGE, Identity
 from healmpi.engine.checkpoints import checkpoint, redistribution
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
 from healmpi.engine.checkpoints.migrations.hosts import Run, migrated
@@ -41,19 +42,23 @@ from healmpi.version import __version__
 
 State = dict[str, Any]
 
+EDITED = "edited_files"
+"""The attribute of /provenance that records the use of `run.edited_files`."""
+
 DATA_DIFFER = "the samples are split or read differently"
 
 
-def is_needed(index: Index, schema: str, ranks: int, sources: Mapping[str, str]) -> bool:
+def is_needed(index: Index, schema: str, ranks: int, mine: Identity) -> bool:
     """Whether this run can use a checkpoint only after a conversion.
 
     - schema: that of the checkpoint's parts
-    - sources: those of this run, see Identity
     """
-    is_moved = index.sources.get(RANK_OF_NODES) != sources.get(RANK_OF_NODES)
+    is_moved = index.sources.get(RANK_OF_NODES) != mine.sources.get(RANK_OF_NODES)
+    # The parts must name edited files, and even an unused option can change their columns.
+    is_edited = bool(Identity(mine.config, mine.sources).difference(index.identity, MAY_CHANGE))
     there = index.ranks, index.version, index.computation, index.healmpi, schema
     here = ranks, checkpoint.VERSION, computation.VERSION, __version__, SCHEMA_VERSION
-    return is_moved or there != here
+    return is_moved or is_edited or there != here
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,11 +178,12 @@ def write(
             saved["host"]["real_time"] = saved["host"]["real_time"][0], length
         digest = checkpoint.write_state(new, index.step, ranks.rank, saved)
     files = {name: one for name, one in index.sources.items() if name != RANK_OF_NODES}
-    placement = {name: one for name, one in prepared.sources.items() if name == RANK_OF_NODES}
+    renewed = {RANK_OF_NODES, *prepared.identity.edited}
     converted = replace(
         index,
         ranks=ranks.size,
-        sources=files | placement,
+        config=prepared.config.to_json(),
+        sources=files | {name: one for name, one in prepared.sources.items() if name in renewed},
         states=tuple(ranks.of_all(digest)),
         version=checkpoint.VERSION,
         computation=computation.VERSION,
@@ -202,11 +208,13 @@ def _history(
 
     found = {
         name: before[name]
-        for name in ("started", COMPUTED_DIFFERENTLY, DIFFERENT_FROM)
+        for name in ("started", COMPUTED_DIFFERENTLY, DIFFERENT_FROM, EDITED)
         if name in before
     }
     who = f"healmpi {index.healmpi} on {plural(index.ranks, 'rank')}"
     found[EARLIER] = extended(EARLIER, f"up to cycle {index.cycle}: {who}")
+    if edits := prepared.identity.edits(index.identity):
+        found[EDITED] = extended(EDITED, f"after cycle {index.cycle}: {edits}")
     if differences:
         text = f"from cycle {index.cycle + 1} on: {'; '.join(differences)}"
         found[COMPUTED_DIFFERENTLY] = extended(COMPUTED_DIFFERENTLY, text)

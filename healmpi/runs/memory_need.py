@@ -16,7 +16,7 @@ from healmpi.algorithms.codecs.codec import NONE, TOPK
 from healmpi.clocks.choose import machines_of
 from healmpi.clocks.realtime.deferred_evaluation import MOST_KEPT_BYTES
 from healmpi.config.configuration import Config
-from healmpi.config.sections import LOCKSTEP, REALTIME, VIRTUAL
+from healmpi.config.sections import LOCKSTEP, REALTIME, SIMULATED
 from healmpi.faults.kinds import Bursts, Crash, Trace
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused
@@ -240,7 +240,7 @@ def _share_in_time(config: Config, footprint: Footprint) -> float:
     lengths_s = [length for length in (run.seconds, run.cycles * config.clock.period_s) if length]
     if not lengths_s:
         return config.clock.patience / 2  # the period allows for that share
-    if config.clock.kind != VIRTUAL:
+    if config.clock.kind != SIMULATED:
         return 0.0
     machines, samples = (
         machines_of(config),

@@ -106,7 +106,7 @@ class Prepared:
     @property
     def identity(self) -> Identity:
         """Identifies the run."""
-        return Identity(self.config.to_table(), self.sources)
+        return self.config.identity(self.sources)
 
     @property
     def last_cycle(self) -> int:

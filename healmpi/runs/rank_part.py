@@ -12,21 +12,22 @@ from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.simulated import rehearsal
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.config.catalogue import RULES
-from healmpi.config.configuration import Config, hash_of
+from healmpi.config.configuration import Config
 from healmpi.config.effects.handicaps import handicaps_of
-from healmpi.config.identity import text_of
 from healmpi.engine import provenance, spending
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
 from healmpi.faults.kinds import ASK, NEW, REUSED, TRAIN
+from healmpi.files.stored_options import changed, facts_of, hash_of, text_of
 from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.privacy.options import SEED, SYSTEM
+from healmpi.node import TICKS_IN_S
 from healmpi.results.caveats import HANDICAPS, NEWCOMER_IDS, NEWCOMER_START
 from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
-from healmpi.results.schema import PRIVACY_PLAN
+from healmpi.results.schema import CORRECTED_IN, PRIVACY_PLAN
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
@@ -107,8 +108,8 @@ def _texts(prepared: Prepared) -> dict[str, str]:
     config = prepared.config
     return {
         "json": config.to_json(),
-        "toml": config.to_toml(as_stored=True),
-        "changed": text_of(config.to_table()),
+        "toml": config.to_toml(),
+        "changed": text_of(changed(config.stored_table())),
     }
 
 
@@ -136,6 +137,10 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
         facts[RULE_MESSAGES] = _rule_messages(prepared, prepared.learner)
     if prepared.clock.links is not None:
         facts["regions"] = prepared.clock.links.placement()
+    if isinstance(prepared.clock, SimulatedClock | RealTimeClock):
+        facts["period_s"] = prepared.clock.period / TICKS_IN_S
+    facts |= facts_of(config.given, config.unused)
+    facts[CORRECTED_IN] = computation.last_correction(prepared)
     versions = {"code": prepared.code, "computation": computation.VERSION}
     return {**facts, **_caveats(config), **prepared.data, **prepared.sources, **versions}
 

@@ -122,7 +122,8 @@ def following(config: Config, parts: PartsFolder, run_id: str, watch: Watch) -> 
 
 def _options(config: Config) -> dict[str, dict[str, Any]]:
     """The options that are not at their default, and all that a resumed run may change."""
-    from healmpi.config.identity import MAY_CHANGE, changed, decides
+    from healmpi.config.identity import MAY_CHANGE, decides
+    from healmpi.files.stored_options import changed
 
     table = config.to_table()
     fixed, changing = (
@@ -130,7 +131,7 @@ def _options(config: Config) -> dict[str, dict[str, Any]]:
             f"{title}.{name}": value
             for title, values in sections.items()
             for name, value in values.items()
-            if (decides(title, name) in MAY_CHANGE) == may_change
+            if (decides(f"{title}.{name}") in MAY_CHANGE) == may_change
         }
         for sections, may_change in ((changed(table), False), (table, True))
     )

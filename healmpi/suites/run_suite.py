@@ -22,18 +22,17 @@ from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, why_stop
 from healmpi.job import process
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused, refresh
-from healmpi.results.folder import PartsFolder
-from healmpi.results.info import open_run
-from healmpi.results.schema import ResultsError
-from healmpi.runs import computation, run_one
+from healmpi.runs import run_one
 from healmpi.runs.memory_need import NeedsMoreRanks
 from healmpi.runs.options import Options
-from healmpi.runs.output_path import contents, disks
+from healmpi.runs.output_path import disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
 from healmpi.runs.progress import Show
-from healmpi.settings import UsageError, plural
+from healmpi.settings import UsageError
+from healmpi.suites import begun
+from healmpi.suites.begun import can_spread
 from healmpi.suites.free_ranks import Claims, Report, Reports, remove_claims
 from healmpi.suites.progress import BEGUN, CYCLES, ENDED, SAID, SuiteBar
 from healmpi.suites.suite_file import ALWAYS, AUTO, NEVER, Experiment, Suite
@@ -42,19 +41,27 @@ from healmpi.transport.interface import LONGEST_WAIT_S
 OPEN, DONE, OTHER, RUNNING = "open", "done", "other", "running"
 
 
-def state(experiment: Experiment, folder: Path, verify: bool = True) -> tuple[str, str]:
-    """Return the state of an experiment, and the reason if it is OTHER.
+def states(suite: Suite, folder: Path, verify: bool = True) -> list[str]:
+    """The state of each experiment. Nothing is changed. Raises Refused.
 
-    The state is DONE if the results are complete, OTHER if the file is unreadable or belongs to
-    another run, and OPEN otherwise.
+    It is DONE if the results are complete, OTHER if the file is unreadable or belongs to another
+    run, and OPEN otherwise, also if it must be repeated.
 
     - verify: whether to check digests
     """
-    parts = PartsFolder(result_path(experiment, folder))
-    return _state(experiment, contents.read_results(parts, verify))
+    paths = _paths(suite, folder)
+    experiments = begun.continued(suite, paths, Ranks(), verify).experiments
+    found = {one.name: _state(one, paths[one.name].look(verify))[0] for one in experiments}
+    done = [one for one in experiments if found[one.name] == DONE]
+    return [*(found | dict.fromkeys(begun.outdated(done, paths, Ranks()), OPEN)).values()]
+
+
+def _paths(suite: Suite, folder: Path) -> dict[str, OutputPath]:
+    return {one.name: OutputPath(result_path(one, folder)) for one in suite.experiments}
 
 
 def _state(experiment: Experiment, found: Contents) -> tuple[str, str]:
+    """The state of an experiment, and the reason if it is OTHER."""
     if found.results is None:
         return (OTHER if found.unreadable else OPEN), found.unreadable
     if why := found.difference(experiment.config):
@@ -116,15 +123,14 @@ def run(
         _check_nodes(suite, ranks.size)
     for text in suite.notes():
         note(text)
-    paths = {one.name: OutputPath(result_path(one, folder)) for one in suite.experiments}
-    experiments = (
-        replace(one, config=paths[one.name].continued(one.config, ranks, verify))
-        for one in suite.experiments
-    )
-    suite = replace(suite, experiments=tuple(experiments))
-    states = ranks.of_first(lambda: _states(suite, folder, paths, force, verify))
+    paths = _paths(suite, folder)
+    suite = begun.continued(suite, paths, ranks, verify)
+    found = ranks.of_first(lambda: _checked_states(suite, folder, paths, force, verify))
     disks.found_at(folder, ranks)
-    todo = [one for one, state in zip(suite.experiments, states, strict=True) if state != DONE]
+    own = [one for one in suite.experiments if found[one.name] != OTHER]
+    if outdated := begun.outdated(own, paths, ranks):
+        ranks.of_first(lambda: begun.set_aside(outdated, paths, folder))
+    todo = [one for one in suite.experiments if found[one.name] != DONE or one.name in outdated]
     outcomes = {one.name: Outcome(one, is_checked=True) for one in suite.experiments}
     with _unfrozen_afterwards(), SuiteBar(suite, todo, ranks, show) as bar:
         runner = _Runner(ranks, folder, paths, force, limits, lambda report, _: bar.show(report))
@@ -149,9 +155,9 @@ def _unfrozen_afterwards() -> Iterator[None]:
             gc.unfreeze()
 
 
-def _states(
+def _checked_states(
     suite: Suite, folder: Path, paths: Mapping[str, OutputPath], force: bool, verify: bool
-) -> list[str]:
+) -> dict[str, str]:
     """On rank 0, create the folder and return the state of each experiment. Raises UsageError."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -166,26 +172,7 @@ def _states(
     if others and not force:
         more = f"; and {len(others) - 3} more" if len(others) > 3 else ""
         raise UsageError("-o", str(folder), f"{'; '.join(others[:3])}{more}; --force replaces it")
-    states = [known for known, _ in found]
-    done = [one for one, known in zip(suite.experiments, states, strict=True) if known == DONE]
-    if len(done) < len(states):
-        _note_earlier([paths[one.name].path for one in done])
-    return states
-
-
-def _note_earlier(done: list[Path]) -> None:
-    """Say if results from before a correction are about to be averaged with new ones."""
-    earlier = []
-    for path in done:
-        with contextlib.suppress(ResultsError), open_run(path, False) as file:
-            version = file["provenance"].attrs.get("computation", computation.UNRECORDED)
-            earlier += [path] if version < computation.VERSION else []
-    if earlier:
-        note(
-            f"an earlier version of healmpi computed {plural(len(earlier), 'experiment')}, such as "
-            f"{earlier[0]}; if a corrected result in CHANGELOG.md concerns them, they are not "
-            "comparable with the new ones; remove their files to repeat them"
-        )
+    return {one.name: known for one, (known, _) in zip(suite.experiments, found, strict=True)}
 
 
 # Which ranks run an experiment.
@@ -197,7 +184,7 @@ def _take_all(runner: _Runner, todo: Sequence[Experiment], spread: str) -> dict[
     whole = [one for one in todo if not _is_spread(one, ranks, spread, len(todo))]
     outcomes = _on_free_ranks(runner, whole, ranks.size)
     too_large = [one for one in whole if outcomes[one.name].is_too_large]
-    alone = [one for one in too_large if spread == NEVER or not _can_spread(one, ranks)]
+    alone = [one for one in too_large if spread == NEVER or not can_spread(one.config, ranks)]
     outcomes |= _on_free_ranks(runner, alone, 1)
     for one in todo:
         if one.name not in outcomes or outcomes[one.name].is_too_large:
@@ -209,7 +196,7 @@ def _is_spread(experiment: Experiment, ranks: Ranks, spread: str, count: int) ->
     """Whether all ranks run an experiment together. count: the number of experiments to run."""
     if ranks.size == 1 or experiment.config.data.local:
         return True
-    if spread == NEVER or not _can_spread(experiment, ranks):
+    if spread == NEVER or not can_spread(experiment.config, ranks):
         return False
     # Ranks that share a run may gain as little as the square root of their number.
     return _measures_ranks(experiment, spread) or count**2 < ranks.size
@@ -231,13 +218,6 @@ def _check_nodes(suite: Suite, ranks: int) -> None:
             allowed = f"at least one node per rank is needed, and this job has {ranks} ranks"
             allowed += "; with --spread never, each rank takes whole experiments"
             raise UsageError(f"{one.name}: run.nodes", config.run.nodes, allowed)
-
-
-def _can_spread(experiment: Experiment, ranks: Ranks) -> bool:
-    """Whether the experiment can run on all ranks. Over TCP only real time can."""
-    has_clock = ranks.job is None or ranks.job.WORLD == "mpi"
-    config = experiment.config
-    return config.run.nodes >= ranks.size and (has_clock or config.clock.kind == REALTIME)
 
 
 def _on_free_ranks(runner: _Runner, todo: Sequence[Experiment], takers: int) -> dict[str, Outcome]:

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from healmpi.config import earlier_names
 from healmpi.config.catalogue import ALGORITHMS
+from healmpi.files.stored_options import with_todays_values
 from healmpi.settings import UsageError
 
 SHORT = {"algorithm": ("run.algorithm", ""), "nodes": ("run.nodes", "n"), "seed": ("run.seed", "s")}
@@ -90,7 +90,7 @@ def _sections(axis: str, label: str, sections: Any) -> dict[str, dict[str, Any]]
 
 def options_in(sections: Mapping[str, Any]) -> dict[str, Any]:
     """'section.field' -> value. Each entry of a table, such as `rule.options`, is an option."""
-    return _flat(earlier_names.renamed(sections))
+    return _flat(with_todays_values(sections))
 
 
 def _flat(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
@@ -151,5 +151,4 @@ def _label_of(axis: str, options: Mapping[str, Any]) -> str:
 
 
 def _option_and_prefix(axis: str) -> tuple[str, str]:
-    option, prefix = SHORT.get(axis, (axis, axis.rpartition(".")[2]))
-    return earlier_names.option_name(option), prefix
+    return SHORT.get(axis, (axis, axis.rpartition(".")[2]))

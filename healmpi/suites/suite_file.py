@@ -44,17 +44,17 @@ import fnmatch
 import hashlib
 import itertools
 import math
-import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.config import earlier_names
+from healmpi.config import continuation
 from healmpi.config.configuration import Config, overridden
 from healmpi.config.effects.notes import notes_on
 from healmpi.config.resolution.local import Allgather
+from healmpi.files.stored_options import Table
 from healmpi.plugins.finding import path_of
 from healmpi.runs import unused_options
 from healmpi.settings import UsageError, read_toml, toml_value
@@ -121,12 +121,13 @@ def load(
     - overrides: `section.field=value`, set in every experiment
     - only: names of the experiments to select, with the wildcards `*` and `?`; empty: all.
       Experiments that are not selected are not checked.
-    - out: the folder of the results, which may have tuned values
+    - out: the folder of the results, which may have tuned values, and experiments for `only` that
+      the suite no longer has
     - seeds: each combination runs with these, instead of those of the suite
 
     Raises UsageError.
     """
-    table = read(name, () if seeds else only)
+    table = read(name)
     return from_table(name, table, folder_of(name), overrides, ranks, only, out, seeds=seeds)
 
 
@@ -150,13 +151,9 @@ def from_table(
     if seeds:
         _check_seeds(seeds, forced)
         table = _with_seed_axis(table)
-    places, removed = _places(table, ranks), {}
-    if only and name in earlier_names.REMOVED_EXPERIMENTS:
-        removed = _places(tomllib.loads(earlier_names.REMOVED_EXPERIMENTS[name]))
+    places = _places(table, ranks)
     axes = axes_of(table["axes"])
-    runs = [*_runs(places, axes, forced, seeds)]
-    runs += [_Run(called, called, place.labels, place) for called, place in removed.items()]
-    runs = _selected(name, runs, list(places), list(removed), only)
+    runs, unknown = _selected([*_runs(places, axes, forced, seeds)], only)
     tuned = _tuning(table, out)
     experiments = []
     for _, called, labels, place in runs:
@@ -164,6 +161,13 @@ def from_table(
             place = place.changed(tuning_file.sections_of(tuned.choice_for(place.labels)))
         place = place._replace(labels=labels)
         experiments.append(_experiment(called, *place, overrides, ranks, folder, last))
+    for called, stored in _in_folder(out, unknown, list(places)).items():
+        with _naming(called):
+            config = continuation.resolved(last(overridden(stored, overrides)), folder)
+        setting, _, seed = called.rpartition("-")
+        is_seed = seed == f"s{config.run.seed}"
+        labels = {"experiment": setting, "seed": seed} if is_seed else {"experiment": called}
+        experiments.append(Experiment(called, labels, config))
     notes = _on_overrides(axes, forced, runs)
     return Suite(str(table.get("title", name)), tuple(experiments), tuple(notes), _spread(table))
 
@@ -221,32 +225,51 @@ def _renaming(axis: Axis, forced: Mapping[str, Any]) -> dict[str, Any]:
     return dict(forced) if len(axis.values) > 1 else {}
 
 
-def _selected(
-    suite: str,
-    runs: Sequence[_Run],
-    names: Sequence[str],
-    removed: Sequence[str],
-    patterns: Sequence[str],
-) -> list[_Run]:
-    """The runs that match a pattern, each name once. For the arguments see `_matching`.
+def _selected(runs: Sequence[_Run], patterns: Sequence[str]) -> tuple[list[_Run], list[str]]:
+    """The runs that match a pattern, each name once, and the patterns that match none.
 
-    A pattern that matches no run is tried on the names in the file.
+    A pattern that matches no run is tried on the names in the file. No patterns: all runs.
     """
-    current = [run.name for run in runs if run.name not in removed]
-    matches = {pattern: fnmatch.filter(current, pattern) for pattern in patterns or ["*"]}
-    wanted = set(itertools.chain(*matches.values()))
-    others = [pattern for pattern in patterns if not matches[pattern]]
-    in_file = dict(_matching(suite, names, removed, others)) if others else {}
+    wanted: set[int] = set()
+    unknown = []
+    for pattern in patterns or ["*"]:
+        found = _indices([run.name for run in runs], pattern)
+        found = found or _indices([run.name_in_file for run in runs], pattern)
+        wanted.update(found)
+        unknown += [] if found else [pattern]
     selected: dict[str, _Run] = {}
-    for run in runs:
-        is_renamed = run.name != run.name_in_file
-        if run.name not in wanted and run.name_in_file not in in_file:
-            continue
-        if is_renamed:
-            selected.setdefault(run.name, run)
-        else:
-            selected[run.name] = run._replace(name=in_file.get(run.name, run.name))
-    return list(selected.values())
+    for run in (runs[index] for index in sorted(wanted)):
+        if run.name not in selected or run.name == run.name_in_file:
+            selected[run.name] = run
+    return list(selected.values()), unknown
+
+
+def _indices(names: Sequence[str], pattern: str) -> list[int]:
+    return [index for index, name in enumerate(names) if fnmatch.fnmatchcase(name, pattern)]
+
+
+def _in_folder(out: Path | None, patterns: Sequence[str], names: Sequence[str]) -> dict[str, Table]:
+    """The stored configurations of the runs in a folder that match a pattern, by name.
+
+    So a suite goes on with experiments that its file no longer has. Raises UsageError if a pattern
+    matches none.
+
+    - names: the experiments of the file, for that message
+    """
+    found: dict[str, Table] = {}
+    for pattern in patterns:
+        from healmpi.runs.output_path import contents  # it loads h5py
+
+        runs = contents.runs_in(out, pattern) if out else {}
+        if not runs:
+            raise _no_match(pattern, names)
+        found |= {name: identity.config for name, identity in runs.items()}
+    return found
+
+
+def _no_match(pattern: str, names: Sequence[str]) -> UsageError:
+    allowed = f"expected a name or pattern of this suite's experiments: {', '.join(names[:5])}, ..."
+    return UsageError("--only", pattern, allowed)
 
 
 def _on_overrides(
@@ -279,7 +302,7 @@ class Trials:
     def __init__(
         self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
     ):
-        table = read(name, only)
+        table = read(name)
         places, found = _places(table, ranks), _tuning(table, out)
         if found is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
@@ -289,7 +312,10 @@ class Trials:
         preferred = [place for place in places.values() if found.on.items() <= place.labels.items()]
         in_order = [*preferred, *places.values()]
         self._first = {found.key(place.labels): place for place in reversed(in_order)}
-        selected = (places[place] for place, _ in _matching(name, list(places), [], only))
+        runs, unknown = _selected([_Run(name, name, {}, one) for name, one in places.items()], only)
+        if unknown:
+            raise _no_match(unknown[0], list(places))
+        selected = (run.place for run in runs)
         self.steps = {found.key(one.labels): found.steps_for(one.labels) for one in selected}
         # Refuse a wrong value of a late step before the work starts.
         for key, steps in self.steps.items():
@@ -363,28 +389,6 @@ def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, _Place]:
     return places
 
 
-def _matching(
-    suite: str, names: Sequence[str], removed: Sequence[str], patterns: Sequence[str]
-) -> list[tuple[str, str]]:
-    """Return (name, file name) of the experiments that match a pattern; no patterns: all.
-
-    A pattern that matches none of `names` is tried on the names of earlier versions, which the
-    files then get, and on the `removed` experiments. Raises UsageError if it matches nothing.
-    """
-    older = {name: earlier_names.experiment_name(suite, name) for name in (*names, *removed)}
-    kept = {} if patterns else {name: name for name in names}
-    for pattern in patterns:
-        found = {name: name for name in names if fnmatch.fnmatchcase(name, pattern)}
-        found = found or {
-            name: old for name, old in older.items() if fnmatch.fnmatchcase(old, pattern)
-        }
-        if not found:
-            allowed = f"expected a name or pattern of this suite's experiments: {', '.join(names[:5])}, ..."
-            raise UsageError("--only", pattern, allowed)
-        kept = found | kept
-    return [(name, kept[name]) for name in older if name in kept]
-
-
 # Reading.
 
 
@@ -400,26 +404,11 @@ class _Place(NamedTuple):
         return self._replace(values=[*self.values, Value("", sections)])
 
 
-def read(name: str, only: Sequence[str] = ()) -> dict[str, Any]:
-    """The tables of an included suite or of a file. Raises UsageError.
-
-    only: if these patterns fit just earlier suites of that name, those of the newest are returned
-    """
+def read(name: str) -> dict[str, Any]:
+    """The tables of an included suite or of a file. Raises UsageError."""
     path = SHIPPED / f"{name}.toml" if name in shipped() else path_of(name)
     allowed = f"expected a file ({{}}), or one of the included suites: {', '.join(shipped())}"
-    table = read_toml("SUITE", path, missing=allowed)
-    if name not in shipped() or _has_all(table, only):
-        return table
-    earlier_files = (SHIPPED / "earlier").iterdir()
-    versions = [file for file in earlier_files if file.name.rpartition("-")[0] == name]
-    newest_first = sorted(versions, key=lambda file: file.name, reverse=True)
-    earlier_tables = (read_toml("SUITE", replaced) for replaced in newest_first)
-    return next((earlier for earlier in earlier_tables if _has_all(earlier, only)), table)
-
-
-def _has_all(table: dict[str, Any], patterns: Sequence[str]) -> bool:
-    names = _places(table)
-    return all(fnmatch.filter(names, pattern) for pattern in patterns)
+    return read_toml("SUITE", path, missing=allowed)
 
 
 def _table(table: dict[str, Any], key: str) -> dict[str, Any]:
@@ -484,9 +473,9 @@ def _experiment(
     folder: Path | None,
     last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
 ) -> Experiment:
-    table = earlier_names.renamed(copy.deepcopy(base))
+    table = copy.deepcopy(base)
     for value in values:
-        for section, fields in earlier_names.renamed(value.sections).items():
+        for section, fields in value.sections.items():
             inner = table.setdefault(section, {})
             if not isinstance(inner, dict):
                 raise UsageError(f"base.{section}", inner, "expected a table")

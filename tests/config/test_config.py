@@ -8,10 +8,11 @@ from itertools import pairwise
 
 import pytest
 
-from healmpi.config.configuration import Config, hash_of
-from healmpi.config.identity import MAY_CHANGE, Identity, changed, decides, text_of
+from healmpi.config.configuration import Config
+from healmpi.config.identity import MAY_CHANGE, Identity, decides
 from healmpi.config.sections import SECTIONS
 from healmpi.faults.plan import FaultEvent
+from healmpi.files.stored_options import changed, config_hash, read
 from healmpi.settings import UsageError
 
 # (options, ranks, what the message must contain)
@@ -199,7 +200,7 @@ def test_new_fields_with_their_defaults_change_no_hash():
     earlier = json.loads(json.dumps(table))
     del earlier["learner"]["proximal"], earlier["clock"], earlier["faults"]["plan"][0]["dose"]
     config = Config.load(None, ["learner.learning_rate=0.5", plan]).resolve()
-    assert changed(earlier) == changed(table) and hash_of(text_of(earlier)) == config.hash()
+    assert read(earlier) == table and config_hash(earlier) == config.hash()
     assert changed(table)["learner"] == {"learning_rate": 0.5}
     assert changed(table)["faults"]["plan"][0] == {"cycle": 3, "nodes": [1, 2]}
 
@@ -217,7 +218,7 @@ def test_options_without_effect_in_files_of_schema_1_1_change_no_hash(algorithm)
     }
     for title, values in filled.items():
         earlier[title] |= {name: table[title][name] or value for name, value in values.items()}
-    assert earlier["topology"]["degree"] == 10 and changed(earlier) == changed(table)
+    assert earlier["topology"]["degree"] == 10 and changed(read(earlier)) == changed(table)
 
 
 def test_a_difference_between_runs_is_a_field_with_both_values_or_a_file():
@@ -243,13 +244,13 @@ def test_options_declare_whether_a_resumed_run_may_change_them():
         f"{title}.{item.name}"
         for title, kind in SECTIONS.items()
         for item in fields(kind)
-        if decides(title, item.name) in MAY_CHANGE
+        if decides(f"{title}.{item.name}") in MAY_CHANGE
     }
     assert free == {
         "run.cycles", "learner.threads", "limits.step_timeout_s", "evaluation.every", "evaluation.every_s", "evaluation.nodes",
         "results.views_every", "results.flush_every", "results.save_models", "results.audit", "results.journal_mb", "results.wire_checks",
         "results.trackers", "learner.resident_mb", "run.placement", "results.headline",
-        "task.goals", "limits.check_memory",
+        "task.goals", "limits.check_memory", "run.edited_files",
     }  # fmt: skip
 
 

@@ -135,7 +135,7 @@ def accepted(base: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
     plain = resolved(*TINY, *base)
     for option in OPTIONS:
         value = None if option in NOT_TRIED else other_value(option, plain)
-        if value is None or decides(*option.split(".")) != RESULTS:
+        if value is None or decides(option) != RESULTS:
             continue
         override = f"{option}={toml_value(value)}"
         try:

@@ -7,11 +7,11 @@ import h5py
 import healmpi_analysis
 import numpy as np
 import pytest
-from healmpi_analysis import cli, scenario
+from healmpi_analysis import cli
 from support.runs.simulate import execute, until
 
 from healmpi.config.configuration import Config
-from healmpi.settings import RENAMED_VALUES, UsageError
+from healmpi.settings import UsageError
 from healmpi.suites import suite_file
 
 SMALL = ["run.nodes=8", "run.cycles=4", "data.dataset=spambase", "model.name=logistic"]
@@ -19,10 +19,12 @@ EARLIER = ["clock.kind=virtual", "network.profile=peers", "elevator.backward_con
 TODAY = ["clock.kind=simulated", "network.profile=homes", "elevator.backward_contacts=neighbours"]
 
 
-def test_both_names_are_stored_as_the_earlier_one():
+def test_both_names_mean_the_same_and_files_have_the_earlier_one():
     config = Config.load(None, TODAY)
     assert config == Config.load(None, EARLIER)
-    assert (config.clock.kind, config.network.profile) == ("virtual", "peers")
+    assert (config.clock.kind, config.network.profile) == ("simulated", "homes")
+    stored = json.loads(config.to_json())
+    assert (stored["clock"]["kind"], stored["network"]["profile"]) == ("virtual", "peers")
 
 
 def test_a_printed_configuration_has_todays_names_and_can_be_read():
@@ -59,22 +61,17 @@ def test_a_stopped_run_continues_under_todays_names_with_the_same_bits(tmp_path)
     until([*SMALL, *EARLIER], resumed, 2)
     until([*SMALL, *TODAY], resumed, None)
     with h5py.File(whole) as one, h5py.File(resumed) as other:
-        assert 'kind = "virtual"' in other["config"].attrs["toml"]
         for name in ("cycles/loss", "cycles/ticks", "cycles/bytes_out"):
             np.testing.assert_array_equal(one[name], other[name])
 
 
-def test_the_analysis_knows_the_same_names():
-    assert scenario.RENAMED_VALUES == RENAMED_VALUES
-
-
-def test_what_programs_read_from_the_analysis_has_the_earlier_names(tmp_path):
+def test_what_programs_read_from_the_analysis_has_todays_names(tmp_path):
     homes = execute([*SMALL, *TODAY], tmp_path / "a.h5")
     lan = execute([*SMALL, *TODAY, "network.profile=lan"], tmp_path / "b.h5")
     runs = healmpi_analysis.runs(tmp_path)
-    assert runs["label"].tolist() == ["heal network=peers", "heal network=lan"]
-    assert runs["network.profile"].tolist() == ["peers", "lan"]
+    assert runs["label"].tolist() == ["heal network=homes", "heal network=lan"]
+    assert runs["network.profile"].tolist() == ["homes", "lan"]
 
     comparison = tmp_path / "comparison.json"
     cli.main(["compare", str(homes), str(lan), "--json", str(comparison)])
-    assert ["network.profile", "peers", "lan"] in json.loads(comparison.read_text())["differences"]
+    assert ["network.profile", "homes", "lan"] in json.loads(comparison.read_text())["differences"]

@@ -20,7 +20,7 @@ from support.results.digests import unseal
 from support.runs.simulate import execute
 
 from healmpi.cli import dispatch
-from healmpi.config.configuration import hash_of
+from healmpi.files.stored_options import hash_of
 from healmpi.results import info, integrity, merged_file, verify
 from healmpi.results.integrity import ALIGNED, HEADER, OBJECT, START
 from healmpi.results.reader import open_results

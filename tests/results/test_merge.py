@@ -26,8 +26,8 @@ from support.results.results_sample import (
     write_run,
 )
 
-from healmpi.config.configuration import hash_of
 from healmpi.config.identity import Identity
+from healmpi.files.stored_options import hash_of
 from healmpi.results import info, merge, merged_file, parts, verdict
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder

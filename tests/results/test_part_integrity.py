@@ -34,10 +34,10 @@ from support.results.digests import fixed_length
 from support.runs import drawn
 
 from healmpi import messages
-from healmpi.config.configuration import Config, hash_of
-from healmpi.config.identity import text_of
+from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
 from healmpi.engine.guard import RunFailed
+from healmpi.files.stored_options import hash_of, text_of
 from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module

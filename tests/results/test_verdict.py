@@ -21,7 +21,7 @@ from support.results.results_sample import (
     write_run,
 )
 
-from healmpi.config.configuration import hash_of
+from healmpi.files.stored_options import hash_of
 from healmpi.results import info, merge, verdict
 from healmpi.results.schema import (
     GROUP_OUTCOMES,

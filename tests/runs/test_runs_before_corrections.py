@@ -23,7 +23,7 @@ from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
-from healmpi.runs import computation
+from healmpi.results.schema import UNRECORDED
 from healmpi.settings import UsageError
 from healmpi.suites import run_suite, suite_file
 
@@ -138,7 +138,7 @@ def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
         seal(file)
     assert "WRONG" in replay(out).text
     with h5py.File(out, "r+") as file:
-        file["provenance"].attrs["computation"] = computation.UNRECORDED
+        file["provenance"].attrs["computation"] = UNRECORDED
         seal(file)
     with pytest.raises(
         UsageError, match=r"computes it differently .*rounded to few bits at random"

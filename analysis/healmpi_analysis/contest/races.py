@@ -87,7 +87,7 @@ def races_of(task: Task) -> list[Race]:
     groups = [
         group
         for group in task.groups
-        if group.config.get("clock.kind") == "virtual"
+        if group.config.get("clock.kind") == "simulated"
         and any(len(run.main) for run in group.runs)
         and not is_central(group)
     ]

@@ -13,6 +13,7 @@ import pandas as pd
 from healmpi_analysis import metrics
 from healmpi_analysis.contest.races import is_surrounding, short_name
 from healmpi_analysis.contest.results import Contest, Duel, Entry, Result, duel_of
+from healmpi_analysis.files import stored_options
 from healmpi_analysis.formatting import (
     DASH,
     NEVER,
@@ -203,7 +204,8 @@ def _settings(contest: Contest) -> Callable[[Entry], dict]:
     differing = differences([_own_options(entry) for entry in contest.entries])
 
     def of_entry(entry: Entry) -> dict:
-        config, changed = entry.group.config, flatten(entry.group.runs[0].facts.changed or {})
+        config = entry.group.config
+        changed = flatten(stored_options.changed(entry.group.runs[0].facts.config))
         tuned = [
             name
             for name in differing

@@ -30,7 +30,7 @@ from healmpi_analysis.groups import (
 )
 from healmpi_analysis.records import Record, by, options_of
 from healmpi_analysis.results.scores import StoredScore
-from healmpi_analysis.scenario import FAULT_FREE, shown_option
+from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.verdicts import POINT
 
 BETTER, WORSE, LEVEL, UNDECIDED, DIVERGED = "better", "worse", "level", "undecided", "diverged"
@@ -100,7 +100,7 @@ def _settings(task: Task) -> Iterator[tuple[str, Sequence[Group]]]:
     groups.sort(key=lambda group: (group.scenario != FAULT_FREE, group.scenario))
     varying = differences([dict(_surroundings(group)) for group in groups])
     for alike in by(groups, lambda group: (group.scenario, _surroundings(group))).values():
-        options = [f"{name} {shown_option(alike[0].config, name)}" for name in varying]
+        options = [f"{name} {alike[0].config.get(name)}" for name in varying]
         yield ", ".join([alike[0].scenario, *options]), alike
 
 

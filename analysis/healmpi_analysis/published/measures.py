@@ -14,7 +14,7 @@ from healmpi_analysis.published.runs import Run, Value, agrees
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.results.scores import ACCURACY
-from healmpi_analysis.scenario import FAULT_FREE, shown_option
+from healmpi_analysis.scenario import FAULT_FREE
 
 CHURN = "churn"
 """Kind of the faults that replace nodes."""
@@ -59,7 +59,7 @@ def _refused(record: Record, data: dict) -> str:
     task, differing = _task(record, data)
     if differing:
         name = next(iter(differing))
-        found, wanted = shown_option(record.config, name), shown_option(differing, name)
+        found, wanted = record.config.get(name), differing.get(name)
         return f"does not belong to a published experiment: {name} is {found}, not {wanted}"
     if data["tasks"][task].get("overlay"):
         unknown = "is a run of the overlay without recorded views or hub counts"

@@ -63,7 +63,7 @@ class Heal(RuleWithHubs):
     """
 
     # Not "heal": results, checkpoints and hashes of configurations contain this name.
-    name: ClassVar[str] = "central"
+    name: ClassVar[str] = "heal"
     peak_models: ClassVar[float] = 1.2
     Settings: ClassVar[type[Section]] = HealSettings
     needs: ClassVar[str] = HUBS

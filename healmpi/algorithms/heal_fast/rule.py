@@ -74,10 +74,6 @@ class FastSettings(Section):
         "that missed a version get float32. Otherwise hubs always send rounded values, which is "
         "faster under frequent faults. Only a hub then has its slice in full precision.",
     )
-    keeps_slices: bool = option(
-        False,
-        "'heal-fast': has no effect. Late slices always count, and so do both sides of a partition.",
-    )
     probe_share: float = option(
         probes.SHARE,
         "'heal-fast': a node measures its link with pieces of this share of a model. Real "

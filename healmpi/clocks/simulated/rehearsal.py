@@ -24,7 +24,7 @@ from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import carries_model, exact_floats, floats_sent
 from healmpi.clocks import timeouts
 from healmpi.config.configuration import Config
-from healmpi.config.sections import VIRTUAL
+from healmpi.config.sections import SIMULATED
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
 from healmpi.messages import HEADER_BYTES, Message, counts_as_model
@@ -52,7 +52,7 @@ PACE = Pace(asynchronous=True)
 def is_needed(config: Config) -> bool:
     """Whether the run has deadlines for models whose size its rule does not declare."""
     chosen = config.chosen
-    has_links = config.clock.kind == VIRTUAL and config.network.profile != "none"
+    has_links = config.clock.kind == SIMULATED and config.network.profile != "none"
     is_custom = config.learns and chosen.choices["rule"].own
     # Hubs average whole vectors without messages.
     among_peers = chosen.rule.needs != HUBS

@@ -12,7 +12,6 @@ from typing import Any
 from healmpi.config.protocol.catalogue import ChosenProtocol
 from healmpi.node import HUBS, SLICES
 from healmpi.overlay.static import Star
-from healmpi.settings import shown_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,12 +53,8 @@ class OneOf:
         return run[self.option] in self.values
 
     @property
-    def shown_values(self) -> list[str]:
-        return [shown_value(self.option, value) for value in self.values]
-
-    @property
     def text(self) -> str:
-        return f"{self.option} = {listed([repr(value) for value in self.shown_values], 'or')}"
+        return f"{self.option} = {listed([repr(value) for value in self.values], 'or')}"
 
 
 @dataclass(frozen=True, slots=True)

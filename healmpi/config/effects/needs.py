@@ -27,6 +27,7 @@ from healmpi.config.effects.conditions import (
 )
 from healmpi.config.effects.run import Run
 from healmpi.config.effects.table import ALWAYS, Needs, NeedsTable, declared_in, each
+from healmpi.config.identity import decides
 from healmpi.config.protocol.needs import (
     HAS_HUBS,
     HAS_TIME,
@@ -54,8 +55,10 @@ from healmpi.faults.kinds import (
     Crash,
     Loss,
 )
+from healmpi.files.stored_options import PLAN
 from healmpi.learning.learners.options import REPLACED_BY_TASK
 from healmpi.network import machines, profiles
+from healmpi.settings import NOTHING, field_names
 
 _OF_LEARNING: dict[str, Mapping[str, Any]] = {
     "data.dataset": DATASETS,
@@ -250,6 +253,7 @@ def _of_the_run() -> dict[str, Needs]:
     return {
         **each("run", "algorithm nodes megabytes until_goal warmup_cycles seed"),
         "run.cycles": (without("run.seconds", "run.megabytes"),),
+        "run.edited_files": ALWAYS,
         "run.placement": (LEARNS, without("faults.real", "data.local")),
         "run.give_up_after": (with_any("run.until_goal"),),
         "run.seconds": (HAS_TIME,),
@@ -280,3 +284,20 @@ NEEDS = NeedsTable(SECTIONS, OF_SECTION, declared(), STATED)
 
 OPTIONS = NEEDS.options
 """All options but the fields of entries of the fault plan."""
+
+
+def unused_in(run: Run) -> frozenset[str]:
+    """The options that change nothing in the results of a run, named as in `by_name`."""
+    # Its condition is about its own value, so another value can have an effect.
+    undecided = "elevator.lift_cycle"
+    unused = {
+        option
+        for option in OPTIONS
+        if decides(option) == NOTHING or not all(need.holds(run) for need in NEEDS.of(option))
+    }
+    for index, event in enumerate(run[PLAN]):
+        own = {*field_names(plan.Common), *field_names(FAULTS[event.kind].Event)}
+        unused |= {
+            f"{PLAN}[{index}].{name}" for name in field_names(type(event)) if name not in own
+        }
+    return frozenset(unused - {undecided})

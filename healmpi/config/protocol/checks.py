@@ -16,7 +16,7 @@ from healmpi.config.protocol.sections import TIMED
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.learning.privacy.options import NONE
 from healmpi.node import SLICES
-from healmpi.settings import UsageError, shown_value
+from healmpi.settings import UsageError
 
 
 def check_protocol(draft: Draft, chosen: ChosenProtocol) -> None:
@@ -52,7 +52,7 @@ def check_asynchronous(draft: Draft) -> None:
             allowed = (
                 "expected a class with `asynchronous = True` (docs/extending.md) if clock.kind is"
             )
-            raise draft.choices[title].refusal(f"{allowed} {shown_value('clock.kind', kind)!r}")
+            raise draft.choices[title].refusal(f"{allowed} {kind!r}")
 
 
 def check_privacy(draft: Draft, chosen: ChosenProtocol, plain_rate: float | None) -> None:

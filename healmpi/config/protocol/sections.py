@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from healmpi.algorithms.codecs.codec import codec_option, share_option
-from healmpi.config import earlier_names
 from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, AVERAGES, RULES, TOPOLOGIES
+from healmpi.files.stored_options import with_todays_values
 from healmpi.learning.learners.local_steps import local_steps_option
 from healmpi.learning.privacy.options import PrivacySettings
 from healmpi.settings import LENGTH, Section, UsageError, assemble, field_names, from_table, option
 
 LOCKSTEP = "lockstep"
-VIRTUAL = "virtual"
+SIMULATED = "simulated"
 REALTIME = "realtime"
 
-TIMED = (VIRTUAL, REALTIME)
+TIMED = (SIMULATED, REALTIME)
 """Clocks in which messages and training take time."""
 
 MOST_CYCLES = 10_000_000
@@ -164,10 +164,10 @@ class ClockSection(Section):
     kind: str = option(
         LOCKSTEP,
         "What drives the nodes, see docs/clocks.md.",
-        choices=(LOCKSTEP, VIRTUAL, REALTIME),
+        choices=(LOCKSTEP, SIMULATED, REALTIME),
         meanings={
             LOCKSTEP: "supersteps; a message takes one superstep, and training takes no time",
-            VIRTUAL: (
+            SIMULATED: (
                 "simulated time; `network` sets how long messages take, `compute` how "
                 "long training takes"
             ),
@@ -264,7 +264,7 @@ PROTOCOL_SECTIONS = {kind.title: kind for kind in _IN_ORDER}
 def sections_of(table: Mapping[str, Any], kinds: Mapping[str, type[Section]]) -> dict[str, Any]:
     """Create all these sections from nested tables, as TOML returns them. Raises UsageError."""
     sections = {title: kind() for title, kind in kinds.items()}
-    for title, values in _with_options_of_algorithm(earlier_names.renamed(table), kinds).items():
+    for title, values in _with_options_of_algorithm(with_todays_values(table), kinds).items():
         if title not in kinds:
             known = ", ".join(kinds)
             raise UsageError(title, values, f"unknown section; known sections are {known}")

@@ -38,7 +38,7 @@ from healmpi.faults.node_ids import MOST_PLACES
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, field_names, shown_value, table_of, title_of
+from healmpi.settings import NoSettings, field_names, table_of, title_of
 
 
 def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
@@ -87,7 +87,7 @@ def _in_effect(draft: Draft) -> dict[str, Any]:
 
 def _unless_timed() -> str:
     """The end of a sentence that refuses an option in lockstep."""
-    kinds = [repr(shown_value("clock.kind", kind)) for kind in TIMED]
+    kinds = [repr(kind) for kind in TIMED]
     return f" unless clock.kind is {' or '.join(kinds)}; lockstep does not simulate time"
 
 
@@ -212,7 +212,7 @@ def _check_network(draft: Draft) -> Sequence[str]:
     availability = draft.sections["compute"].availability
     found = profiles.chosen(draft.sections["network"], path_of(profile))
     for name, option, text, known in (
-        ("network", "network.profile", shown_value("network.profile", profile), profiles.NAMES),
+        ("network", "network.profile", profile, profiles.NAMES),
         ("absences", "compute.availability", availability, ABSENCES),
     ):
         if text not in known and path_of(text).is_file():

@@ -196,11 +196,11 @@ def resolve_partition(draft: Draft) -> Partition:
     return partition
 
 
-def resolve_learner(draft: Draft, task: Task, model: Model) -> tuple[Any, bool]:
-    """The kind of learner, and `Chosen.spares_embeddings`."""
+def resolve_learner(draft: Draft, task: Task, model: Model) -> Any:
+    """The kind of learner."""
     kind = LEARNERS[draft.sections["learner"].kind]
     settings: Any = pick(kind.Settings, draft.sections)
     kind.check(settings)
     filled = settings.of_task(task, model)
     put_back(filled, draft.sections)
-    return kind(filled), settings.spares_embeddings(task, model)
+    return kind(filled)

@@ -61,7 +61,7 @@ def resolve(
     task = resolve_task(draft, data)
     model = resolve_model(draft, data, task)
     partition = resolve_partition(draft)
-    learner, spares_embeddings = resolve_learner(draft, task, model)
+    learner = resolve_learner(draft, task, model)
     check_learner(protocol, learner.plain_rate(task))
     model.start = resolve_start(draft)
 
@@ -83,7 +83,6 @@ def resolve(
         model=model,
         learner=learner,
         task=task,
-        spares_embeddings=spares_embeddings,
         local=files,
     )
     if files is not None:

@@ -111,7 +111,7 @@ class Index:
     @property
     def identity(self) -> Identity:
         """What identifies the run that wrote the checkpoint."""
-        return Identity(parse_json(self.config), self.sources)
+        return Identity.stored(self.config, self.sources)
 
 
 class Unusable(UsageError):

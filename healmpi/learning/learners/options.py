@@ -57,7 +57,6 @@ class LearnerSettings(Section):
         "erase the embeddings of rare tokens.",
         low=-1.0,
         high=1e3,
-        usual=0.01,
     )
     weight_decay_on: str = option(
         "all",

@@ -21,7 +21,7 @@ from healmpi import streams
 from healmpi.messages import Kind
 from healmpi.overlay.elevator.lift import successors
 from healmpi.overlay.elevator.node import (
-    ASK_PEERS,
+    ASK_NEIGHBOURS,
     ASK_VIEW,
     ASKERS_OF_NODE,
     BACKWARD_REPLY,
@@ -324,7 +324,9 @@ class VectorizedElevator:
         rest = np.flatnonzero(~agreed)
         best[rest] = most_frequent_ids(self._received_ids(answers[rest]), most, silent[rest])
         contacts = (
-            answers[:, : settings.view_size] if settings.backward_contacts == ASK_PEERS else best
+            answers[:, : settings.view_size]
+            if settings.backward_contacts == ASK_NEIGHBOURS
+            else best
         )
         return best[:, : settings.hub_count], np.sort(contacts, axis=1)
 

@@ -56,7 +56,7 @@ KINDS = (CACHE_REQUEST, CACHE_REPLY, BACKWARD_REQUEST, BACKWARD_REPLY)
 
 ASK_HUBS = "hubs"
 ASK_VIEW = "view"
-ASK_PEERS = "peers"
+ASK_NEIGHBOURS = "neighbours"
 """Which nodes are asked for the nodes that have contacted them (`elevator.backward_contacts`)."""
 
 
@@ -86,7 +86,7 @@ class ElevatorSettings(Section):
         ASK_HUBS,
         "Which nodes are asked for their backward lists: 'hubs', the h most frequent "
         "ids; 'view', the c most frequent; 'neighbours', all in the view.",
-        choices=(ASK_HUBS, ASK_VIEW, ASK_PEERS),
+        choices=(ASK_HUBS, ASK_VIEW, ASK_NEIGHBOURS),
     )
     counts_itself: bool = option(
         False,
@@ -310,7 +310,7 @@ class ElevatorNode(Overlay):
         else:
             contacts = self._common_hubs() or most_frequent(self._frequency(), hub_count)
         self._preferred = tuple(contacts[:hub_count])
-        if asks == ASK_PEERS:
+        if asks == ASK_NEIGHBOURS:
             contacts = [peer for peer in self.view if peer in self.answers]
         if self.node in contacts:
             self.pool[self.node] = self.some_askers(self._random_start(self.node, self._cycle))

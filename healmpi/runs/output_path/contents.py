@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import fnmatch
 import os
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from pathlib import Path
+from typing import Any, NamedTuple
 
+from healmpi.config import continuation
 from healmpi.config.configuration import Config
-from healmpi.config.identity import MAY_CHANGE, Identity
+from healmpi.config.identity import Identity
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.merge import PartsState, state_of_parts
+from healmpi.results.parts import open_part, plain_attributes
 from healmpi.results.schema import ResultsError
 
 
@@ -42,21 +46,21 @@ class Contents:
     unreadable: str = ""
     unusable: Unusable | OSError | None = None
 
-    def has(self, config: Config) -> bool:
-        """Whether the last run that wrote here is this one, apart from what may change."""
+    @property
+    def last_run(self) -> Identity | None:
+        """The identity of the last run that has written here."""
         last = self.parts or (self.index if self.running else None) or self.results
-        return last is not None and not config.identity().difference(last.identity, MAY_CHANGE)
+        return last and last.identity
+
+    def kept_defaults(self, config: Config) -> dict[str, Any]:
+        """The earlier defaults with which this configuration is that of the last run."""
+        stored = self.last_run
+        return {} if stored is None else continuation.kept_defaults(config, stored)
 
     def difference(self, config: Config) -> str:
-        """How the run of the results file differs from this one; '' if it does not.
-
-        Results hold a value, not whether the user chose it. So a run that has a default of an
-        earlier version counts as the same.
-        """
+        """How the run of the results file differs from this one; '' if it does not."""
         assert self.results is not None
-        there, earlier = self.results.identity, config.with_decay_of_task()
-        why = config.identity().difference(there)
-        return "" if why and earlier and not earlier.identity().difference(there) else why
+        return config.identity().difference(self.results.identity)
 
     def is_done(self, config: Config) -> bool:
         """Whether the complete results of this run are there."""
@@ -91,6 +95,29 @@ def read_results(folder: PartsFolder, verify: bool) -> Contents:
         return replace(found, results=Results(*info.identity(folder.out, verify=verify)))
     except ResultsError as error:
         return replace(found, unreadable=str(error))
+
+
+def runs_in(folder: Path, pattern: str) -> dict[str, Identity]:
+    """The finished and stopped runs in a folder, by their names without .h5, if these match."""
+    files = (path.name.removesuffix(".parts") for path in folder.glob("*.h5*"))
+    names = sorted({name.removesuffix(".h5") for name in files if name.endswith(".h5")})
+    found = {
+        name: read(PartsFolder(folder / f"{name}.h5"), verify=False).last_run
+        for name in fnmatch.filter(names, pattern)
+    }
+    return {name: identity for name, identity in found.items() if identity is not None}
+
+
+def provenance(found: Contents, folder: PartsFolder) -> dict[str, Any]:
+    """The attributes of /provenance of the last run; none if nothing can be read."""
+    with contextlib.suppress(ResultsError):
+        if found.parts is not None:
+            with open_part(next(iter(found.parts.examined))) as file:
+                return plain_attributes(file["provenance"])
+        if found.results is not None:
+            with info.open_run(folder.out, False) as file:
+                return dict(file["provenance"].attrs)
+    return {}
 
 
 def stamp(folder: PartsFolder) -> list[object]:

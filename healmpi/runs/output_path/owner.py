@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
+from healmpi.config.continuation import described
 from healmpi.config.identity import MAY_CHANGE
 from healmpi.config.sections import REALTIME
 from healmpi.engine.checkpoints import checkpoint
@@ -117,20 +118,22 @@ class OutputPath:
             if not config.run.nodes and (index := self.look().index) is not None:
                 there = index.identity
                 nodes = max(ranks, int(there.config["run"]["nodes"]))
-                if not config.resolve(nodes).with_owners().identity().difference(there, MAY_CHANGE):
+                mine = config.resolve(nodes).with_owners()
+                if self.look().kept_defaults(mine) or not mine.identity().difference(
+                    there, MAY_CHANGE
+                ):
                     return nodes
         return ranks
 
-    def continued(self, config: Config, ranks: Ranks, verify: bool = True) -> Config:
-        """The configuration with which the run continues: it keeps a default that has changed."""
-        earlier = config.with_decay_of_task()
-        if earlier is None or not ranks.of_first(lambda: self.look(verify).has(earlier)):
+    def continued(self, config: Config, ranks: Ranks) -> Config:
+        """The configuration with which the run continues: it keeps the defaults that it began with."""
+        kept = ranks.of_first(lambda: self.look().kept_defaults(config))
+        if not kept:
             return config
         note(
-            f"{self.path} keeps the learner.weight_decay = {earlier.learner.weight_decay} that it "
-            f"started with; a new run has {config.learner.weight_decay}"
+            f"{self.path} goes on as it began, with {described(kept)}; a new run has other defaults"
         )
-        return earlier
+        return config.with_defaults(kept)
 
     # What the run does.
 

@@ -60,7 +60,7 @@ def to_resume(
     if index is None and replaced is not None and replaced.complete:
         _announce_repetition(mine, folder.out, replaced.identity.cycles)
     schema = SCHEMA_VERSION if parts is None else parts.schema
-    converts = index is not None and conversion.is_needed(index, schema, ranks, mine.sources)
+    converts = index is not None and conversion.is_needed(index, schema, ranks, mine)
     # Without a checkpoint, the same run starts again and writes the same rows, so the old parts can
     # be removed. They can also be removed if they are unreadable.
     discards = options.force or not other
@@ -99,8 +99,8 @@ def _lacks_models(mine: Identity, there: Identity) -> bool:
     since a repeated run yields different models.
     """
     table, known = mine.config, there.config
-    results = known.get("results", {})
-    if results.get("save_models") or table["clock"]["kind"] == REALTIME:
+    results = known["results"]
+    if results["save_models"] or table["clock"]["kind"] == REALTIME:
         return False
     with_models = {**known, "results": {**results, "save_models": True}}
     return not mine.difference(Identity(with_models, there.sources))

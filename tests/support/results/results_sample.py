@@ -9,7 +9,8 @@ import numpy as np
 from support.results.digests import unseal
 
 from healmpi import messages
-from healmpi.config.configuration import Config, hash_of
+from healmpi.config.configuration import Config
+from healmpi.files.stored_options import hash_of
 from healmpi.results.folder import PartsFolder
 from healmpi.results.schema import (
     PHASES,

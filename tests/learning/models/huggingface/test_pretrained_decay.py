@@ -11,8 +11,10 @@ from support.learning import tiny_models as tiny
 from support.learning.tiny_models import CLASSIFIER
 from support.results.digests import digests
 
+from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
 from healmpi.learning.learners.learner import TrainJob
+from healmpi.learning.learners.options import LearnerSettings
 
 OWN = """
 from healmpi.learning.tasks.classification import Classification
@@ -62,31 +64,16 @@ def test_the_default_is_0_only_where_adam_trains_pretrained_weights(options, mor
     assert Config.load(None, [*options, *more]).resolve().learner.weight_decay == decay
 
 
-def test_a_run_that_started_with_the_earlier_default_continues_with_it(options, tmp_path):
-    run, earlier = ["run", *sets(*options)], sets("learner.weight_decay=0.01")
-    longer = sets("run.cycles=3")
-    assert healmpi(*run, *earlier, *longer, "-o", "whole.h5", cwd=tmp_path).code == 0
-    assert healmpi(*run, *earlier, "--keep-state", "-o", "a.h5", cwd=tmp_path).code == 0
+def test_a_run_that_started_with_the_earlier_default_continues_with_it(
+    options, tmp_path, monkeypatch
+):
+    run, longer = ["run", *sets(*options)], sets("run.cycles=3")
+    with monkeypatch.context() as earlier:
+        earlier.setattr(LearnerSettings, "spares_embeddings", lambda *_: False)
+        assert dispatch.main([*run, *longer, "-o", "whole.h5"]) == 0
+        assert dispatch.main([*run, "--keep-state", "-o", "a.h5"]) == 0
     chosen = healmpi(*run, *sets("learner.weight_decay=0"), "--resume", "-o", "a.h5", cwd=tmp_path)
     assert chosen.code == 2 and "weight_decay was 0.01" in " ".join(chosen.err.split())
     done = healmpi(*run, *longer, "--resume", "-o", "a.h5", cwd=tmp_path)
-    assert done.code == 0 and "a.h5 keeps the learner.weight_decay = 0.01" in done.err
+    assert done.code == 0 and "as it began, with learner.weight_decay = 0.01" in done.err
     assert digests(tmp_path / "a.h5") == digests(tmp_path / "whole.h5")
-
-
-def test_a_suite_that_was_finished_with_the_earlier_default_stays_finished(options, tmp_path):
-    suite = """title = "texts"
-axes = { seed = [1] }
-[base]
-run = { algorithm = "central", cycles = 1 }
-data = { file = "texts.npz" }
-model = { name = "huggingface", pretrained = "model" }
-"""
-    Path("s.toml").write_text(suite + "learner = { weight_decay = 0.01 }\n")
-    assert healmpi("suite", "s.toml", "-o", "out", cwd=tmp_path).code == 0
-    (path,) = Path("out").glob("*.h5")
-    before = path.read_bytes()
-    Path("s.toml").write_text(suite)
-    assert "done" in healmpi("suite", "s.toml", "--list", "-o", "out", cwd=tmp_path).out
-    assert healmpi("suite", "s.toml", "-o", "out", cwd=tmp_path).code == 0
-    assert path.read_bytes() == before

@@ -1,0 +1,87 @@
+"""Decides which runs have the same setting, so that groups can be formed by their options alone.
+
+An option that a run has not used does not keep it from its group. A correction that concerns it
+does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from healmpi_analysis.files.stored_options import unused_in
+from healmpi_analysis.results.schema import COMPUTED_DIFFERENTLY, CORRECTED_IN, UNRECORDED
+
+SEED = "run.seed"
+"""The option that does not separate groups."""
+
+CORRECTION = "correction"
+"""Stands among the options as 'before' or 'after', if a correction separates any runs."""
+
+
+class Run(NamedTuple):
+    """The flat configuration of a run, and the attributes of its /provenance."""
+
+    options: dict[str, Any]
+    provenance: Mapping[str, Any]
+
+
+def comparable(runs: Sequence[Run], corrections: bool) -> list[dict[str, Any]]:
+    """The options of each run, which differ only in the seed for runs that may be averaged.
+
+    corrections: whether these separate runs.
+    """
+    runs = [Run(dict(run.options), run.provenance) for run in runs]
+    varying = _varying(runs)
+    for unused in dict.fromkeys(unused_in(run.provenance) & varying for run in runs):
+        for alike in _by_options(runs, varying - unused) if unused else ():
+            if any(unused <= unused_in(run.provenance) for run in alike):
+                _join(_by_options(alike, varying), unused)
+    if corrections:
+        _mark_corrections(runs, varying)
+    return [run.options for run in runs]
+
+
+def _varying(runs: Sequence[Run]) -> frozenset[str]:
+    """The options besides the seed that are not the same in all runs."""
+    first = runs[0].options if runs else {}
+    names = {name for run in runs for name in run.options} - {SEED}
+    return frozenset(
+        name for name in names if any(run.options.get(name) != first.get(name) for run in runs)
+    )
+
+
+def _by_options(runs: Iterable[Run], names: Collection[str]) -> list[list[Run]]:
+    found: dict[str, list[Run]] = {}
+    for run in runs:
+        found.setdefault(repr([run.options.get(name) for name in names]), []).append(run)
+    return list(found.values())
+
+
+def _join(variants: Sequence[Sequence[Run]], unused: Collection[str]) -> None:
+    """Give variants that differ only in unused options the values of the first.
+
+    Variants with a common seed stay apart: they are the values of an axis, which other algorithms use.
+    """
+    seeds = [seed for runs in variants for seed in {run.options.get(SEED) for run in runs}]
+    if len(set(seeds)) == len(seeds):
+        first = variants[0][0].options
+        values = {name: first[name] for name in unused if name in first}
+        for run in (run for runs in variants for run in runs):
+            run.options.update(values)
+
+
+def _mark_corrections(runs: Sequence[Run], varying: Collection[str]) -> None:
+    """Add CORRECTION if a run lacks a correction that another run of its setting records."""
+    outdated = set()
+    for alike in _by_options(runs, varying):
+        whole = [run for run in alike if COMPUTED_DIFFERENTLY not in run.provenance]
+        newest = max((run.provenance.get(CORRECTED_IN, 0) for run in whole), default=0)
+        outdated |= {id(run) for run in alike if _computation(run.provenance) < newest}
+    for run in runs if outdated else ():
+        run.options[CORRECTION] = "before" if id(run) in outdated else "after"
+
+
+def _computation(provenance: Mapping[str, Any]) -> int:
+    """The version that has computed a run; 0 if a correction came in the middle of it."""
+    return 0 if COMPUTED_DIFFERENTLY in provenance else provenance.get("computation", UNRECORDED)
