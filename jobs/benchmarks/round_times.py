@@ -90,7 +90,7 @@ def simulate(case: Case, seed: int, folder: Path) -> None:
     victims = VICTIMS[case.faults].items()
     plan = ", ".join(f"{{cycle={cycle}, nodes=[{node}]}}" for cycle, node in victims)
     network = f"network.profile={profile.name}"
-    settings = sets("clock.kind=virtual", network, f"faults.plan=[{plan}]")
+    settings = sets("clock.kind=simulated", network, f"faults.plan=[{plan}]")
     done = healmpi(*arguments(seed), *settings, "-o", path, cwd=folder)
     assert done.code == 0, done.err
 

@@ -18,7 +18,7 @@ import h5py
 from .common import markdown, mpirun
 
 SPAMBASE = ["data.dataset=spambase", "model.name=mlp", "model.hidden=[1024,1024]"]
-PHONES = ["clock.kind=virtual", "network.profile=phones", "compute.profile=phones"]
+PHONES = ["clock.kind=simulated", "network.profile=phones", "compute.profile=phones"]
 FEW = ["evaluation.nodes=2", "data.test_samples=500", "learner.local_steps=2"]
 
 RUNS = {
