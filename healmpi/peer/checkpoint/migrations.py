@@ -9,6 +9,7 @@ import hashlib
 import json
 from typing import Any
 
+from healmpi.files.stored_options import RENAMED_VALUES
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.description import KINDS_NAME, PROTOCOL_NAME, Description, described
@@ -26,6 +27,9 @@ def migrated_head(fields: Fields) -> Fields:
         digest = hashlib.sha256(json.dumps(fields.get("origin")).encode()).hexdigest()
         training = int(digest[:12], 16)
         fields |= {"training": training, "history": [[training, fields.get("progress")]]}
+    match fields:
+        case {"terms": {"options": {"rule": dict(rule)}}}:
+            rule.pop("keeps_slices", None)  # up to 0.6.0, an option without an effect
     return fields
 
 
@@ -52,4 +56,8 @@ def renewed(saved: Description, plan: Plan) -> Description:
     """A description that any release has saved, with the entries and protocol of this release."""
     present = described(plan)
     kept = present.keys() - {PROTOCOL_NAME, KINDS_NAME}
-    return present | {name: text for name, text in saved.items() if name in kept}
+    description = present | {name: text for name, text in saved.items() if name in kept}
+    for option, (earlier, today) in RENAMED_VALUES.items():
+        if description.get(option) == json.dumps(earlier):
+            description[option] = json.dumps(today)
+    return description

@@ -13,6 +13,7 @@ from support.peer.checkpoint.stored_team import INPUTS, LABELS, OPTIONS, new_mod
 from support.peer.peers import Team
 
 from healmpi.peer.checkpoint.file_format import VERSION
+from healmpi.peer.checkpoint.migrations import migrated_head
 
 
 @pytest.mark.smoke
@@ -50,3 +51,10 @@ def test_a_hub_gives_the_stored_weights_to_a_peer_that_names_the_plain_mean(tmp_
         team.callback(hub.kill)
         assert team.add(0, [9], model, listen=None).progress > 0
     assert (model.eval()(INPUTS).argmax(1) == LABELS).float().mean() > 0.95
+
+
+def test_a_stored_option_that_has_gone_is_dropped():
+    with np.load(SUPPORT / "team_checkpoints/learnt-2/team-00000001.npz") as file:
+        head = json.loads(file["head.json"])
+    head["terms"]["options"]["rule"] = {"codec": "int8", "keeps_slices": True}
+    assert migrated_head(head)["terms"]["options"]["rule"] == {"codec": "int8"}
