@@ -205,7 +205,9 @@ def _parse_head(text: bytes) -> Snapshot:
         raise ValueError("it is no checkpoint of a team")
     if _is_count(fields.get("version")) and fields["version"] > VERSION:
         raise LaterVersion(fields["version"])
-    fields = {"configs": {}, "heads": []} | migrated_head(fields)
+    fields = migrated_head(fields)
+    fields.setdefault("configs", {})
+    fields.setdefault("heads", [])
     is_allowed = (
         all(_is_count(fields.get(name)) for name in ("version", "progress", "global_step", "round"))
         and fields["version"] > 0
