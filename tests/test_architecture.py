@@ -50,6 +50,7 @@ SHARED = {
         "validation",
         "upgrade",
         "scores",
+        "curves",
         "caveats",
         "commit",
         "hosting",

@@ -15,7 +15,7 @@ xarray and matplotlib take seconds to import.
 Modules, from a file to a page:
 
     source, results              open a results file or the parts of a killed run
-    records                      reduce each run to values per cycle
+    records, series              reduce each run to values per cycle
     groups, scenario             name runs by algorithm, options and faults; group them by task
     metrics, recovery, timing, topology, statistics, seeds          measure runs and groups
     ratios                       the rule by which times are compared

@@ -22,8 +22,9 @@ import pandas as pd
 from healmpi_analysis import escaping, metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
-from healmpi_analysis.records import Record, column_of, read_all
+from healmpi_analysis.records import Record, read_all
 from healmpi_analysis.results.scores import ACCURACY
+from healmpi_analysis.series import column_of
 
 MANIFEST = ".healmpi-export"
 _SECTIONS = {

@@ -16,7 +16,8 @@ import xarray
 from healmpi_analysis import metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.groups import group_records
-from healmpi_analysis.records import UNITS, Record, column_of, read_all
+from healmpi_analysis.records import Record, read_all
+from healmpi_analysis.series import UNITS, column_of
 from healmpi_analysis.source import open_source, verification
 
 Places = str | Path | Iterable[str | Path]
@@ -143,15 +144,15 @@ def nodes(path: str | Path, *, verify: bool = True) -> xarray.Dataset:
         )
     with verification(verify), open_source(records[0].path) as source:
         size, cycles = source.facts.nodes, source.cycles
-        names = [one for one in ("scores", "accuracy", *_NODE_TABLES) if source.has(one)]
+        names = ["scores", "accuracy", *_NODE_TABLES]
         tables = {name: source.read(name, 0, len(cycles)) for name in names}
-        scores = tables.pop("scores", np.empty((0, 0, 0)))
+        scores = tables.pop("scores")
         if scores.shape[2]:
             # The table `accuracy` is only filled for tasks without other scores.
-            tables.pop("accuracy", None)
+            del tables["accuracy"]
             names = [column_of(score, _NODE_TABLES) for score in source.facts.scores]
             tables = dict(zip(names, np.moveaxis(scores, 2, 0), strict=True)) | tables
-    for name in {"trained", "alive", "is_hub"} & tables.keys():
+    for name in ("trained", "alive", "is_hub"):
         tables[name] = tables[name] != 0
     about = {name: values[0] for name, values in _run_columns(records).items()}
     about = {name: "" if value is None else value for name, value in about.items()}

@@ -14,6 +14,7 @@ import pandas as pd
 from healmpi_analysis import seeds, statistics
 from healmpi_analysis.ratios import Time
 from healmpi_analysis.records import Record
+from healmpi_analysis.results import curves
 from healmpi_analysis.results.integrity import damage_of
 from healmpi_analysis.source import BLOCK_BYTES, Source
 
@@ -37,7 +38,7 @@ def scored_models(records: Sequence[Record]) -> str:
     count = sum(not record.is_averaged for record in records)
     if not count:
         return f"{averaged}."
-    if count == len(records):
+    if not any(record.is_averaged and len(record.main) for record in records):
         return f"Scores are those of the models that nodes held: files {older} have no others."
     return (
         f"{averaged}, but in {count} of {len(records)} runs, which were written {older}, those of "
@@ -59,14 +60,7 @@ def of_held_models(records: Sequence[Record], separator: str = " ") -> str:
 
 def kept_share(record: Record) -> float:
     """Share of the training steps that have entered a common model, as in docs/results.md."""
-    series = record.series
-    if series["steps_trained"].isna().all():
-        return np.nan
-    kept = series["steps_kept"].sum()
-    trained = series["steps_trained"].sum() - series["steps_open"].iloc[-1]
-    # A custom rule need not record what it averages.
-    is_known = trained > 0 and (kept or not record.config.get("rule.factory"))
-    return float(kept / trained) if is_known else np.nan
+    return curves.kept_share(record.series, record.facts.config)
 
 
 def consensus_distance(record: Record) -> float:
@@ -96,10 +90,6 @@ def score_before(record: Record, cycle: float) -> float:
     """Main score in the last evaluated cycle before `cycle`, mean over live nodes."""
     earlier = record.main[record.main.index < cycle]
     return float(earlier.iloc[-1]) if len(earlier) else np.nan
-
-
-own_accuracy = own_score
-"""Alias, kept for compatibility."""
 
 
 def final_distance(source: Source) -> float:

@@ -30,9 +30,10 @@ from healmpi_analysis.formatting import (
     with_unit,
 )
 from healmpi_analysis.groups import Group, by_ranks, of_full_length, score_of
-from healmpi_analysis.records import Record, by, column_of
+from healmpi_analysis.records import Record, by
 from healmpi_analysis.recovery import NEVER, Recovery, by_episode
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
+from healmpi_analysis.series import column_of
 from healmpi_analysis.source import EPSILONS
 from healmpi_analysis.timing import scaling
 

@@ -42,10 +42,11 @@ import pandas as pd
 from healmpi_analysis import metrics, statistics
 from healmpi_analysis.formatting import capitalized, decimals, number, short, size
 from healmpi_analysis.groups import Group, Task, is_central, of_full_length
-from healmpi_analysis.records import Record, column_of
+from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import HIT_NOBODY, NEVER, episodes, fault_free_runs
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE
+from healmpi_analysis.series import column_of
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
 POINT = 0.01

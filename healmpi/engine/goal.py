@@ -1,4 +1,4 @@
-"""When a run with `run.until_goal` has reached its goal, by the rule of results/verdict.py."""
+"""When a run with `run.until_goal` has reached its goal, by the rule of results/curves.py."""
 
 from __future__ import annotations
 

@@ -17,10 +17,14 @@
     merge           merges the parts into OUT
     merged_file     writes the contents of OUT
     blocks          reads the same cycles of all parts
-    verdict         decides on VALID or INVALID, computes figures of merit
+    verdict         decides on VALID or INVALID
+    figures_of_merit  computes the figures of merit
+    survey          reads all cycles once, for these two
+    curves          reduces the nodes' scores to a number for each cycle, for all readers
     headline        computes the figures of class C, and warns if ranks lacked cores
     caveats         records handicaps, and what newcomers did
     privacy         adds up the epsilon that nodes have spent
+    overview        what `healmpi.Result` knows about a run
     info            `healmpi info`
     verify          `healmpi verify`
     scores          names, units and goals of the scores of a task

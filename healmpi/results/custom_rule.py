@@ -8,6 +8,7 @@ import h5py
 import numpy as np
 
 from healmpi.messages import HEADER_BYTES
+from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import row_ranges
 
 RULE_MESSAGES = "rule_messages"
@@ -24,7 +25,7 @@ DECLARE = (
 )
 
 
-def notes(file: h5py.File) -> list[str]:
+def notes(file: Upgraded) -> list[str]:
     """The notes for a merged file; none if its rule is a shipped one."""
     if RULE_MESSAGES not in file["provenance"].attrs:
         return []

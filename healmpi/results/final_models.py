@@ -8,8 +8,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.config.identity import Identity
+from healmpi.results.curves import Attacks
 from healmpi.results.info import identity_of, open_run
-from healmpi.results.verdict import byzantine_nodes, lacks_local_values
+from healmpi.results.upgrade import Upgraded
+from healmpi.results.verdict import lacks_local_values
 from healmpi.settings import UsageError
 
 NETWORK_FACTS = "network_facts"
@@ -42,7 +44,8 @@ def read(path: Path, node: int | None) -> FinalModel:
 
     Raises UsageError if the file has no such model, and ResultsError if it cannot be read.
     """
-    with open_run(path) as file:
+    with open_run(path) as stored:
+        file = Upgraded(stored)
         models = file["models"]
         has_model = models["sha256"][:] != b""
         if not has_model.any():
@@ -77,7 +80,7 @@ def read(path: Path, node: int | None) -> FinalModel:
             raise UsageError("model.local", local, allowed)
         else:
             chosen = has_model & (file["cycles/alive"][-1] != 0)
-            chosen[byzantine_nodes(file, int(file["cycles/cycle"][-1]))] = False
+            chosen &= ~Attacks(file["faults"], len(chosen)).byzantine(file["cycles/cycle"][-1:])[0]
             if not chosen.any():
                 allowed = (
                     "no live, non-Byzantine node is left to average; select a node with --node"

@@ -11,11 +11,11 @@ import re
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
-import h5py
 import numpy as np
 
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.schema import PHASES
+from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import row_ranges
 from healmpi.settings import plural
 
@@ -44,7 +44,7 @@ class _Cycles(NamedTuple):
     is_whole: np.ndarray
 
 
-def figures(file: h5py.File) -> dict[str, float]:
+def figures(file: Upgraded) -> dict[str, float]:
     """The figures of `results.headline`; none for a run without it, or an incomplete one."""
     ranks = file["ranks"]
     if "model_bytes" not in ranks or not file.attrs["complete"]:
@@ -81,7 +81,7 @@ def figures(file: h5py.File) -> dict[str, float]:
     return found
 
 
-def _cycles(file: h5py.File) -> _Cycles:
+def _cycles(file: Upgraded) -> _Cycles:
     group = file["cycles"]
     first, count = (file["ranks"][name][:].tolist() for name in ("first_node", "node_count"))
     hosted = of_ranks(file["provenance"].attrs, int(file.attrs["nodes"]), first, count)
@@ -107,12 +107,12 @@ def _cycles(file: h5py.File) -> _Cycles:
     return _Cycles(*map(np.concatenate, zip(*blocks, strict=True)))
 
 
-def notes(file: h5py.File) -> list[str]:
+def notes(file: Upgraded) -> list[str]:
     """A warning if the ranks did not have cores of their own."""
     return _too_many_threads(file) or _waited_for_core(file)
 
 
-def _waited_for_core(file: h5py.File) -> list[str]:
+def _waited_for_core(file: Upgraded) -> list[str]:
     if "core_wait_share" not in file["ranks"]:
         return []
     shares = np.nan_to_num(file["ranks/core_wait_share"][:])
@@ -122,7 +122,7 @@ def _waited_for_core(file: h5py.File) -> list[str]:
     return [f"{waited}, {NOT_MEANINGFUL}"]
 
 
-def _too_many_threads(file: h5py.File) -> list[str]:
+def _too_many_threads(file: Upgraded) -> list[str]:
     """A warning about the first host whose ranks had more threads than cores, if there is one."""
     names = "host", "threads", "cores", "binding"
     if not all(name in file["ranks"] for name in names):

@@ -1,7 +1,6 @@
 """Describes a results file for people who do not know the run (`healmpi info`).
 
 The verdict and the figures of merit are read from the file; `verdict.conclude` recomputes them.
-Files of any schema version 1.x can be read.
 """
 
 from __future__ import annotations
@@ -21,17 +20,21 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, changed, config_hash
-from healmpi.results import peer_log
+from healmpi.results import curves, peer_log
 from healmpi.results.folder import PartsFolder
-from healmpi.results.integrity import FAULTS, Opened, attribute_of, first_line, printable
+from healmpi.results.integrity import FAULTS, attribute_of, first_line, printable
 from healmpi.results.reader import open_file, open_results
 from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
-from healmpi.results.scores import TESTED_ON, goals_of, main_values, scores_of
+from healmpi.results.scores import TESTED_ON, goals_of, scores_of
+from healmpi.results.upgrade import Upgraded
 from healmpi.settings import UsageError, plural, wrapped
 
 SHOWN_CYCLES = 10
 SHOWN_FAULTS = 8
 SHOWN_REASONS = 10
+
+BLOCK_VALUES = 2**19
+"""Values of a table that are read at once."""
 
 LONGEST_LINE = 4000
 """Maximum number of characters in a line."""
@@ -111,14 +114,14 @@ def _read(
     path = Path(path)
     with (opening or open_run)(path, verify) as file:
         try:
-            return work(Opened(file))
+            return work(Upgraded(file))
         except FAULTS as error:
             raise ResultsError(
                 f"{path} is damaged or not a complete results file ({first_line(error)})"
             ) from None
 
 
-def _describe(file: h5py.File, figures: bool) -> str:
+def _describe(file: Upgraded, figures: bool) -> str:
     conclusions = (_verdict_lines, _note_lines, _figure_lines) if figures else (_note_lines,)
     start, course = (_heading, _data, _differences, _origin), (_score_lines, _fault_lines)
     parts = (*start, *conclusions, *course, _group_lines, _ledger_lines)
@@ -131,7 +134,7 @@ def _shown(line: str) -> str:
     return wrapped(printable(line, LONGEST_LINE) + rest)
 
 
-def _facts(group: h5py.Group) -> dict[str, Any]:
+def _facts(group: Any) -> dict[str, Any]:
     """The attributes of a group. h5py returns texts of fixed length as bytes."""
     return {
         name: printable(value, None) if isinstance(value, bytes) else value
@@ -139,11 +142,11 @@ def _facts(group: h5py.Group) -> dict[str, Any]:
     }
 
 
-def _conclusion(file: h5py.File) -> tuple[list[str], list[FigureOfMerit]]:
+def _conclusion(file: Upgraded) -> tuple[list[str], list[FigureOfMerit]]:
     return list(map(str, file["summary"].attrs["reasons"])), _stored_figures(file)
 
 
-def _stored_figures(file: h5py.File) -> list[FigureOfMerit]:
+def _stored_figures(file: Upgraded) -> list[FigureOfMerit]:
     group = file["summary"]
     return [
         FigureOfMerit(name, float(group[name][()]), str(attribute_of(group[name], b"unit")))
@@ -214,12 +217,12 @@ def _saved_cycle(folder: PartsFolder) -> str | None:
 # Lines about the configuration.
 
 
-def _heading(file: h5py.File) -> list[str]:
+def _heading(file: Upgraded) -> list[str]:
     table = identity_of(file).config
     run, data = (table.get(name, {}) for name in ("run", "data"))
     nodes, ranks = (plural(int(file.attrs[f"{one}s"]), one) for one in ("node", "rank"))
     cycles = plural(len(file["cycles/cycle"]), "cycle")
-    what = f"{_facts(file).get('title') or _algorithm(table)}: {nodes} on {ranks}, {cycles}"
+    what = f"{_title(file, table)}: {nodes} on {ranks}, {cycles}"
     if run.get("warmup_cycles"):
         what += f" ({run['warmup_cycles']} of warm-up)"
     if file["partition/sample_indices"].shape[0]:
@@ -235,8 +238,8 @@ def _heading(file: h5py.File) -> list[str]:
     return [what, f"{overlay}, seed {run.get('seed')}", f"configuration {config_hash(table)}"]
 
 
-def _data(file: h5py.File) -> list[str]:
-    """Describe the data set and its majority-class baseline. Older versions record neither."""
+def _data(file: Upgraded) -> list[str]:
+    """Describe the data set and its majority-class baseline, as far as they are recorded."""
     facts = _facts(file["provenance"])
     lines = [f"data: {facts['data_read']}"] if facts.get("data_read") else []
     if TESTED_ON in facts:
@@ -247,10 +250,9 @@ def _data(file: h5py.File) -> list[str]:
     return lines + str(facts.get("privacy_remarks", "")).splitlines()
 
 
-def _algorithm(table: Table) -> str:
-    """The name of the algorithm, for files without a title."""
-    name = table.get("run", {}).get("algorithm", "a run")
-    return f"{_chosen(table, 'topology')}+{_chosen(table, 'rule')}" if name == "custom" else name
+def _title(file: Upgraded, table: Table) -> str:
+    title = _facts(file)["title"]
+    return f"{_chosen(table, 'topology')}+{_chosen(table, 'rule')}" if title == "custom" else title
 
 
 def _chosen(table: Table, section: str, name: str = "name") -> str:
@@ -269,7 +271,7 @@ _SHOWN = (
 """Options that the heading shows. They are not listed again as differences."""
 
 
-def _differences(file: h5py.File) -> list[str]:
+def _differences(file: Upgraded) -> list[str]:
     """Options that differ from their defaults and do not follow from the heading."""
     table = identity_of(file).config
     defaults = _defaults(table, int(file.attrs["ranks"]))
@@ -299,7 +301,7 @@ def _defaults(table: Table, ranks: int) -> dict[str, Any]:
     return Config().to_table()
 
 
-def _origin(file: h5py.File) -> list[str]:
+def _origin(file: Upgraded) -> list[str]:
     facts = _facts(file["provenance"])
     known = [
         f"{name} {facts[name]}"
@@ -317,7 +319,7 @@ def _origin(file: h5py.File) -> list[str]:
 # Lines about the course of the run.
 
 
-def _verdict_lines(file: h5py.File) -> list[str]:
+def _verdict_lines(file: Upgraded) -> list[str]:
     reasons = file["summary"].attrs["reasons"]
     audit = "averages audited" if file.attrs["audited"] else "averages not audited"
     whole = "complete" if file.attrs["complete"] else "NOT complete"
@@ -328,60 +330,59 @@ def _verdict_lines(file: h5py.File) -> list[str]:
     return lines
 
 
-def _note_lines(file: h5py.File) -> list[str]:
+def _note_lines(file: Upgraded) -> list[str]:
     return [f"  note: {note}" for note in file["summary"].attrs.get("notes", ())]
 
 
-def _figure_lines(file: h5py.File) -> list[str]:
+def _figure_lines(file: Upgraded) -> list[str]:
     lines = ["", "figures of merit:"]
     for name, value, unit in map(dataclasses.astuple, _stored_figures(file)):
         lines.append(f"  {name:<26}{value:>14.6g} {'' if unit == '1' else unit}".rstrip())
     return lines
 
 
-def _score_lines(file: h5py.File) -> list[str]:
+def _score_lines(file: Upgraded) -> list[str]:
     """Main score of live nodes, and numbers of live nodes and hubs.
 
     Shows evenly spaced cycles, chosen from the evaluated ones if there are any.
     """
     group = file["cycles"]
-    count = group["cycle"].shape[0]
-    rows = _evaluated_rows(group)
-    evaluated = rows.size > 0
-    rows = rows if evaluated else np.arange(count)
+    blocks = [_score_columns(group, rows) for rows in row_blocks(group)]
+    live, hubs, evaluated, mean, spread = map(np.concatenate, zip(*blocks, strict=True))
+    rows = np.flatnonzero(evaluated) if evaluated.any() else np.arange(len(live))
     shown = np.unique(
         rows[np.linspace(0, len(rows) - 1, min(SHOWN_CYCLES, len(rows))).round().astype(int)]
     )
-    simulated = "time_s" in group and bool(np.isfinite(group["time_s"][shown]).all())
+    cycles, times = group["cycle"][:], group["time_s"][:]
+    simulated = bool(shown.size and np.isfinite(times[shown]).all())
     name = scores_of(group)[0].name
     width = max(10, len(name) + 2)
-    middle = f"{name:>{width}}{'spread':>9}" if evaluated else ""
+    middle = f"{name:>{width}}{'spread':>9}" if evaluated.any() else ""
     seconds = f"{'seconds':>10}" if simulated else ""
     lines = [f"  {'cycle':>8}{seconds}{middle}{'live':>8}{'hubs*':>7}"]
     for row in shown:
-        alive, hubs = group["alive"][row] != 0, group["is_hub"][row] != 0
-        numbers = f"{int(alive.sum()):>8}{int((alive & hubs).sum()):>7}"
-        score = main_values(group, row)[alive].astype(np.float64)
-        score = score[~np.isnan(score)]
-        with np.errstate(invalid="ignore"):  # infinite scores of models that have diverged
-            middle = f"{score.mean():>{width}.4f}{score.std():>9.4f}" if score.size else ""
-        seconds = f"{group['time_s'][row]:>10.2f}" if simulated else ""
-        lines.append(f"  {int(group['cycle'][row]):>8}{seconds}{middle}{numbers}")
+        middle = f"{mean[row]:>{width}.4f}{spread[row]:>9.4f}" if evaluated[row] else ""
+        seconds = f"{times[row]:>10.2f}" if simulated else ""
+        lines.append(f"  {cycles[row]:>8}{seconds}{middle}{live[row]:>8}{hubs[row]:>7}")
     clock = ["  seconds are those of the run's clock"] if simulated else []
     return ["", *lines, "  * nodes that consider themselves hubs", *clock]
 
 
-def _evaluated_rows(group: h5py.Group) -> np.ndarray:
-    table, found = group["alive"], []
-    step = max(1, 16 * 1024 * 1024 // (4 * table.shape[1]))
-    for start in range(0, table.shape[0], step):
-        block = slice(start, start + step)
-        evaluated = ~np.isnan(main_values(group, block)) & (table[block] != 0)
-        found.append(start + np.flatnonzero(evaluated.any(axis=1)))
-    return np.concatenate(found) if found else np.array([], int)
+def _score_columns(group: Any, rows: slice) -> tuple[np.ndarray, ...]:
+    block = curves.block_of(group, (*curves.HELD_TABLES, "alive", "is_hub"), rows)
+    alive, hubs = curves.live_and_hubs(block)
+    main = curves.scores_in(block, alive)[0]
+    return alive.sum(axis=1), hubs.sum(axis=1), main.count, main.mean, main.std
 
 
-def _fault_lines(file: h5py.File) -> list[str]:
+def row_blocks(cycles: Any) -> list[slice]:
+    """The rows of /cycles in blocks. A run without cycles has one empty block."""
+    count, nodes = cycles["alive"].shape
+    step = max(1, BLOCK_VALUES // nodes)
+    return [slice(start, start + step) for start in range(0, count or 1, step)]
+
+
+def _fault_lines(file: Upgraded) -> list[str]:
     group = file["faults"]
     columns = [group[name][:].tolist() for name in ("cycle", "node", "kind", "detail")]
     of_ranks = file["ranks"].get("incident", np.zeros(0))[:].tolist()
@@ -398,11 +399,8 @@ def _fault_lines(file: h5py.File) -> list[str]:
         said = "" if node >= 0 and said[-1:].isdigit() else said
         events[cycle, node >= 0, printable(kind), said] += 1
     hit = sum(node >= 0 and kind != b"restart" for node, kind in zip(*columns[1:3], strict=True))
-    # Files up to schema 1.1 do not contain the plan.
-    plan = _facts(file["faults"]).get("scenario")
-    planned = "" if plan is None else f" ({plan})"
-    if incidents and plan is not None:
-        planned = f" (planned: {plan})"
+    plan = _facts(file["faults"])["scenario"]
+    planned = f" ({'planned: ' if incidents else ''}{plan})" if plan else ""
     lines = [_fault_line(*event, number) for event, number in sorted(events.items())]
     return ["", f"faults: {plural(hit, 'node')} hit{planned}", *_first(lines), *_first(incidents)]
 
@@ -425,7 +423,7 @@ def _fault_line(cycle: int, hits: bool, kind: str, detail: str, number: int) -> 
     return f"  cycle {cycle}: {what}"
 
 
-def _group_lines(file: h5py.File) -> list[str]:
+def _group_lines(file: Upgraded) -> list[str]:
     group = file["groups"]
     sizes, outcomes = group["size"][:], group["outcome"][:]
     if not len(sizes):
@@ -436,6 +434,6 @@ def _group_lines(file: h5py.File) -> list[str]:
     return [f"hub groups: {reports}, {sizes.min()} to {sizes.max()} members"]
 
 
-def _ledger_lines(file: h5py.File) -> list[str]:
+def _ledger_lines(file: Upgraded) -> list[str]:
     roots = file["ranks"].get("ledger_root", np.zeros(0))[:].tolist()
     return [f"ledger root: {printable(root)}" for root in roots if root]

@@ -9,14 +9,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.faults.kinds import Byzantine
-from healmpi.results import info
+from healmpi.results import curves, info
 from healmpi.results.integrity import printable
-from healmpi.results.scores import AVERAGED, StoredScore, all_values, scores_of
-from healmpi.results.verdict import byzantine_nodes
-
-BLOCK_VALUES = 2**20
-"""Values of a table that are read at once."""
+from healmpi.results.scores import AVERAGED, StoredScore, scores_of
+from healmpi.results.upgrade import Upgraded
 
 HONEST = "honest_"
 """Name prefix of the columns about nodes that are not Byzantine."""
@@ -50,7 +46,7 @@ class Overview(NamedTuple):
 
 
 def read(path: Path, new: bool = False) -> Overview:
-    """Read a results file of any version. Raises ResultsError.
+    """Read a results file. Raises ResultsError.
 
     - new: whether the file has just been written or checked
     """
@@ -60,17 +56,17 @@ def read(path: Path, new: bool = False) -> Overview:
 
 def run_id(path: Path) -> str:
     """The id of the run in a file. Raises ResultsError."""
-    with info.open_run(path, False) as file:
-        return printable(file.attrs.get("run_id", ""))
+    with info.open_run(path, False) as stored:
+        return printable(Upgraded(stored).attrs["run_id"])
 
 
-def _course(file: Any) -> Overview:
+def _course(file: Upgraded) -> Overview:
     """The overview without its verdict and figures."""
     config, cycles = json.loads(file["config"].attrs["json"]), file["cycles"]
     faults = zip(*(file["faults"][name][:] for name in ("cycle", "node", "kind")), strict=True)
     return Overview(
-        printable(file.attrs.get("run_id", "")),
-        printable(file.attrs.get("title") or config.get("run", {}).get("algorithm", "")),
+        printable(file.attrs["run_id"]),
+        printable(file.attrs["title"]),
         config,
         [],
         {},
@@ -82,13 +78,11 @@ def _course(file: Any) -> Overview:
     )
 
 
-def _curve(file: Any) -> dict[str, np.ndarray]:
+def _curve(file: Upgraded) -> dict[str, np.ndarray]:
     cycles = file["cycles"]
     count, nodes = cycles["alive"].shape
-    step = max(1, BLOCK_VALUES // nodes)
-    attackers = _attackers(file)
-    starts = range(0, count or 1, step)
-    blocks = [_rows(cycles, slice(start, start + step), attackers) for start in starts]
+    attacks = curves.Attacks(file["faults"], nodes)
+    blocks = [_rows(cycles, rows, attacks) for rows in info.row_blocks(cycles)]
     curve = {name: np.concatenate([block[name] for block in blocks]) for name in blocks[0]}
     rows = ~np.isnan(curve[f"{scores_of(cycles)[0].name}_mean"])
     rows = rows | (curve["live"] == 0) if rows.any() else ~rows
@@ -99,62 +93,28 @@ def _curve(file: Any) -> dict[str, np.ndarray]:
     }
 
 
-def _attackers(file: Any) -> dict[int, np.ndarray]:
-    """Ascending cycles -> the nodes that are Byzantine from then on. Empty if none ever is."""
-    faults = file["faults"]
-    nodes = faults["node"][:]
-    ever = nodes[(faults["kind"][:] == Byzantine.name.encode()) & (nodes >= 0)]
-    changes = np.unique(faults["cycle"][:][np.isin(nodes, ever)])
-    return {cycle: byzantine_nodes(file, cycle) for cycle in changes.tolist()}
-
-
-def _rows(cycles: Any, rows: slice, attackers: dict[int, np.ndarray]) -> dict[str, np.ndarray]:
+def _rows(cycles: Any, rows: slice, attacks: curves.Attacks) -> dict[str, np.ndarray]:
     """All columns of the curve for a block of cycles."""
-    numbers = cycles["cycle"][rows].astype(np.int64)
-    alive = cycles["alive"][rows] != 0
-    columns = {"cycle": numbers} | _scores(cycles, rows, alive)
-    columns["live"] = alive.sum(axis=1)
-    columns["hubs"] = (alive & (cycles["is_hub"][rows] != 0)).sum(axis=1)
-    if "time_s" in cycles:
-        columns["seconds"] = cycles["time_s"][rows]
-    columns |= _scores(cycles, rows, alive, AVERAGED)
-    if attackers:
-        honest = alive.copy()
-        for first_cycle, nodes in attackers.items():
-            later = numbers >= first_cycle
-            honest[later] = alive[later] & ~np.isin(np.arange(alive.shape[1]), nodes)
-        of_honest = _scores(cycles, rows, honest) | _scores(cycles, rows, honest, AVERAGED)
+    tables = (*curves.SCORE_TABLES, "loss", "averaged_loss", "alive", "is_hub", "cycle", "time_s")
+    block, scores = curves.block_of(cycles, tables, rows), scores_of(cycles)
+    alive, hubs = curves.live_and_hubs(block)
+    columns = {"cycle": block["cycle"].astype(np.int64)} | _scores(block, scores, alive)
+    columns |= {"live": alive.sum(axis=1), "hubs": hubs.sum(axis=1), "seconds": block["time_s"]}
+    columns |= _scores(block, scores, alive, AVERAGED)
+    if attacks:
+        honest = alive & ~attacks.byzantine(block["cycle"])
+        of_honest = _scores(block, scores, honest) | _scores(block, scores, honest, AVERAGED)
         columns |= {HONEST + name: values for name, values in of_honest.items()}
     return columns
 
 
 def _scores(
-    cycles: Any, rows: slice, counted: np.ndarray, models: str = ""
+    block: curves.Block, scores: tuple[StoredScore, ...], nodes: np.ndarray, models: str = ""
 ) -> dict[str, np.ndarray]:
-    """The columns of the scores and the loss.
-
-    - counted: the nodes that they are about, bool [cycles, nodes]
-    - models: AVERAGED, or '' for the models that nodes held
-    """
-    if f"{models}loss" not in cycles:  # before version 1.15
-        return {}
-    main, *others = (models + score.name for score in scores_of(cycles))
-    of_main, *of_others = all_values(cycles, rows, models)
-    scored = counted & ~np.isnan(of_main)
-    of_scored = np.where(scored, of_main.astype(np.float64), np.nan)
-    columns = {
-        f"{main}_mean": _mean(of_main, scored),
-        f"{main}_min": np.fmin.reduce(of_scored, axis=1),
-        f"{main}_max": np.fmax.reduce(of_scored, axis=1),
-    }
-    for name, values in zip(others, of_others, strict=True):
-        columns[f"{name}_mean"] = _mean(values, scored & ~np.isnan(values))
-    columns[f"{models}loss_mean"] = _mean(cycles[f"{models}loss"][rows], scored)
+    """The columns of the scores and the loss. The arguments are those of `curves.scores_in`."""
+    name, *names = (models + score.name for score in scores)
+    main, *others = curves.scores_in(block, nodes, models)
+    columns = {f"{name}_mean": main.mean, f"{name}_min": main.min, f"{name}_max": main.max}
+    columns |= {f"{name}_mean": other.mean for name, other in zip(names, others, strict=True)}
+    columns[f"{models}loss_mean"] = curves.OverNodes(block[f"{models}loss"], main.nodes).mean
     return columns
-
-
-def _mean(values: np.ndarray, chosen: np.ndarray) -> np.ndarray:
-    """The mean of the chosen values in each row, with the bits of a figure of merit; NaN: none."""
-    with np.errstate(invalid="ignore"):  # infinite scores of models that have diverged
-        rows = (row[mine].astype(np.float64) for row, mine in zip(values, chosen, strict=True))
-        return np.array([row.mean() if row.size else np.nan for row in rows])

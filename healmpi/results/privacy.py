@@ -22,10 +22,11 @@ from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.learning.privacy.accounting import Spending, epsilon_of
 from healmpi.learning.privacy.options import NODE
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, PRIVACY_PLAN
+from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import row_ranges
 
 
-def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:
+def conclude(file: Upgraded) -> tuple[dict[str, float], list[str]]:
     """The figures of merit of a merged file, and notes on them; none without privacy."""
     if PRIVACY_PLAN not in file["provenance"].attrs:
         return {}, []
@@ -63,7 +64,7 @@ def conclude(file: h5py.File) -> tuple[dict[str, float], list[str]]:
     return figures | {"privacy_noise": noise}, notes
 
 
-def _unknown(file: h5py.File, config: Mapping[str, Any], plan: Mapping[str, Any]) -> list[str]:
+def _unknown(file: Upgraded, config: Mapping[str, Any], plan: Mapping[str, Any]) -> list[str]:
     """Notes on trainings for which there is no bound."""
     ranks, notes = file["ranks"], []
     was_resumed = any(name in ranks and ranks[name][:].any() for name in ("resumed", "returned"))
@@ -86,7 +87,7 @@ def _blocks(group: h5py.Group, *names: str) -> Iterator[list[np.ndarray]]:
         yield [table[start:stop] for table in tables]
 
 
-def _steps(file: h5py.File, plan: Mapping[str, Any]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _steps(file: Upgraded, plan: Mapping[str, Any]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """For each node: its recorded uses of the mechanism, a bound for all its uses, and its rate."""
     group = file["cycles"]
     recorded, each, lacking = np.zeros((3, len(group["node"])), np.int64)
@@ -112,7 +113,7 @@ def _largest(steps: np.ndarray, rates: np.ndarray, noise: float, delta: float) -
     return max(epsilon_of([Spending(noise, *uses)], delta) for uses in most.items())
 
 
-def _global_costs(file: h5py.File) -> np.ndarray:
+def _global_costs(file: Upgraded) -> np.ndarray:
     """What the global models have cost each node, in single updates: float64 [nodes].
 
     A node that has made k trainings since its last global model sends all k updates, which costs
@@ -139,7 +140,7 @@ def _global_costs(file: h5py.File) -> np.ndarray:
     return total + np.minimum(cost, trainings)
 
 
-def _models_averaged(file: h5py.File) -> dict[str, float]:
+def _models_averaged(file: Upgraded) -> dict[str, float]:
     """The fewest models in a global model that a node has taken."""
     blocks = (block[block > 0] for (block,) in _blocks(file["cycles"], "models_averaged"))
     fewest = [int(block.min()) for block in blocks if block.size]

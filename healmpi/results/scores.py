@@ -87,61 +87,6 @@ def _text(value: Any) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
-def all_values(cycles: Mapping[str, Any], rows: Any, models: str = "") -> np.ndarray:
-    """All scores of all nodes, as in `scores_of`: float32 [scores, cycles, nodes].
-
-    NaN: not evaluated. There is no axis of cycles if `rows` is a number.
-
-    - cycles: as in `scores_of`
-    - rows: index or slice of the cycles
-    - models: AVERAGED, or '' for the models that nodes held
-    """
-    if "score" in cycles and len(cycles["score"]):
-        return np.moveaxis(cycles[f"{models}scores"][rows], -1, 0)
-    accuracy: np.ndarray = cycles[f"{models}accuracy"][rows]
-    return accuracy[np.newaxis]
-
-
-def main_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
-    """The first of `all_values`, for the models that nodes held."""
-    held: np.ndarray = all_values(cycles, rows)[0]
-    return held
-
-
-def averaged_values(cycles: Mapping[str, Any], rows: Any) -> np.ndarray:
-    """Like `main_values`, for the last averaged model of each node.
-
-    Cycles that were recorded before schema 1.15 have the score of the model that the node held.
-    """
-    held = main_values(cycles, rows)
-    if "averaged_accuracy" not in cycles:
-        return held
-    averaged = all_values(cycles, rows, AVERAGED)[0]
-    return np.where(np.isnan(averaged), held, averaged)
-
-
-def sent_bytes(cycles: Mapping[str, Any], rows: Any, config: Mapping[str, Any]) -> np.ndarray:
-    """The bytes that each node has sent, with models counted as in `network.model_mb`: float64.
-
-    The first arguments and the shape are those of `main_values`. Files before schema 1.15 count the
-    real size of models. In a later file, older cycles are NaN if that is not the simulated size.
-    """
-    counted = cycles["link_bytes"][rows] if "link_bytes" in cycles else np.nan
-    is_unknown = "link_bytes" in cycles and config.get("network", {}).get("model_mb")
-    if np.isnan(counted).any() and not is_unknown:
-        return np.where(np.isnan(counted), cycles["bytes_out"][rows].sum(axis=-1), counted)
-    return np.asarray(counted)
-
-
-def has_owners(file: Any) -> bool:
-    """Whether the data are partitioned by owner.
-
-    If so, a node's `own_accuracy` is its accuracy on the test samples of its owners.
-    """
-    data = json.loads(file["config"].attrs["json"]).get("data", {})
-    return bool(data.get("partition") == "natural")
-
-
 def goals_of(file: Any) -> tuple[str, ...]:
     """The target values of the main score. The file records when each was reached."""
     config = json.loads(file["config"].attrs["json"])

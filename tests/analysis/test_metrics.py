@@ -14,7 +14,7 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 from healmpi_analysis import metrics
 from healmpi_analysis.groups import baselines_of, group_records, is_central
 from healmpi_analysis.metrics import final_distance
-from healmpi_analysis.records import TABLES, read_record, read_records
+from healmpi_analysis.records import read_record, read_records
 from healmpi_analysis.recovery import (
     BEFORE,
     FAULT_FREE_RUN,
@@ -23,6 +23,7 @@ from healmpi_analysis.recovery import (
     fault_free_runs,
     recoveries,
 )
+from healmpi_analysis.series import TABLES
 from healmpi_analysis.source import BLOCK_BYTES, open_source
 from healmpi_analysis.tables import all_tables, recovery_table, target_table
 from support.analysis.analysis_sample import (
@@ -387,7 +388,7 @@ def test_accuracy_on_own_labels_and_by_class_is_read_if_the_file_has_it(tmp_path
     assert record.series["own_accuracy"].tolist()[:5] == pytest.approx(
         [mean + 0.02 for mean in MEANS[:5]], abs=1e-6
     )
-    assert metrics.own_accuracy(record) == pytest.approx(0.92, abs=1e-6)
+    assert metrics.own_score(record) == pytest.approx(0.92, abs=1e-6)
     assert metrics.class_accuracy(record).tolist() == pytest.approx([12 / 17, 13 / 17, 14 / 17])
     found = {table.name: table for table in all_tables(group_records([record]))}
     assert "on own labels" in [column.header for column in found["accuracy"].columns]

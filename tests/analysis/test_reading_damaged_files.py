@@ -24,8 +24,9 @@ from healmpi_analysis.compare import compare
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures import network, style
 from healmpi_analysis.groups import group_records
-from healmpi_analysis.records import TABLES, read_all, read_record, without_damaged
+from healmpi_analysis.records import read_all, read_record, without_damaged
 from healmpi_analysis.results import integrity, reader
+from healmpi_analysis.series import TABLES
 from support.analysis import analysis_damage as damage
 from support.analysis.analysis_sample import (
     CRASH,

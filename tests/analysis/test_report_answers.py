@@ -22,8 +22,9 @@ from healmpi_analysis.figures.picture import numbers_of
 from healmpi_analysis.figures.style import looks_of
 from healmpi_analysis.formatting import size, span
 from healmpi_analysis.groups import Task, chosen, split_tasks
-from healmpi_analysis.records import byzantine, read_record
+from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import NEVER
+from healmpi_analysis.results.curves import Attacks
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, summary
 from healmpi_analysis.sections import matrix_table
 from healmpi_analysis.timing import threads_and_cores, warnings
@@ -659,10 +660,10 @@ def test_byzantine_nodes_do_not_count_until_they_have_recovered_or_are_replaced(
          (5, 0, 1, "byzantine", "honest again")],
         columns=["cycle", "tick", "node", "kind", "detail"],
     )  # fmt: skip
-    found = byzantine(faults, np.arange(1, 6), 3)
+    found = Attacks(faults, 3).byzantine(range(1, 6))
     assert found.T.tolist() == [
         [False] * 5,
         [False, True, True, True, False],
         [False, True, True, False, False],
     ]
-    assert not byzantine(faults[faults["kind"] != "byzantine"], np.arange(1, 6), 3).any()
+    assert not Attacks(faults[faults["kind"] != "byzantine"], 3).byzantine(range(1, 6)).any()

@@ -12,7 +12,7 @@ from support.runs.simulate import bits, execute, simulate
 
 from healmpi.algorithms.ask_for_model import HANDOVER
 from healmpi.messages import MODEL
-from healmpi.results.verdict import _figures, _survey
+from healmpi.results.verdict import conclude
 
 SMALL = ["data.dataset=synthetic", "data.partition=shards", "run.nodes=6", "run.cycles=6"]
 SMALL += ["learner.local_steps=3"]
@@ -220,7 +220,7 @@ def test_bytes_to_a_goal_are_left_out_if_earlier_cycles_have_not_counted_them(mo
     with h5py.File(tmp_path / "x.h5", "r+") as file:
         file["cycles/link_bytes"][0] = np.nan  # as in a run that began before schema 1.15
         unseal(file)
-        found = {one.name: one.value for one in _figures(file, _survey(file))}
+        found = {one.name: one.value for one in conclude(file).figures}
     in_analysis = metrics.bytes_to(read_record(tmp_path / "x.h5"), 0.55)
     if model_mb:
         assert "bytes_to_0.55" not in found and np.isnan(in_analysis)

@@ -20,7 +20,7 @@ from healmpi.faults.behaviours.behaviour import ONCE_HUB, AttackGroup
 from healmpi.messages import ASKERS, VIEW, Message
 from healmpi.overlay.elevator.lift import GENERATORS, successors
 from healmpi.overlay.elevator.topology import CACHE_REPLY, CACHE_REQUEST
-from healmpi.results import verdict
+from healmpi.results.curves import Attacks
 from healmpi.settings import UsageError
 from healmpi.streams import picker
 
@@ -144,7 +144,8 @@ def test_the_file_records_byzantine_nodes_and_the_accuracy_of_the_honest_ones(tm
     path = execute([*drawn.TINY, "run.nodes=12", "run.cycles=6", plan], tmp_path / "run.h5")
     with h5py.File(path) as file:
         assert file["summary"].attrs["verdict"] == "VALID"
-        assert [verdict.byzantine_nodes(file, cycle).tolist() for cycle in range(1, 7)] == [
+        byzantine = Attacks(file["faults"], 12).byzantine(range(1, 7))
+        assert [nodes.nonzero()[0].tolist() for nodes in byzantine] == [
             [],
             [1, 2, 3],
             [1, 3],

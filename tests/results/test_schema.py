@@ -298,10 +298,7 @@ def test_files_of_older_minor_versions_are_read(tmp_path, version):
     with h5py.File(out) as file:
         assert verdict.conclude(file).reasons == []
         again = {figure.name for figure in verdict.conclude(file).figures}
-    assert {figure.name for figure in new[1][1]} - again == {
-        "model_messages_per_cycle",
-        "own_accuracy_mean",
-    }
+    assert {figure.name for figure in new[1][1]} - again == {"own_accuracy_mean"}
 
 
 def test_the_documented_examples_run(tmp_path, monkeypatch):

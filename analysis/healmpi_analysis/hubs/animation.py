@@ -16,8 +16,9 @@ from healmpi_analysis.formatting import capitalized, score_number, with_unit
 from healmpi_analysis.hubs.story import Story, named
 from healmpi_analysis.hubs.timeline import Block, blocks, ids
 from healmpi_analysis.metrics import of_held_models
-from healmpi_analysis.records import Record, byzantine
+from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import Episode, episodes
+from healmpi_analysis.results.curves import Attacks
 from healmpi_analysis.source import Source, open_source
 from healmpi_analysis.topology import overlay
 
@@ -61,6 +62,7 @@ def animation_of(story: Story) -> Animation:
     """Read the frames of a run. Raises AnalysisError."""
     run, nodes, faults = story.run, _nodes(story), episodes(story.run)
     frames, sampled, absent = [], False, set(_EVENTS)
+    attacks = Attacks(run.faults, run.facts.nodes)
     with open_source(run.path) as source:
         views = _views(run, source)
         rows = _rows(story, views)
@@ -73,7 +75,7 @@ def animation_of(story: Story) -> Animation:
                     links, sampled = _packed(found[:MOST_LINKS]), sampled or len(found) > MOST_LINKS
                 states = sum(getattr(now, name)[nodes] << bit for bit, name in enumerate(_BITS))
                 absent -= {name for name in _EVENTS if getattr(now, name)[nodes].any()}
-                text = _text(run, now, faults) + _NO_LINKS * (links is None)
+                text = _text(run, now, faults, attacks) + _NO_LINKS * (links is None)
                 frames.append(
                     {"cycle": cycle, "text": text, "states": _packed(states), "links": links}
                 )
@@ -140,7 +142,7 @@ def _links(views: np.ndarray, now: Block, nodes: np.ndarray) -> np.ndarray:
     return np.searchsorted(nodes, pairs[order])
 
 
-def _text(run: Record, now: Block, faults: list[Episode]) -> str:
+def _text(run: Record, now: Block, faults: list[Episode], attacks: Attacks) -> str:
     """Describe a cycle, with all its nodes. now: its rows of the tables."""
     cycle, hubs = run.cycles[now.start], ids(now.hub)
     parts = [f"Hub{'s' * (len(hubs) > 1)}: {named(hubs)}." if hubs else "No hub."]
@@ -151,7 +153,7 @@ def _text(run: Record, now: Block, faults: list[Episode]) -> str:
             parts.append(f"{word}: {named(ids(getattr(now, name)))}.")
     active = {one.kind for one in faults if one.first <= cycle <= one.last}
     parts += [text for kind, text in _FAULTS.items() if kind in active]
-    if liars := ids(byzantine(run.faults, np.array([cycle]), run.facts.nodes)[0] & now.alive):
+    if liars := ids(attacks.byzantine([cycle])[0] & now.alive):
         parts.append(f"Byzantine: {named(liars)}.")
     if not np.isnan(score := run.series[run.column()].iloc[now.start]):
         name = capitalized(with_unit(run.score)) + of_held_models([run])

@@ -44,9 +44,7 @@ def blocks(source: Source) -> Iterator[Block]:
     last: list[np.ndarray] = []
     for start, stop in source.blocks(("alive", "is_hub", "incarnation")):
         alive, hub = (source.read(name, start, stop) != 0 for name in ("alive", "is_hub"))
-        incarnation = np.zeros(alive.shape, np.int32)
-        if source.has("incarnation"):
-            incarnation = source.read("incarnation", start, stop)
+        incarnation = source.read("incarnation", start, stop)
         tables = hub & alive, alive, incarnation
         last = last or _at_first(source, alive[0])
         was_hub, was_alive, earlier = (

@@ -1,0 +1,289 @@
+"""Reduce a run to values per cycle and per rank, in one pass. records.Record describes them."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection, Sequence
+from typing import Any
+
+import numpy as np
+import pandas as pd
+
+from healmpi_analysis.results import curves
+from healmpi_analysis.results.hosting import as_index, of_ranks
+from healmpi_analysis.results.schema import STEPS
+from healmpi_analysis.results.scores import AVERAGED, StoredScore
+from healmpi_analysis.source import Facts, Source
+
+# fmt: off
+TABLES = (
+    "accuracy", "scores", "alive", "is_hub", "incarnation", "staleness", "model_crc32", "own_accuracy", "seconds",
+    "messages_out", "messages_in", "bytes_out", "bytes_in",
+    "averaged_accuracy", "averaged_scores", "averaged_loss", "averaged_s", "consensus_distance", "link_bytes", *STEPS,
+)
+"""Tables of /cycles that are read."""
+
+UNITS = {
+    "own_accuracy": "1", "evaluated": "node", "live": "node", "hubs": "node", "stale": "node", "messages": "message",
+    "model_messages": "message", "hub_messages": "message", "other_messages": "message", "bytes": "B", "hub_bytes": "B",
+    "other_bytes": "B", "seconds": "s", "wall_seconds": "s", "elapsed": "s", "wall_elapsed": "s", "distinct_models": "1",
+    "models_seen": "node", "hub_set": "1", "link_bytes": "B", "ready_s": "s", "consensus_distance": "1", **dict.fromkeys(STEPS, "step"),
+}
+# fmt: on
+"""Units of the task-independent columns of Record.series that `loading.load` returns."""
+
+NOT_THE_ALGORITHM = ("harness", "evaluation")
+"""Phases that belong to the benchmark, not to the algorithm."""
+
+_OF_SIMULATED_TIME = ("work_s", "uplink_s", "age_s", "age_cycles")
+
+
+def column_of(score: StoredScore, others: Collection[str] = UNITS) -> str:
+    """Return the name of the column with the mean of a score.
+
+    It is the name of the score or, if one of the `others` has that name, `score_NAME`.
+    """
+    return f"score_{score.name}" if score.name in others else score.name
+
+
+def measure(source: Source) -> dict[str, Any]:
+    """Return the fields of Record that come from tables. One block is in memory at a time.
+
+    Raises AnalysisError.
+    """
+    facts, faults, ranks = source.facts, source.faults(), source.rank_table()
+    clock, times = _Clock(facts, ranks), source.times()
+    tables = [*TABLES, *(_OF_SIMULATED_TIME if times is not None else ())]
+    attacks = curves.Attacks(faults, facts.nodes)
+    before_faults = set(faults["cycle"] - 1)
+    hubs_before: dict[int, np.ndarray] = {}
+    incarnation = np.zeros((1, facts.nodes), np.int64)
+    has_averaged_scores = False
+    rounds = _Rounds(facts.nodes)
+    uplinks = _Uplinks(facts.nodes)
+    pieces: list[dict[str, np.ndarray]] = []
+    # A run without cycles has one empty block.
+    for start, stop in list(source.blocks(tables)) or [(0, 0)]:
+        block = {name: source.read(name, start, stop) for name in tables}
+        cycles = source.cycles[start:stop]
+        alive, hub = curves.live_and_hubs(block)
+        known = zip(cycles.tolist(), hub, strict=True)
+        hubs_before |= {cycle: row for cycle, row in known if cycle in before_faults}
+        counted = alive & ~attacks.byzantine(cycles)
+        stayed = np.diff(block["incarnation"], axis=0, prepend=incarnation) == 0
+        duration = None if times is None else np.diff(times, prepend=0.0)[start:stop]
+        pieces.append(
+            {
+                "live": alive.sum(axis=1),
+                "hubs": hub.sum(axis=1),
+                "hub_set": np.array([zlib.crc32(one) for one in np.packbits(hub, axis=1)], int),
+            }
+            | _scores(facts.scores, block, counted, stayed)
+            | {"consensus_distance": curves.measured(block["consensus_distance"], alive).mean}
+            | curves.steps_in(block)
+            | {"ready_s": _ready_s(block, counted)}
+            | _models(block, alive)
+            | _traffic(block, alive, hub, facts)
+            | clock.add(block["seconds"])
+            | _simulated(block, alive, hub, duration)
+        )
+        rounds.add(block, alive)
+        if times is not None:
+            uplinks.add(block)
+        for name in ("averaged_accuracy", "averaged_scores"):
+            has_averaged_scores |= not np.isnan(block[name]).all()
+        incarnation = block["incarnation"][-1:]
+    columns = {name: np.concatenate([piece[name] for piece in pieces]) for name in pieces[0]}
+    arrays = {name: columns.pop(name) for name in ("kind_messages", "kind_bytes", "phase_seconds")}
+    series = pd.DataFrame(
+        {name: values.astype(np.float64) for name, values in columns.items()},
+        index=pd.Index(source.cycles, name="cycle"),
+    )
+    if times is not None:
+        series["elapsed"] = times
+    for total, of_cycle in (("elapsed", "seconds"), ("wall_elapsed", "wall_seconds")):
+        series[of_cycle] = np.diff(series[total].to_numpy(), prepend=0.0)
+    is_averaged = has_averaged_scores or not series["evaluated"].any()
+    if not is_averaged:  # these columns would only repeat those of the held models
+        series = series.drop(columns=_names_of_main(facts.scores[0], AVERAGED))
+    classes = source.class_accuracy()
+    was_hub = [
+        cycle - 1 in hubs_before and 0 <= node < facts.nodes and bool(hubs_before[cycle - 1][node])
+        for cycle, node in zip(faults["cycle"], faults["node"], strict=True)
+    ]
+    return arrays | {
+        "series": series,
+        "rank_seconds": clock.rank_seconds,
+        "class_accuracy": np.empty((len(series), 0)) if classes is None else classes.astype(float),
+        "faults": faults.assign(was_hub=np.array(was_hub, bool)),
+        "rank_table": ranks,
+        "is_averaged": is_averaged,
+        "rounds": rounds.shares(),
+        "link_spread": uplinks.spread() if is_averaged else np.nan,
+    }
+
+
+# The columns of Record.series. alive, counted, stayed and hub are bool [cycles, nodes].
+
+
+def _scores(
+    scores: Sequence[StoredScore], block: curves.Block, counted: np.ndarray, stayed: np.ndarray
+) -> dict[str, np.ndarray]:
+    """Return the score columns.
+
+    - scores: the scores of the task, the main one first
+    - counted: the live nodes that are not Byzantine
+    - stayed: the nodes that were not replaced in the cycle
+    """
+    main, *others = curves.scores_in(block, counted)
+    found = _of_main(scores[0], "", main, stayed)
+    found["own_accuracy"] = curves.measured(block["own_accuracy"], counted).mean
+    found["evaluated"] = main.count
+    for score, values in zip(scores[1:], others, strict=True):
+        found.setdefault(column_of(score), values.mean)
+    return found | _of_main(scores[0], AVERAGED, curves.fair_score(block, counted), stayed)
+
+
+def _of_main(
+    score: StoredScore, models: str, values: curves.OverNodes, stayed: np.ndarray
+) -> dict[str, np.ndarray]:
+    settled = curves.OverNodes(values.values, values.nodes & stayed)
+    columns = values.mean, values.std, values.worst(score), settled.mean
+    return dict(zip(_names_of_main(score, models), columns, strict=True))
+
+
+def _names_of_main(score: StoredScore, models: str) -> list[str]:
+    parts = "", "_std", f"_{score.worst_name}", "_settled"
+    return [models + column_of(score) + part for part in parts]
+
+
+def _ready_s(block: curves.Block, counted: np.ndarray) -> np.ndarray:
+    evaluated = counted & ~np.isnan(block["averaged_loss"])
+    last = np.where(evaluated, block["averaged_s"], -np.inf).max(axis=1, initial=-np.inf)
+    return np.where(evaluated.any(axis=1), last, np.nan)
+
+
+def _models(block: curves.Block, alive: np.ndarray) -> dict[str, np.ndarray]:
+    seen = alive & (block["model_crc32"] != 0)
+    rows = zip(block["model_crc32"], seen, strict=True)
+    return {
+        "stale": (alive & (block["staleness"] != 0)).sum(axis=1),
+        "distinct_models": np.array([np.unique(row[one]).size or np.nan for row, one in rows]),
+        "models_seen": seen.sum(axis=1),
+    }
+
+
+def _traffic(
+    block: curves.Block, alive: np.ndarray, hub: np.ndarray, facts: Facts
+) -> dict[str, np.ndarray]:
+    messages, size = (block[f"{what}_out"].sum(axis=1, dtype=int) for what in ("messages", "bytes"))
+    models = [index for index, kind in enumerate(facts.kinds) if kind in facts.model_kinds]
+    found = {
+        "messages": messages.sum(axis=1),
+        "model_messages": messages[:, models].sum(axis=1),
+        "bytes": size.sum(axis=1),
+        "link_bytes": curves.link_bytes(block, facts.config),
+    }
+    for what in ("messages", "bytes"):
+        load = sum(block[f"{what}_{way}"].sum(axis=2, dtype=np.int64) for way in ("out", "in"))
+        found[f"hub_{what}"] = (load * hub).sum(axis=1)
+        found[f"other_{what}"] = (load * (alive & ~hub)).sum(axis=1)
+    return found | {"kind_messages": messages, "kind_bytes": size}
+
+
+class _Rounds:
+    """Counts, block by block, the nodes that get their first average after a training.
+
+    Further averages belong to the same round. Where a model comes in slices, counting them all
+    gives 26 rounds for 14 trainings.
+    """
+
+    def __init__(self, nodes: int):
+        self._latest_s = np.full(nodes, -np.inf)
+        self._has_trained = np.zeros(nodes, bool)
+        self._shares: list[float] = []
+
+    def add(self, block: curves.Block, alive: np.ndarray) -> None:
+        for row, averaged_s in enumerate(block["averaged_s"]):
+            # Steps that were not counted are -1, and then every average ends a round.
+            self._has_trained |= block["steps_trained"][row] != 0
+            ends_round = alive[row] & self._has_trained & (averaged_s > self._latest_s)
+            self._shares.append(ends_round.sum() / max(1, alive[row].sum()))
+            self._has_trained &= ~ends_round
+            self._latest_s = np.fmax(self._latest_s, averaged_s)
+
+    def shares(self) -> np.ndarray | None:
+        """Return Record.rounds."""
+        return np.array(self._shares) if np.isfinite(self._latest_s).any() else None
+
+
+class _Uplinks:
+    """Adds up, block by block, the time and bytes of the cycles in which a node sent models."""
+
+    def __init__(self, nodes: int):
+        self._busy_s = np.zeros(nodes)
+        self._bytes = np.zeros(nodes)
+
+    def add(self, block: curves.Block) -> None:
+        sends = (block["uplink_s"] > 0) & (block["link_bytes"] > 0)
+        self._busy_s += block["uplink_s"].sum(axis=0, where=sends)
+        self._bytes += block["link_bytes"].sum(axis=0, where=sends)
+
+    def spread(self) -> float:
+        """Return Record.link_spread."""
+        has_sent = self._bytes > 0
+        if not has_sent.any():
+            return np.nan
+        fast, slow = np.percentile(self._busy_s[has_sent] / self._bytes[has_sent], [10, 90])
+        return float(slow / fast)
+
+
+class _Clock:
+    """Adds up the seconds of all ranks, block by block.
+
+    rank_seconds: [ranks, phases]; nan for ranks without nodes.
+    """
+
+    def __init__(self, facts: Facts, ranks: pd.DataFrame):
+        hosting = ranks[ranks["node_count"] > 0].sort_values("first_node")
+        self._ranks = hosting.index.to_numpy(np.int64)
+        first, count = ranks[["first_node", "node_count"]].to_numpy(np.int64).T.tolist()
+        hosted = of_ranks(facts.provenance, facts.nodes, first, count)
+        self._nodes = [as_index(hosted[rank]) for rank in self._ranks]
+        phases = facts.phases
+        algorithm = [one for one, name in enumerate(phases) if name not in NOT_THE_ALGORITHM]
+        self._phases = {"elapsed": algorithm, "wall_elapsed": list(range(len(phases)))}
+        self._so_far = dict.fromkeys(self._phases, np.zeros(len(hosting)))
+        self.rank_seconds = np.full((facts.ranks, len(phases)), np.nan)
+        self.rank_seconds[self._ranks] = 0.0
+
+    def add(self, seconds: np.ndarray) -> dict[str, np.ndarray]:
+        """Return the columns about time. seconds: [cycles, nodes, phases]."""
+        by_rank = np.stack([seconds[:, nodes].sum(axis=1) for nodes in self._nodes], axis=1)
+        self.rank_seconds[self._ranks] += by_rank.sum(axis=0)
+        found = {"phase_seconds": by_rank.mean(axis=1)}
+        for name, phases in self._phases.items():
+            running = self._so_far[name] + np.cumsum(by_rank[:, :, phases].sum(axis=2), axis=0)
+            self._so_far[name] = running[-1] if len(running) else self._so_far[name]
+            found[name] = running.max(axis=1)
+        return found
+
+
+def _simulated(
+    block: curves.Block, alive: np.ndarray, hub: np.ndarray, duration: np.ndarray | None
+) -> dict[str, np.ndarray]:
+    """duration: simulated seconds of each cycle; None without simulated time."""
+    names = ("working", "hub_uplink", "other_uplink", "age_s", "age_cycles")
+    if duration is None:
+        return dict.fromkeys(names, np.full(len(alive), np.nan))
+    work, uplink = (
+        np.nan_to_num(block[name].astype(np.float64)) / duration[:, None]
+        for name in ("work_s", "uplink_s")
+    )
+    return {
+        "working": curves.OverNodes(work, alive).mean,
+        "hub_uplink": curves.OverNodes(uplink, hub).mean,
+        "other_uplink": curves.OverNodes(uplink, alive & ~hub).mean,
+        "age_s": curves.measured(block["age_s"], alive).mean,
+        "age_cycles": curves.measured(block["age_cycles"], alive).mean,
+    }

@@ -1,0 +1,168 @@
+"""Reduces what the nodes have recorded in each cycle to one number for the cycle.
+
+The figures of merit, `healmpi info`, `Result.curve` and the report all get their scores here. They
+differ in the nodes that they count: the report leaves out Byzantine ones.
+
+A *block* holds some cycles of tables of /cycles, by name. Sets of nodes are bool [cycles, nodes].
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import numpy as np
+
+from . import printable
+from .schema import STEPS
+from .scores import AVERAGED, StoredScore
+
+Block = Mapping[str, np.ndarray]
+
+HELD_TABLES = ("accuracy", "scores")
+SCORE_TABLES = (*HELD_TABLES, "averaged_accuracy", "averaged_scores")
+"""What `scores_in` needs in a block: for held models, and for all."""
+
+
+def block_of(cycles: Mapping[str, Any], names: Iterable[str], rows: Any) -> Block:
+    """Read rows of the group /cycles."""
+    return {name: cycles[name][rows] for name in names}
+
+
+class OverNodes:
+    """Statistics of values [cycles, nodes] over a set of nodes.
+
+    Each is float64 [cycles], and NaN in a cycle without such nodes. A score is infinite if a model
+    has diverged, and then so is the mean.
+    """
+
+    def __init__(self, values: np.ndarray, nodes: np.ndarray):
+        self.values, self.nodes = values, nodes
+        self.count: np.ndarray = nodes.sum(axis=1)
+
+    @functools.cached_property
+    def mean(self) -> np.ndarray:
+        return self._mean_of(self.values.astype(np.float64))
+
+    @property
+    def std(self) -> np.ndarray:
+        with np.errstate(invalid="ignore"):
+            return np.sqrt(self._mean_of((self.values - self.mean[:, None]) ** 2))
+
+    @property
+    def min(self) -> np.ndarray:
+        return self._extreme(np.fmin)
+
+    @property
+    def max(self) -> np.ndarray:
+        return self._extreme(np.fmax)
+
+    def worst(self, score: StoredScore) -> np.ndarray:
+        return self.min if score.higher_is_better else self.max
+
+    def _mean_of(self, values: np.ndarray) -> np.ndarray:
+        with np.errstate(invalid="ignore"):
+            return np.where(self.nodes, values, 0.0).sum(axis=1) / self.count
+
+    def _extreme(self, which: np.ufunc) -> np.ndarray:
+        values = np.where(self.nodes, self.values, np.nan)
+        return which.reduce(values, axis=1).astype(np.float64)
+
+
+def measured(values: np.ndarray, nodes: np.ndarray) -> OverNodes:
+    """Statistics over those of the nodes whose value is not NaN."""
+    return OverNodes(values, nodes & ~np.isnan(values))
+
+
+def scores_in(block: Block, nodes: np.ndarray, models: str = "") -> list[OverNodes]:
+    """Each score of the task over those of the nodes that were evaluated, the main one first.
+
+    - models: AVERAGED, or '' for the models that nodes held
+    """
+    main, *others = _tables_of_scores(block, models)
+    evaluated = measured(main, nodes)
+    return [evaluated, *(measured(values, evaluated.nodes) for values in others)]
+
+
+def _tables_of_scores(block: Block, models: str) -> list[np.ndarray]:
+    scores = block[f"{models}scores"]
+    return list(np.moveaxis(scores, 2, 0)) if scores.shape[2] else [block[f"{models}accuracy"]]
+
+
+def fair_score(block: Block, nodes: np.ndarray) -> OverNodes:
+    """The main score of the last averaged models, or of the held ones where only they have one.
+
+    It decides when a goal is reached.
+    """
+    held, averaged = (_tables_of_scores(block, models)[0] for models in ("", AVERAGED))
+    return measured(np.where(np.isnan(averaged), held, averaged), nodes)
+
+
+def live_and_hubs(block: Block) -> tuple[np.ndarray, np.ndarray]:
+    """The live nodes, and those among them that consider themselves hubs."""
+    alive = block["alive"] != 0
+    return alive, alive & (block["is_hub"] != 0)
+
+
+def link_bytes(block: Block, config: Mapping[str, Any]) -> np.ndarray:
+    """The bytes that all nodes have sent, with models counted as in `network.model_mb`.
+
+    Where that was not counted, it is the real size, or NaN if the run simulates another one.
+    """
+    counted = block["link_bytes"]
+    if np.isnan(counted).any() and not config.get("network", {}).get("model_mb"):
+        counted = np.where(np.isnan(counted), block["bytes_out"].sum(axis=2), counted)
+    return counted.sum(axis=1)
+
+
+def steps_in(block: Block) -> dict[str, np.ndarray]:
+    """The sums of schema.STEPS, `steps_open` only over live nodes; NaN: not counted."""
+    sums = {}
+    for name in STEPS:
+        steps = block[name].clip(0) * (block["alive"] != 0 if name == "steps_open" else 1)
+        sums[name] = np.where((block[name] >= 0).any(axis=1), steps.sum(axis=1), np.nan)
+    return sums
+
+
+def kept_share(steps: Any, config: Mapping[str, Any]) -> float:
+    """The share of the training steps that have entered a common model; NaN: not counted.
+
+    - steps: `steps_in` of all cycles
+    """
+    trained, kept, still_open = (np.asarray(steps[name]) for name in STEPS)
+    due = np.nansum(trained) - np.nansum(still_open[-1:])
+    # A custom rule need not record what it averages.
+    is_unknown = config.get("rule", {}).get("factory") and not np.nansum(kept)
+    return float(np.nansum(kept) / due) if due > 0 and not is_unknown else np.nan
+
+
+class Attacks:
+    """Which nodes of a run are Byzantine when. A node that replaces another one is not.
+
+    - faults: the columns of /faults, by name
+    - first_cycle: when the first attack began; infinity if there is none
+    """
+
+    def __init__(self, faults: Any, nodes: int):
+        cycle, node = (np.asarray(faults[name][:]) for name in ("cycle", "node"))
+        kinds = np.array([printable(kind) for kind in faults["kind"][:]], str)
+        is_attack = kinds == "byzantine"
+        self.first_cycle: float = min(cycle[is_attack].tolist(), default=np.inf)
+        self._nodes = nodes
+        self._changes: list[tuple[int, int, bool]] = []
+        is_attacker = np.isin(node, node[is_attack]) & (node >= 0) & (node < nodes)
+        details = list(faults["detail"][:]) if self else []
+        for row in np.flatnonzero(is_attacker & (is_attack | (kinds == "churn"))):
+            begins = is_attack[row] and printable(details[row]) != "honest again"
+            self._changes.append((cycle[row], node[row], begins))
+
+    def __bool__(self) -> bool:
+        return self.first_cycle < np.inf
+
+    def byzantine(self, cycles: Any) -> np.ndarray:
+        """The nodes that are Byzantine at the end of each of these cycles."""
+        found = np.zeros((len(cycles), self._nodes), bool)
+        for cycle, node, begins in self._changes:
+            found[np.asarray(cycles) >= cycle, node] = begins
+        return found

@@ -1,0 +1,98 @@
+"""Reads all cycles of a merged file once, for its verdict and its figures of merit."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from typing import Any
+
+import h5py
+import numpy as np
+
+from healmpi.results import curves
+from healmpi.results.schema import PHASES, ROBUST, STEPS
+from healmpi.results.upgrade import Upgraded
+from healmpi.results.writer import row_ranges
+
+_MESSAGES = ("messages_out", "messages_in", "messages_dropped")
+_OF_LEARNING = (*curves.SCORE_TABLES, *STEPS, "alive", "is_hub", "trained", "loss", "train_loss")
+
+
+class Survey:
+    """Sums over the nodes of a run.
+
+    - sent, accepted, dropped: int64 [kinds], messages
+    - totals: sum of `bytes_out`, and of each table in schema.ROBUST
+    - seconds: sum of each phase
+    - curve: lists with a value for each cycle. `live`, `hubs` and `evaluated` count live nodes,
+      `score` and `fair_score` are means of the main score; for the others see curves.py
+    - busy_s, present_s: for `work_s` of live nodes and `uplink_s` of hubs, their sum over the
+      learning cycles, and the time for which these nodes were there; 0 in lockstep
+    - diverged: number of losses that are NaN or infinity
+    - first_diverged: table, cycle and node of the first of them
+    """
+
+    def __init__(self, file: Upgraded):
+        cycles = file["cycles"]
+        self.config: dict[str, Any] = json.loads(file["config"].attrs["json"])
+        self.attacks = curves.Attacks(file["faults"], int(file.attrs["nodes"]))
+        self.cycles: np.ndarray = cycles["cycle"][:]
+        self.times: np.ndarray = cycles["time_s"][:]
+        self.sent, self.accepted, self.dropped = np.zeros((3, len(cycles["kind"])), np.int64)
+        self.totals = Counter[str]()
+        self.seconds = np.zeros(len(PHASES))
+        self.busy_s = defaultdict[str, float](float)
+        self.present_s = defaultdict[str, float](float)
+        self.diverged = 0
+        self.first_diverged = ("", 0, 0)
+        self.curve = defaultdict[str, list[float]](list)
+        stored = [one for one in cycles.values() if isinstance(one, h5py.Dataset) and one.ndim > 1]
+        for start, stop in row_ranges(stored):
+            self._add_work(cycles, slice(start, stop))
+            self._add_learning(cycles, slice(start, stop))
+
+    def _add_work(self, cycles: Any, rows: slice) -> None:
+        for total, name in zip((self.sent, self.accepted, self.dropped), _MESSAGES, strict=True):
+            total += cycles[name][rows].sum(axis=(0, 1), dtype=np.int64)
+        self.seconds += cycles["seconds"][rows].sum(axis=(0, 1))
+        block = curves.block_of(cycles, ("link_bytes", "bytes_out", *ROBUST), rows)
+        self.curve["link_bytes"] += curves.link_bytes(block, self.config).tolist()
+        for name in ("bytes_out", *ROBUST):
+            self.totals[name] += int(block[name].sum(dtype=np.int64))
+
+    def _add_learning(self, cycles: Any, rows: slice) -> None:
+        block = curves.block_of(cycles, _OF_LEARNING, rows)
+        alive, hubs = curves.live_and_hubs(block)
+        main = curves.scores_in(block, alive)[0]
+        columns = {
+            "live": alive.sum(axis=1),
+            "hubs": hubs.sum(axis=1),
+            "evaluated": main.count,
+            "score": main.mean,
+            "fair_score": curves.fair_score(block, main.nodes).mean,
+        }
+        for name, values in (columns | curves.steps_in(block)).items():
+            self.curve[name] += values.tolist()
+
+        for name, nodes in (("loss", main.nodes), ("train_loss", alive & (block["trained"] != 0))):
+            self._add_diverged(name, nodes & ~np.isfinite(block[name]), rows)
+        if np.isfinite(self.times).any():
+            lasted_s = np.diff(self.times, prepend=0.0)[rows, None]
+            for name, nodes in (("work_s", alive), ("uplink_s", hubs)):
+                counted = nodes & (self.cycles[rows, None] >= 1)
+                busy_s = np.where(counted, np.nan_to_num(cycles[name][rows]), 0.0)
+                self.busy_s[name] += float(busy_s.sum())
+                self.present_s[name] += float((counted * lasted_s).sum())
+
+    def _add_diverged(self, name: str, wrong: np.ndarray, rows: slice) -> None:
+        if wrong.any():
+            row, node = np.argwhere(wrong)[0]
+            cycle = int(self.cycles[rows][row])
+            if not self.diverged or cycle < self.first_diverged[1]:
+                self.first_diverged = name, cycle, int(node)
+            self.diverged += int(wrong.sum())
+
+
+def of_each_rank(file: Upgraded, name: str) -> np.ndarray:
+    """A counter or time of each rank: [ranks], 0 if the run has none."""
+    return file["ranks"].get(name, np.zeros(len(file["ranks/state"]), np.int64))[:]
