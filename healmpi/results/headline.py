@@ -63,7 +63,6 @@ def figures(file: Upgraded) -> dict[str, float]:
     if is_timed.any():
         found["cycle_s"] = np.median(cycles.seconds[is_timed])
         models = np.median(cycles.trained[is_timed])
-        found["averaged_gb_per_s"] = models * model_gb / found["cycle_s"]
         averaging_s = (cycles.seconds - cycles.training_s)[is_timed]
         found["averaging_s"] = np.median(averaging_s)
         found["averaging_gb_per_s"] = models * model_gb / found["averaging_s"]

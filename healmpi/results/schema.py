@@ -512,7 +512,6 @@ HEADLINE_FIGURES = {
     "allreduce_s": ("s", "median wall time of a plain MPI_Allreduce of one model for each rank; only on several ranks"),
     "allreduce_gb_per_s": ("GB/s", "size of one model for each rank, divided by `allreduce_s`"),
     "cycle_s": ("s", "median wall time of a cycle before the first fault in which each node gets an average, without evaluation"),
-    "averaged_gb_per_s": ("GB/s", "size of the models that are trained in such a cycle, divided by `cycle_s`"),
     "averaging_s": ("s", "like `cycle_s`, but without the training of the rank that has trained longest"),
     "busiest_link_models": ("model", "most models that a node receives, or sends, in such a cycle; the median over these cycles"),
     "allreduce_ratio": ("1", "`allreduce_s` divided by `averaging_s`"),

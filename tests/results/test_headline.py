@@ -65,7 +65,6 @@ def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
         "allreduce_s": 0.5,
         "allreduce_gb_per_s": 2 * 2 / 0.5,
         "cycle_s": 3,
-        "averaged_gb_per_s": 3 * 2 / 3,
         "averaging_s": 2.25,
         "busiest_link_models": kinds_with_models * 3 / 2,
         "allreduce_ratio": 0.5 / 2.25,
