@@ -14,6 +14,7 @@ import numpy as np
 from healmpi_analysis import metrics, statistics
 from healmpi_analysis.groups import Group, by_ranks, differences
 from healmpi_analysis.records import Record, by
+from healmpi_analysis.results.hosting import threads_and_cores
 
 _BY_SIZE = ("run.nodes", "view_size", "hub_count", "degree")
 """Names or name suffixes of the options that may change with the number of nodes."""
@@ -162,7 +163,7 @@ def warnings(groups: Sequence[Group]) -> list[str]:
 
 
 def _oversubscribed(runs: Sequence[Record]) -> str:
-    loads = [load for run in runs for load in threads_and_cores(run)]
+    loads = [load for run in runs for load in threads_and_cores(run.rank_table)]
     crowded = [(threads, cores, host) for threads, cores, host in loads if threads > cores]
     if not crowded:
         return ""
@@ -171,30 +172,6 @@ def _oversubscribed(runs: Sequence[Record]) -> str:
         f"Oversubscribed: up to {threads} threads shared {cores} core{'s' * (cores > 1)} ({host}). "
         "Ranks waited for a core, so the times are not meaningful."
     )
-
-
-def threads_and_cores(run: Record) -> list[tuple[int, int, str]]:
-    """Return (compute threads, allowed cores, host name) of each machine, if the file has them."""
-    table = run.rank_table
-    if not {"host", "threads", "cores"} <= set(table):
-        return []
-    found = []
-    for host, ranks in table.dropna(subset=["threads", "cores"]).groupby("host"):
-        named = {core for text in ranks.get("binding", []) for core in _cores(text)}
-        found.append(
-            (int(ranks["threads"].sum()), len(named) or int(ranks["cores"].max()), str(host))
-        )
-    return [(threads, cores, host) for threads, cores, host in found if cores > 0]
-
-
-def _cores(ranges: object) -> set[int]:
-    """Parse a text such as '0-3,8'; return an empty set for anything else."""
-    found: set[int] = set()
-    for piece in str(ranges or "").split(","):
-        first, _, last = piece.partition("-")
-        if first.isdecimal() and (last or first).isdecimal() and len(first + last) < 12:
-            found |= set(range(int(first), min(int(last or first), int(first) + 4096) + 1))
-    return found
 
 
 def _busy(groups: Sequence[Group]) -> str:

@@ -7,13 +7,11 @@ healing.
 
 from __future__ import annotations
 
-import re
-from collections import Counter, defaultdict
 from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.results.hosting import as_index, of_ranks
+from healmpi.results.hosting import as_index, of_ranks, threads_and_cores
 from healmpi.results.schema import PHASES
 from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import row_ranges
@@ -123,21 +121,7 @@ def _waited_for_core(file: Upgraded) -> list[str]:
 
 def _too_many_threads(file: Upgraded) -> list[str]:
     """A warning about the first host whose ranks had more threads than cores, if there is one."""
-    names = "host", "threads", "cores", "binding"
-    if not all(name in file["ranks"] for name in names):
-        return []
-    threads_on = Counter[bytes]()
-    cores_of_a_rank = Counter[bytes]()  # a lower bound, in case a long binding was cut off
-    cores_on = defaultdict[bytes, set[int]](set)
-    columns = [file["ranks"][name][:].tolist() for name in names]
-    for host, threads, cores, binding in zip(*columns, strict=True):
-        threads_on[host] += threads
-        cores_of_a_rank[host] = max(cores_of_a_rank[host], cores)
-        for first, last in re.findall(rb"(\d{1,5})(?:-(\d{1,5}))?", binding):
-            cores_on[host].update(range(int(first), int(last or first) + 1))
-    for host, threads in threads_on.items():
-        cores = max(len(cores_on[host]), cores_of_a_rank[host])
+    for threads, cores, host in threads_and_cores(file["ranks"]):
         if threads > cores:
-            where = f"{plural(cores, 'core')} on {host.decode(errors='replace')}"
-            return [f"{threads} threads shared {where}, {NOT_MEANINGFUL}"]
+            return [f"{threads} threads shared {plural(cores, 'core')} on {host}, {NOT_MEANINGFUL}"]
     return []

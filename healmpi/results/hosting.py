@@ -6,9 +6,13 @@ nodes whose files it has found: any nodes, or none.
 
 from __future__ import annotations
 
+import itertools
+import re
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from . import printable
 from .integrity import Wrong
 
 RANK_OF_NODES = "rank_of_nodes"
@@ -57,3 +61,28 @@ def as_index(nodes: Sequence[int]) -> slice | list[int]:
         return slice(0, 0)
     is_block = nodes[-1] - nodes[0] + 1 == len(nodes)
     return slice(nodes[0], nodes[-1] + 1) if is_block else list(nodes)
+
+
+def threads_and_cores(ranks: Any) -> list[tuple[int, int, str]]:
+    """For each host its compute threads, the cores that they may use, and its name, if recorded.
+
+    - ranks: the columns of /ranks, by name
+    """
+    names = "host", "threads", "cores", "binding"
+    if not all(name in ranks for name in names[:3]):
+        return []
+    threads_on = Counter[str]()
+    cores_of_a_rank = Counter[str]()  # a lower bound, in case a long binding was cut off
+    cores_on = defaultdict[str, set[int]](set)
+    columns = [ranks[name][:] if name in ranks else itertools.repeat("") for name in names]
+    for host, threads, cores, binding in zip(*columns, strict=False):
+        if cores > 0:  # otherwise the rank has left no part
+            host = printable(host)
+            threads_on[host] += int(threads)
+            cores_of_a_rank[host] = max(cores_of_a_rank[host], int(cores))
+            for first, last in re.findall(r"(\d{1,5})(?:-(\d{1,5}))?", printable(binding)):
+                cores_on[host].update(range(int(first), int(last or first) + 1))
+    return [
+        (threads, max(len(cores_on[host]), cores_of_a_rank[host]), host)
+        for host, threads in threads_on.items()
+    ]

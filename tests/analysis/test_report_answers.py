@@ -25,9 +25,10 @@ from healmpi_analysis.groups import Task, chosen, split_tasks
 from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import NEVER
 from healmpi_analysis.results.curves import Attacks
+from healmpi_analysis.results.hosting import threads_and_cores
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, summary
 from healmpi_analysis.sections import matrix_table
-from healmpi_analysis.timing import threads_and_cores, warnings
+from healmpi_analysis.timing import warnings
 from healmpi_analysis.verdicts import (
     FAILS,
     FEW,
@@ -444,7 +445,7 @@ def test_an_algorithm_looks_the_same_in_every_report(tmp_path):
 def test_the_page_reports_an_overloaded_machine(task):
     run = task.records[0]
     table = run.rank_table.assign(host="a", threads=2, cores=2, binding="0-1")
-    assert threads_and_cores(dataclasses.replace(run, rank_table=table)) == [(4, 2, "a")]
+    assert threads_and_cores(table) == [(4, 2, "a")]
     group = dataclasses.replace(task.groups[0], runs=(dataclasses.replace(run, rank_table=table),))
     crowded, few = warnings([group])
     assert crowded.startswith(
