@@ -88,15 +88,9 @@ def _run(given: list[str]) -> int:
 
 
 def _command(given: list[str]) -> int:
-    name = given[0] if given else ""
     try:
-        if name and name in COMMANDS:
-            try:
-                return _execute(name, given[1:])
-            except _BadArguments:
-                # In `healmpi-report bench -o report`, `bench` may be a folder with results.
-                if not Path(name).is_dir():
-                    raise
+        if given and given[0] and given[0] in COMMANDS:
+            return _execute(given[0], given[1:])
         return _execute("", given)
     except _BadArguments as error:
         print(f"healmpi-report: {error}; see --help", file=sys.stderr)

@@ -174,8 +174,7 @@ class Comparison:
     def as_dict(self) -> dict:
         """Return plain data for JSON; nan becomes None."""
         summary = {"verdict": self.verdict, "regressed": self.regressed, "judged": self.judged}
-        # `skipped` is an alias of left_out, kept for compatibility.
-        return _without_nan(asdict(self) | summary | {"skipped": self.left_out})
+        return _without_nan(asdict(self) | summary)
 
 
 def compare(a: Path, b: Path, rules: Rules | None = None, *, quiet: bool = True) -> Comparison:

@@ -2,19 +2,17 @@
 
 CSV: one file per run, one row per cycle. TensorBoard: one folder per run for `tensorboard --logdir
 FOLDER`; each step is a cycle and is stamped with the wall time at which it ended. This format needs
-the package `tensorboard` or `tensorboardX`.
+the package `tensorboard`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import datetime
-import functools
-import importlib
+import importlib.util
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -35,13 +33,6 @@ _SECTIONS = {
 """TensorBoard section -> first words of the names of its columns. Scores other than accuracy go
 into 'score', and all remaining columns into 'nodes'."""
 
-Writer = Callable[[Path, pd.DataFrame, float], None]
-"""Writes the values of a run into a new folder. Arguments: folder, values by tag, start of the run
-in seconds since 1970."""
-
-Add = Callable[[str, float, int, float], None]
-"""Adds a value to event files. Arguments: tag, value, cycle, wall time in seconds since 1970."""
-
 
 def export(
     places: Sequence[Path], out: Path, *, kind: str = "csv", quiet: bool = True
@@ -52,25 +43,28 @@ def export(
     there is nothing to read, if `out` cannot be written, or if the package for the format is
     missing.
     """
-    write = _event_writer() if kind == "tensorboard" else None
+    if kind == "tensorboard" and importlib.util.find_spec("tensorboard") is None:
+        raise AnalysisError(
+            "the format tensorboard needs the package tensorboard; install it, or use --format csv"
+        )
     folder = Folder(out, MANIFEST)
     reading = read_all(places, quiet=quiet)
     if not reading.records:
         raise reading.error()
     named = zip(names(reading.records), reading.records, strict=True)
     with folder:
-        written = [_save(folder, name, record, write) for name, record in named]
+        written = [_save(folder, name, record, kind) for name, record in named]
         folder.swap()
     return written, reading.refused
 
 
-def _save(folder: Folder, name: str, record: Record, write: Writer | None) -> Path:
+def _save(folder: Folder, name: str, record: Record, kind: str) -> Path:
     table = series(record)
-    if write is None:
+    if kind == "csv":
         folder.save(f"{name}.csv", escaping.csv(table.reset_index()).encode())
         return folder.out / f"{name}.csv"
     with folder.scratch() as place:
-        write(place, table.rename(columns=_tags(record, table)), started(record))
+        _write_events(place, table.rename(columns=_tags(record, table)), started(record))
         for path in sorted(place.iterdir()):
             folder.save(f"{name}/{path.name}", path.read_bytes())
     return folder.out / name
@@ -125,21 +119,6 @@ def started(record: Record) -> float:
 # TensorBoard.
 
 
-def _event_writer() -> Writer:
-    """Return the writer of the installed package. Raises AnalysisError if there is none."""
-    for module, add_with in (
-        ("tensorboard.summary.writer.event_file_writer", _with_tensorboard),
-        ("tensorboardX", _with_tensorboardx),
-    ):
-        with contextlib.suppress(ImportError):
-            importlib.import_module(module)
-            return functools.partial(_write_events, add_with)
-    raise AnalysisError(
-        "the format tensorboard needs the package tensorboard or tensorboardX; install one, or "
-        "use --format csv"
-    )
-
-
 def _tags(record: Record, table: pd.DataFrame) -> dict[str, str]:
     """Return the tag of each column: 'accuracy/accuracy_std', 'score/perplexity'."""
     sections = {word: section for section, words in _SECTIONS.items() for word in words}
@@ -154,37 +133,16 @@ def _tags(record: Record, table: pd.DataFrame) -> dict[str, str]:
     return found
 
 
-def _write_events(
-    add_with: Callable[[str], tuple[Any, Add]], place: Path, table: pd.DataFrame, start: float
-) -> None:
-    """Write all finite values, cycle by cycle.
-
-    add_with: opens a writer, and returns it together with a function that adds a value.
-    """
-    writer, add = add_with(str(place))
-    with contextlib.closing(writer):
-        for cycle, row in zip(table.index, table.to_numpy(np.float64), strict=True):
-            wall_time = start + float(table["time/wall_elapsed"][cycle])
-            for tag, value in zip(table.columns, row.tolist(), strict=True):
-                if math.isfinite(value):
-                    add(tag, value, int(cycle), wall_time)
-
-
-def _with_tensorboard(place: str) -> tuple[Any, Add]:
+def _write_events(place: Path, table: pd.DataFrame, start: float) -> None:
+    """Write all finite values, cycle by cycle. start: of the run, in seconds since 1970."""
     from tensorboard.compat.proto.event_pb2 import Event
     from tensorboard.compat.proto.summary_pb2 import Summary
     from tensorboard.summary.writer.event_file_writer import EventFileWriter
 
-    def add(tag: str, value: float, cycle: int, wall_time: float) -> None:
-        summary = Summary(value=[Summary.Value(tag=tag, simple_value=value)])
-        writer.add_event(Event(wall_time=wall_time, step=cycle, summary=summary))
-
-    writer = EventFileWriter(place)
-    return writer, add
-
-
-def _with_tensorboardx(place: str) -> tuple[Any, Add]:
-    from tensorboardX import SummaryWriter
-
-    writer = SummaryWriter(place)
-    return writer, writer.add_scalar
+    with contextlib.closing(EventFileWriter(str(place))) as writer:
+        for cycle, row in zip(table.index, table.to_numpy(np.float64), strict=True):
+            wall_time = start + float(table["time/wall_elapsed"][cycle])
+            for tag, value in zip(table.columns, row.tolist(), strict=True):
+                if math.isfinite(value):
+                    summary = Summary(value=[Summary.Value(tag=tag, simple_value=value)])
+                    writer.add_event(Event(wall_time=wall_time, step=int(cycle), summary=summary))

@@ -27,11 +27,6 @@ def final_score(record: Record) -> float:
     return float(record.main.iloc[-1]) if len(record.main) else np.nan
 
 
-def final_accuracy(record: Record) -> float:
-    """Like `final_score`, for the models that the nodes held."""
-    return final_score(record.held)
-
-
 def scored_models(records: Sequence[Record]) -> str:
     """Say in a sentence which models the scores of these runs are about."""
     averaged, older = "Scores are those of each node's last averaged model", "before schema 1.15"

@@ -365,7 +365,7 @@ def test_a_table_that_only_one_side_has_is_named_and_not_a_difference_in_bits(tm
         and "NOT IDENTICAL" not in out
     )
     found = json.loads((tmp_path / "found.json").read_text())
-    assert found["agreed"] == 1 and found["only_a"] == found["only_b"] == found["skipped"] == []
+    assert found["agreed"] == 1 and found["only_a"] == found["only_b"] == found["left_out"] == []
 
 
 @pytest.mark.parametrize("facts", [{"torch": "9"}, {"numpy": "9"}, {"healmpi": "9"}])

@@ -262,7 +262,7 @@ def test_the_analysis_agrees_with_the_figures_of_merit(new):
     record = read_record(new)
     assert metrics.final_score(record) == figure(new, "averaged_accuracy_mean")
     assert metrics.final_score(record) != figure(new, "accuracy_mean")
-    assert metrics.final_accuracy(record) == figure(new, "accuracy_mean")
+    assert metrics.final_score(record.held) == figure(new, "accuracy_mean")
     assert metrics.seconds_to(record, GOAL) == figure(new, f"seconds_to_{GOAL}")
     assert metrics.bytes_to(record, GOAL) == figure(new, f"bytes_to_{GOAL}")
     row = healmpi_analysis.runs(new).iloc[0]

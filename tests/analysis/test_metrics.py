@@ -111,7 +111,7 @@ def test_cycles_and_seconds_to_an_accuracy(tmp_path):
     assert [metrics.cycles_to(record, target) for target in (0.85, 0.95)] == [2, 6]
     assert metrics.seconds_to(record, 0.85) == pytest.approx(0.64)
     assert np.isnan(metrics.cycles_to(record, 0.99)) and np.isnan(metrics.seconds_to(record, 0.99))
-    assert metrics.final_accuracy(record) == pytest.approx(0.96)
+    assert metrics.final_score(record.held) == pytest.approx(0.96)
 
 
 def test_recovery_ends_when_hubs_are_stable_and_accuracy_has_recovered(tmp_path):

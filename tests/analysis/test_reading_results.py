@@ -313,7 +313,7 @@ def test_parts_of_different_runs_are_rejected(tmp_path):
 
 def test_a_run_without_cycles_is_read(tmp_path):
     record = read_record(write_parts(tmp_path / "a.h5", committed=(0, 0)))
-    assert len(record.series) == 0 and np.isnan(metrics.final_accuracy(record))
+    assert len(record.series) == 0 and np.isnan(metrics.final_score(record.held))
     assert not recoveries(record)
 
 

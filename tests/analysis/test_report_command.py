@@ -78,12 +78,12 @@ def test_other_files_with_the_extension_h5_are_named(tmp_path):
 @pytest.mark.parametrize("name", ["bench", "export", "published"])
 def test_a_folder_may_have_the_name_of_a_command(tmp_path, monkeypatch, capsys, name):
     monkeypatch.chdir(tmp_path)
+    (tmp_path / name).mkdir()
+    write(tmp_path / name / "a.h5")
     with pytest.raises(SystemExit):
         main([name, "-o", "report", "-q", "--no-figures"])
     assert "see --help" in capsys.readouterr().err
-    (tmp_path / name).mkdir()
-    write(tmp_path / name / "a.h5")
-    assert main([name, "-o", "report", "-q", "--no-figures"]) == 0
+    assert main([f"./{name}", "-o", "report", "-q", "--no-figures"]) == 0
     assert (tmp_path / "report" / "index.html").exists()
 
 

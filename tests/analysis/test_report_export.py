@@ -47,7 +47,7 @@ def test_runs_with_equal_names_in_two_folders_are_exported_to_two_files(tmp_path
 def test_without_tensorboard_its_format_is_rejected(tmp_path, monkeypatch, capsys):
     # A submodule that another test has imported would still be found without its package.
     imported = [name for name in sys.modules if name.startswith("tensorboard.")]
-    for name in ("tensorboard", "tensorboardX", *imported):
+    for name in ("tensorboard", *imported):
         monkeypatch.setitem(sys.modules, name, None)
     path = write(tmp_path / "a.h5")
     assert (

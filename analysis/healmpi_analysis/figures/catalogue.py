@@ -1,7 +1,7 @@
 """All figures of a report.
 
-`makers` lists them by name, and `all_pictures` draws those for which the runs have data. Figures of
-single nodes, such as the overlay graph, show the first seed of a limited number of groups,
+`makers` lists them by name. Each maker draws those for which the runs have data. Figures of single
+nodes, such as the overlay graph, show the first seed of a limited number of groups,
 preferring groups whose hubs were hit.
 """
 
@@ -26,19 +26,6 @@ ANSWERS = {
     "machine": ("time_scaling", "time_ranks"),
 }
 """Question -> names of the figures that answer it."""
-
-OF_ONE_TASK = ("survive", "costs", "heal")
-"""Figures that are drawn for one task at a time."""
-
-
-def all_pictures(groups: Sequence[Group], *, detailed: int = DETAILED) -> Iterator[Picture]:
-    """Yield every figure except those of OF_ONE_TASK, in the order of a report.
-
-    Raises AnalysisError if a file is damaged.
-    """
-    for name, make in makers(groups, detailed).items():
-        if name not in OF_ONE_TASK:
-            yield from styled(make)
 
 
 def styled(make: Callable[[], Iterator[Picture]]) -> list[Picture]:

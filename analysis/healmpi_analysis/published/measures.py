@@ -130,7 +130,7 @@ def _numbers(record: Record, data: dict) -> dict[str, float]:
     never = np.inf if len(record.accuracy) else np.nan
     faults = episodes(record)[:1]
     return {
-        "accuracy": metrics.final_accuracy(record),
+        "accuracy": metrics.final_score(record.held),
         "mean": float(record.accuracy.mean()),
         **{
             f"to_{round(100 * one)}": taken[one] if np.isfinite(taken[one]) else never
