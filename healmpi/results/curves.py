@@ -43,7 +43,7 @@ class OverNodes:
 
     @functools.cached_property
     def mean(self) -> np.ndarray:
-        return self._mean_of(self.values.astype(np.float64))
+        return self._mean_of(self.values)
 
     @property
     def std(self) -> np.ndarray:
@@ -63,7 +63,7 @@ class OverNodes:
 
     def _mean_of(self, values: np.ndarray) -> np.ndarray:
         with np.errstate(invalid="ignore"):
-            return np.where(self.nodes, values, 0.0).sum(axis=1) / self.count
+            return np.where(self.nodes, values, 0).sum(axis=1, dtype=np.float64) / self.count
 
     def _extreme(self, which: np.ufunc) -> np.ndarray:
         values = np.where(self.nodes, self.values, np.nan)

@@ -33,7 +33,7 @@ SHOWN_CYCLES = 10
 SHOWN_FAULTS = 8
 SHOWN_REASONS = 10
 
-BLOCK_VALUES = 2**19
+BLOCK_VALUES = 2**18
 """Values of a table that are read at once."""
 
 LONGEST_LINE = 4000
@@ -347,9 +347,8 @@ def _score_lines(file: Upgraded) -> list[str]:
     Shows evenly spaced cycles, chosen from the evaluated ones if there are any.
     """
     group = file["cycles"]
-    blocks = [_score_columns(group, rows) for rows in row_blocks(group)]
-    live, hubs, evaluated, mean, spread = map(np.concatenate, zip(*blocks, strict=True))
-    rows = np.flatnonzero(evaluated) if evaluated.any() else np.arange(len(live))
+    evaluated = np.concatenate([_main_score(group, rows).count for rows in row_blocks(group)])
+    rows = np.flatnonzero(evaluated) if evaluated.any() else np.arange(len(evaluated))
     shown = np.unique(
         rows[np.linspace(0, len(rows) - 1, min(SHOWN_CYCLES, len(rows))).round().astype(int)]
     )
@@ -361,18 +360,19 @@ def _score_lines(file: Upgraded) -> list[str]:
     seconds = f"{'seconds':>10}" if simulated else ""
     lines = [f"  {'cycle':>8}{seconds}{middle}{'live':>8}{'hubs*':>7}"]
     for row in shown:
-        middle = f"{mean[row]:>{width}.4f}{spread[row]:>9.4f}" if evaluated[row] else ""
+        one = slice(row, row + 1)
+        main = _main_score(group, one)
+        live, hubs = curves.live_and_hubs(curves.block_of(group, ("alive", "is_hub"), one))
+        middle = f"{main.mean[0]:>{width}.4f}{main.std[0]:>9.4f}" if evaluated[row] else ""
         seconds = f"{times[row]:>10.2f}" if simulated else ""
-        lines.append(f"  {cycles[row]:>8}{seconds}{middle}{live[row]:>8}{hubs[row]:>7}")
+        lines.append(f"  {cycles[row]:>8}{seconds}{middle}{live.sum():>8}{hubs.sum():>7}")
     clock = ["  seconds are those of the run's clock"] if simulated else []
     return ["", *lines, "  * nodes that consider themselves hubs", *clock]
 
 
-def _score_columns(group: Any, rows: slice) -> tuple[np.ndarray, ...]:
-    block = curves.block_of(group, (*curves.HELD_TABLES, "alive", "is_hub"), rows)
-    alive, hubs = curves.live_and_hubs(block)
-    main = curves.scores_in(block, alive)[0]
-    return alive.sum(axis=1), hubs.sum(axis=1), main.count, main.mean, main.std
+def _main_score(group: Any, rows: slice) -> curves.OverNodes:
+    block = curves.block_of(group, curves.HELD_TABLES, rows)
+    return curves.scores_in(block, group["alive"][rows] != 0)[0]
 
 
 def row_blocks(cycles: Any) -> list[slice]:

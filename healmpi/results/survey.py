@@ -15,7 +15,6 @@ from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import row_ranges
 
 _MESSAGES = ("messages_out", "messages_in", "messages_dropped")
-_OF_LEARNING = (*curves.SCORE_TABLES, *STEPS, "alive", "is_hub", "trained", "loss", "train_loss")
 
 
 class Survey:
@@ -55,27 +54,29 @@ class Survey:
         for total, name in zip((self.sent, self.accepted, self.dropped), _MESSAGES, strict=True):
             total += cycles[name][rows].sum(axis=(0, 1), dtype=np.int64)
         self.seconds += cycles["seconds"][rows].sum(axis=(0, 1))
-        block = curves.block_of(cycles, ("link_bytes", "bytes_out", *ROBUST), rows)
+        for name in ROBUST:
+            self.totals[name] += int(cycles[name][rows].sum(dtype=np.int64))
+        block = curves.block_of(cycles, ("link_bytes", "bytes_out"), rows)
+        self.totals["bytes_out"] += int(block["bytes_out"].sum(dtype=np.int64))
         self.curve["link_bytes"] += curves.link_bytes(block, self.config).tolist()
-        for name in ("bytes_out", *ROBUST):
-            self.totals[name] += int(block[name].sum(dtype=np.int64))
 
     def _add_learning(self, cycles: Any, rows: slice) -> None:
-        block = curves.block_of(cycles, _OF_LEARNING, rows)
+        block = curves.block_of(cycles, (*curves.SCORE_TABLES, "alive", "is_hub"), rows)
         alive, hubs = curves.live_and_hubs(block)
         main = curves.scores_in(block, alive)[0]
-        columns = {
+        columns = curves.steps_in(curves.block_of(cycles, (*STEPS, "alive"), rows)) | {
             "live": alive.sum(axis=1),
             "hubs": hubs.sum(axis=1),
             "evaluated": main.count,
             "score": main.mean,
             "fair_score": curves.fair_score(block, main.nodes).mean,
         }
-        for name, values in (columns | curves.steps_in(block)).items():
+        for name, values in columns.items():
             self.curve[name] += values.tolist()
 
-        for name, nodes in (("loss", main.nodes), ("train_loss", alive & (block["trained"] != 0))):
-            self._add_diverged(name, nodes & ~np.isfinite(block[name]), rows)
+        trained = alive & (cycles["trained"][rows] != 0)
+        for name, nodes in (("loss", main.nodes), ("train_loss", trained)):
+            self._add_diverged(name, nodes & ~np.isfinite(cycles[name][rows]), rows)
         if np.isfinite(self.times).any():
             lasted_s = np.diff(self.times, prepend=0.0)[rows, None]
             for name, nodes in (("work_s", alive), ("uplink_s", hubs)):
