@@ -132,7 +132,7 @@ class _Trial(Rehearsal):
         draw = Draw(run.seed, run.nodes, chosen.participation) if chosen.participation < 1 else None
         is_lockstep = config.clock.kind == LOCKSTEP
 
-        class Watching(chosen.rule):  # type: ignore[name-defined, misc]
+        class Watching(chosen.rule):  # type: ignore[name-defined]
             def __init__(self, setup: Setup):
                 given = {"average": setup.average, "settings": setup.settings, "draw": draw}
                 watched: Any = {name: one and _Watched(one, used) for name, one in given.items()}

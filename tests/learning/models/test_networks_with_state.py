@@ -506,6 +506,13 @@ def test_a_network_with_irreproducible_results_is_rejected(name, text):
         learner(name)
 
 
+@pytest.mark.gpu
+def test_on_a_gpu_the_loss_shows_state_in_a_global():
+    assert learner("AlwaysDrops", [0], device="cuda").size == 21
+    with pytest.raises(UsageError, match="its loss differs in training"):
+        learner("OfFile", [0], device="cuda")
+
+
 def test_random_numbers_during_an_import_are_equal_in_every_process():
     drawn = []
     for seed in (1, 2):
