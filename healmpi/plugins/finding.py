@@ -110,7 +110,7 @@ def find(field: str, text: str, base: type | None = None) -> Any:
 
     - base: required base class; None: any callable is accepted
     """
-    derived = f"derived from {base.__module__}.{base.__qualname__}" if base else ""
+    derived = f"derived from {_public_name(base)}" if base else ""
     if offer := objects.offer_of(text):
         if base is not None and not (
             isinstance(offer.value, type) and issubclass(offer.value, base)
@@ -130,6 +130,13 @@ def find(field: str, text: str, base: type | None = None) -> Any:
     if not callable(found):
         raise UsageError(field, text, f"{where} must have a function or class {name}")
     return found
+
+
+def _public_name(kind: type) -> str:
+    """The name under which the manual shows a class: that in its package, if it is there too."""
+    package = kind.__module__.rpartition(".")[0]
+    is_exported = getattr(sys.modules.get(package), kind.__name__, None) is kind
+    return f"{package if is_exported else kind.__module__}.{kind.__qualname__}"
 
 
 def _module(field: str, text: str, name: str) -> ModuleType:

@@ -17,7 +17,7 @@ from support.plugins.cells import IMPORTS, naming, run_cell, session
 from support.results.digests import digests
 from support.runs.simulate import bits, execute, until
 
-from healmpi import cli
+from healmpi.cli.dispatch import main
 from healmpi.config.configuration import Config
 from healmpi.finished_runs.model_export import network_of
 from healmpi.job.ranks import Refused
@@ -199,5 +199,5 @@ def test_the_final_network_is_rebuilt_from_the_same_class_only(results):
 def test_commands_read_the_results_or_say_where_the_class_lived(
     results, here, capsys, command, code
 ):
-    assert cli.main(command.replace("OUT", str(results)).split()) == code
+    assert main(command.replace("OUT", str(results)).split()) == code
     assert ("lived in a Python session" in capsys.readouterr().err) == bool(code)
