@@ -51,6 +51,7 @@ SHARED = {
         "upgrade",
         "scores",
         "curves",
+        "bench_file",
         "caveats",
         "commit",
         "hosting",

@@ -1,6 +1,7 @@
 """Reads and writes the files of `healmpi bench`: a table of cases, and all samples.
 
-They are small, so they are created in memory. docs/formats.md describes the format.
+They are small, so they are created in memory. docs/formats.md describes the format. `read` is
+the one reader of all its versions, for `healmpi bench compare` and for the report.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from typing import Any
 import h5py
 import numpy as np
 
-from healmpi.files.atomic import write_whole
-from healmpi.results.integrity import damage_of, plain_objects, root_text, storable
-from healmpi.results.reader import open_unchecked
-from healmpi.results.schema import ResultsError
+from ..files.atomic import write_whole
+from . import ResultsError
+from .integrity import damage_of, plain_objects, root_text, storable
+from .reader import open_unchecked
 
 FORMAT, SCHEMA = "healmpi-bench", "1.1"
 

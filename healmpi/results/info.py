@@ -22,7 +22,7 @@ from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, changed, config_hash
 from healmpi.results import curves, peer_log
 from healmpi.results.folder import PartsFolder
-from healmpi.results.integrity import FAULTS, attribute_of, first_line, printable
+from healmpi.results.integrity import attribute_of, damage_of, printable
 from healmpi.results.reader import open_file, open_results
 from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
 from healmpi.results.scores import TESTED_ON, goals_of, scores_of
@@ -112,13 +112,8 @@ def _read(
     opening: Callable[[Path, bool], h5py.File] | None = None,
 ) -> Value:
     path = Path(path)
-    with (opening or open_run)(path, verify) as file:
-        try:
-            return work(Upgraded(file))
-        except FAULTS as error:
-            raise ResultsError(
-                f"{path} is damaged or not a complete results file ({first_line(error)})"
-            ) from None
+    with (opening or open_run)(path, verify) as file, damage_of(path):
+        return work(Upgraded(file))
 
 
 def _describe(file: Upgraded, figures: bool) -> str:

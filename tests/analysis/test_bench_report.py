@@ -233,7 +233,7 @@ def test_the_page_begins_with_the_verdict_the_machine_and_the_measurement(
         (lambda file: file.attrs.update(format="other"), "was not written by `healmpi bench`"),
         (
             lambda file: file.attrs.update(schema="2.0"),
-            "has schema version 2.0; this package reads 1.x",
+            "has schema 2.0, but this version of healmpi reads only 1.x",
         ),
         (lambda file: file.attrs.update(verdict="FINE"), "its verdict is 'FINE'"),
         (lambda file: file.attrs.update(ranks="many"), "could not convert"),
@@ -263,7 +263,7 @@ def test_files_of_other_programs_and_invalid_page_names_are_rejected(tmp_path, c
     for arguments, message in (
         ([str(tmp_path / "run.h5"), "-o", page], "was not written by `healmpi bench`"),
         ([str(tmp_path / "empty.h5"), "-o", page], "contains no cases"),
-        ([str(tmp_path / "absent.h5"), "-o", page], "cannot be read"),
+        ([str(tmp_path / "absent.h5"), "-o", page], "does not exist"),
         (
             [str(tmp_path / "empty.h5"), "-o", str(tmp_path / "mine.html")],
             "was not written by healmpi-report",

@@ -1,4 +1,4 @@
-"""Read files of `healmpi bench`, schema 1.x, and distribute their cases to panels.
+"""Read files of `healmpi bench`, and distribute their cases to panels.
 
 The *figure* of a case is its main result, which the file stores in microseconds or MB/s. Its
 percentiles, interval and bound are stored in seconds. They are converted to the unit of the figure:
@@ -13,17 +13,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import h5py
 import numpy as np
 import pandas as pd
 
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.formatting import binary, plural
-from healmpi_analysis.results.integrity import damage_of, plain_objects, root_text
-from healmpi_analysis.results.reader import open_unchecked
+from healmpi_analysis.results import bench_file
+from healmpi_analysis.results.integrity import damage_of
 from healmpi_analysis.source import printable, text
-
-FORMAT, MAJOR = "healmpi-bench", "1"
 
 TEXTS = ("benchmark", "variant", "unit", "bound", "remark")
 NUMBERS = (
@@ -35,10 +32,7 @@ MEASURED = ("ranks", "hosts", "duration_s", "clock_resolution_s", "clock_cost_s"
 """Root attributes that are numbers."""
 
 NETWORK = ("network_latency_s", "network_bytes_per_s")
-"""Further numeric root attributes.
-
-Files have them since schema 1.1, if there were several hosts.
-"""
+"""Further numeric root attributes, of a run on several hosts."""
 
 FIELDS = ("bytes", "ranks", "degree")
 """What distinguishes the cases of a benchmark, besides their variant."""
@@ -73,30 +67,18 @@ class Bench:
 
 def read(path: Path) -> Bench:
     """Read a file. Raises AnalysisError if it does not exist, is damaged, or has another format."""
-    with open_unchecked(path) as file:
-        with damage_of(path):
-            found, schema = (text(root_text(file, name)) for name in ("format", "schema"))
-        if found != FORMAT:
-            raise AnalysisError(
-                f"{path} is an HDF5 file, but was not written by `healmpi bench` (its attribute "
-                f"format is not {FORMAT!r})"
-            )
-        if schema.partition(".")[0] != MAJOR:
-            raise AnalysisError(f"{path} has schema version {schema}; this package reads {MAJOR}.x")
-        plain_objects(file, path)
-        with damage_of(path, "/cases"):
-            cases = _cases(file["cases"])
-        with damage_of(path):
-            verdict = text(file.attrs["verdict"])
-            if verdict not in ("VALID", "INVALID"):
-                raise ValueError(f"its verdict is {verdict!r}")
-            reasons, warnings = (_lines(file.attrs[name]) for name in ("reasons", "warnings"))
-            facts = printable(dict(file.attrs))
-            numbers = (*MEASURED, *(NETWORK if "network_between" in facts else ()))
-            facts |= {name: _number(facts, name) for name in numbers} | {
-                "started": text(facts["started"])
-            }
-            return Bench(path, path.stem, verdict == "VALID", reasons, warnings, facts, cases)
+    file = bench_file.read(path)
+    with damage_of(path, "/cases"):
+        cases = _cases(file.cases)
+    with damage_of(path):
+        facts = printable(file.facts)
+        if facts["verdict"] not in ("VALID", "INVALID"):
+            raise ValueError(f"its verdict is {facts['verdict']!r}")
+        reasons, warnings = (_lines(file.facts[name]) for name in ("reasons", "warnings"))
+        numbers = (*MEASURED, *(NETWORK if "network_between" in facts else ()))
+        facts |= {name: _number(facts, name) for name in numbers}
+        facts["started"] = text(facts["started"])
+    return Bench(path, path.stem, facts["verdict"] == "VALID", reasons, warnings, facts, cases)
 
 
 def read_all(paths: Sequence[Path]) -> list[Bench]:
@@ -137,16 +119,10 @@ def _lines(value: Any) -> tuple[str, ...]:
     return tuple(text(line) for line in whole.splitlines() if line.strip())
 
 
-def _cases(group: h5py.Group) -> pd.DataFrame:
-    """Read /cases. Raises errors that damage_of converts."""
-    columns: dict[str, Any] = {name: [text(value) for value in group[name][:]] for name in TEXTS}
-    for name in NUMBERS:
-        if group[name].dtype.kind not in "biuf":
-            raise ValueError(f"{name} does not contain numbers")
-        columns[name] = group[name][:]
-    if len({np.shape(values) for values in columns.values()}) > 1 or np.ndim(columns["unit"]) != 1:
-        raise ValueError("its columns do not have the same length")
-    frame = pd.DataFrame(columns)
+def _cases(stored: dict[str, np.ndarray]) -> pd.DataFrame:
+    """Return Bench.cases. Raises errors that damage_of converts."""
+    texts = {name: [text(value) for value in stored[name].tolist()] for name in TEXTS}
+    frame = pd.DataFrame(texts | {name: stored[name] for name in NUMBERS})
     if (frame[list(FIELDS)] < 0).any(axis=None):
         raise ValueError("a size or a number of ranks is negative")
     frame["valid"] = frame["valid"].astype(bool)

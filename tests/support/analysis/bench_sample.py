@@ -117,4 +117,5 @@ def write(path: Path, cases: list[dict], **facts) -> Path:
         samples["seconds"] = np.array([one["p50_s"] for one in cases for _ in range(3)])
         samples["case"] = np.repeat(np.arange(len(cases), dtype=np.int32), 3)
         samples["round"] = np.tile(np.arange(3, dtype=np.int32), len(cases))
+        samples["core_lost"] = np.zeros(3 * len(cases), bool)
     return path
