@@ -86,12 +86,16 @@ def check_general(config: Config) -> None:
         what = NEEDED[name][0]
         if is_sure:
             why = f"it has no effect, since {choice.label} never uses {what} in a trial"
-            raise UsageError(option, values[name], f"{why}; expected {getattr(defaults, name)!r}")
+            rare = (
+                "" if name == PARTICIPATION else ", unless its `most_averaged` declares a rare use"
+            )
+            allowed = f"{why}; expected {getattr(defaults, name)!r}{rare}"
+            raise UsageError(option, values[name], allowed)
         note(f"{option} may have no effect: {choice.label} has not used {what} in a trial")
 
 
 def _rehearsed(config: Config, options: list[str]) -> tuple[list[str], bool]:
-    """The options that the rule does not use in a rehearsal, and whether its run would not either."""
+    """The options that the rule does not use in a rehearsal, and whether it could play that."""
     used: set[str] = set()
     rounds = min(max(config.run.cycles, MOST_ROUNDS), LONGEST)
     try:
@@ -104,8 +108,7 @@ def _rehearsed(config: Config, options: list[str]) -> tuple[list[str], bool]:
         # A rule need not cope with the stand-in. If it is faulty, the run itself says so.
         is_sure = False
     else:
-        # With other clocks a rule may wait for a time that no rehearsal reaches.
-        is_sure = config.clock.kind == LOCKSTEP and rounds >= config.run.cycles
+        is_sure = True
     return [name for name in options if used.isdisjoint(NEEDED[name][1])], is_sure
 
 

@@ -211,9 +211,13 @@ def test_the_trial_is_as_long_as_the_run(cycles, code):
     assert dry_run("Late", "rule.average=median", f"run.cycles={cycles}") == code
 
 
-@pytest.mark.parametrize(("rule", "clock"), [("ByName", "lockstep"), ("Alone", "simulated")])
-def test_a_trial_that_is_unlike_the_run_only_gives_a_note(rule, clock, capsys):
-    assert dry_run(rule, "rule.average=median", f"clock.kind={clock}") == 0
+def test_an_unused_option_is_refused_in_simulated_time_too():
+    assert dry_run("Alone", "rule.average=median", "clock.kind=simulated") == 2
+    assert dry_run("WithHelper", "rule.average=median", "clock.kind=simulated") == 0
+
+
+def test_a_rule_that_cannot_play_the_trial_only_gets_a_note(capsys):
+    assert dry_run("ByName", "rule.average=median") == 0
     assert "rule.average may have no effect" in capsys.readouterr().err
 
 
