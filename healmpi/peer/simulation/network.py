@@ -100,7 +100,7 @@ class SimulatedLink(NumberedTransport):
     - delay_s: the mean latency that it adds to all that it sends or receives
     - bytes_in_s, download_bytes_in_s: the bandwidths of its uplink and its downlink
     - bytes_sent: on the lane for large messages
-    - model_bytes, other_bytes: what its messages with and without values count on a link
+    - model_bytes: what its messages with values count on a link
     - connections: by the number of the other end, the bytes that wait, their lanes and link bytes
     - is_killed: what it has sent and has not arrived is lost
     """
@@ -129,7 +129,6 @@ class SimulatedLink(NumberedTransport):
         self.download_bytes_in_s = math.inf
         self.bytes_sent = 0
         self.model_bytes = 0.0
-        self.other_bytes = 0.0
         self.connections: dict[int, list[tuple[bytes, int, float]]] = {}
         self._arrived = collections.deque[bytes]()
         self._addresses: dict[int, str] = {}
@@ -162,8 +161,6 @@ class SimulatedLink(NumberedTransport):
             link_bytes = len(altered) + (self._network.scale - 1) * value_bytes
             if value_bytes:
                 self.model_bytes += link_bytes
-            else:
-                self.other_bytes += link_bytes
             waiting.append((altered, lane, link_bytes))
             if self._reaches(target):
                 self._upload(target)
