@@ -146,19 +146,19 @@ def test_a_replay_names_the_correction_that_gives_other_models(tmp_path):
         replay(out)
 
 
-def test_a_suite_says_that_it_adds_to_results_of_an_earlier_version(tmp_path, capfd):
-    def notes(seeds: list[int]) -> str:
-        base = '[base.run]\nnodes = 4\ncycles = 1\nalgorithm = "federated"'
-        (tmp_path / "s.toml").write_text(f'title = "t"\n{base}\n[axes]\nseed = {seeds}')
-        experiments = suite_file.load(str(tmp_path / "s.toml"), [])
-        run_suite.run(experiments, Ranks(), tmp_path, False, Limits())
-        return " ".join(capfd.readouterr().err.split())
-
-    assert "earlier version" not in notes([1]) + notes([1, 2])
-    with h5py.File(tmp_path / "s1.h5", "r+") as file:
-        del file["provenance"].attrs["computation"]
-        seal(file)
-    assert "an earlier version of healmpi computed 1 experiment," in notes([1, 2, 3])
+def test_a_suite_repeats_the_results_of_the_first_version_that_a_correction_concerns(tmp_path):
+    base = '[base]\nrun = { nodes = 4, cycles = 1 }\ndata.dataset = "synthetic"'
+    (tmp_path / "s.toml").write_text(f'{base}\n[axes]\nalgorithm = ["federated", "heal-fast"]')
+    suite = suite_file.load(str(tmp_path / "s.toml"), [])
+    run_suite.run(suite, Ranks(), tmp_path, False, Limits())
+    for path in tmp_path.glob("*.h5"):
+        with h5py.File(path, "r+") as file:
+            del file["provenance"].attrs["computation"]
+            seal(file)
+    assert run_suite.states(suite, tmp_path) == ["done", "open"]
+    run_suite.run(suite, Ranks(), tmp_path, False, Limits())
+    assert [path.name for path in tmp_path.glob("outdated-*/*")] == ["heal-fast.h5"]
+    assert run_suite.states(suite, tmp_path) == ["done", "done"]
 
 
 def stopped_by_first_version(overrides: list[str], out: Path) -> Path:

@@ -121,38 +121,6 @@ def test_experiments_can_be_selected_by_name_and_pattern(tmp_path):
         suites.load(file, only=["gossip*"])
 
 
-def test_experiments_can_be_selected_by_names_of_earlier_versions():
-    def named(suite: str, *only: str) -> list[str]:
-        return [one.name for one in suites.load(suite, only=only).experiments]
-
-    assert named("S", "spambase-heal-none", "spambase-ring-n*-s2") == [
-        "spambase-heal-none",
-        "spambase-ring-none-s2",
-    ]
-    assert named("elevator", "h10-none-n100-*") == [f"h10-none-n100-s{seed}" for seed in (1, 2, 3)]
-    older, now = (
-        suites.load("elevator", only=[name]).experiments[0]
-        for name in ("c15-none-n1000-s2", "c15-none-lockstep-n1000-s2")
-    )
-    assert older.config == now.config and now.name == "c15-none-lockstep-n1000-s2"
-
-
-def test_removed_experiments_run_only_if_they_are_named():
-    found = {one.name: one.config for one in suites.load("S", only=["mnist10k-*"]).experiments}
-    assert list(found) == [
-        f"mnist10k-{name}"
-        for name in (
-            *("federated-none", "federated-hubs", "gossip-none", "epidemic-none", "fedlay-none"),
-            *("heal-none", "heal-hubs"),
-        )
-    ]
-    config = found["mnist10k-heal-hubs"]
-    assert (config.run.nodes, config.run.cycles, config.model.name) == (20, 5, "lenet5")
-    assert (config.faults.crash_hubs, config.faults.crash_cycle) == ("all", 3)
-    current = [one.name for one in suites.load("S", only=["*-heal-hubs*"]).experiments]
-    assert current and not any(name.startswith("mnist10k") for name in current)
-
-
 def test_overrides_need_not_be_valid_for_omitted_experiments(tmp_path):
     file = written(tmp_path)
     with pytest.raises(UsageError, match=r"heal-half-s1: faults\.crash_cycle = 2 is not allowed"):
@@ -238,16 +206,6 @@ def test_for_an_unknown_suite_the_shipped_ones_are_listed():
     ]
     with pytest.raises(UsageError, match=f"SUITE = 'X'.*{', '.join(known)}"):
         suites.load("X")
-
-
-def test_experiments_of_the_released_contest_run_if_they_are_named():
-    (oldest,) = suites.load("contest", only=["allreduce-aws-10mb-none-s1"]).experiments
-    (earlier,) = suites.load("contest", only=["heal-equal-none-s201"]).experiments
-    (current,) = suites.load("contest", only=["heal-equal-none-s302"]).experiments
-    assert (oldest.config.run.nodes, earlier.config.run.nodes) == (100, 16)
-    assert (earlier.config.run.seconds, current.config.run.seconds) == (1000, 300)
-    with pytest.raises(UsageError, match="no-such"):
-        suites.load("contest", only=["no-such"])
 
 
 def test_the_races_on_uneven_ground_have_their_own_seeds_and_the_tuning_of_their_field():
