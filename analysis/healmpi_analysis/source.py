@@ -13,6 +13,7 @@ import contextlib
 import contextvars
 import fnmatch
 import itertools
+import math
 import os
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -31,7 +32,6 @@ from healmpi_analysis.results import parts, peer_log, reader
 from healmpi_analysis.results.integrity import FAULTS, Passed, damage_of, table_of
 from healmpi_analysis.results.joining import Joined, joined
 from healmpi_analysis.results.schema import (
-    CYCLE_COLUMNS,
     FAULT_COLUMNS,
     OUTDATED,
     PART_SCHEMA,
@@ -51,12 +51,6 @@ RANK_FACTS = (
     "incident",
 )  # fmt: skip
 """Columns of /ranks that are read."""
-
-TABLES = tuple(one.name for one in CYCLE_COLUMNS)
-"""Tables of /cycles with a column per node."""
-
-BY_KIND = tuple(one.name for one in CYCLE_COLUMNS if one.dims[-1] == "kind")
-"""Tables of /cycles whose last axis is the kind of message."""
 
 _verifying = contextvars.ContextVar("verifying", default=True)
 
@@ -164,11 +158,8 @@ class Source:
         with damage_of(self._path, f"/{group}/{name}"):
             return self._root[group][name][rows]
 
-    def has(self, name: str) -> bool:
-        return name in TABLES
-
     def read(self, name: str, start: int, stop: int) -> np.ndarray:
-        """Read rows [start, stop) of one of TABLES.
+        """Read rows [start, stop) of a table of /cycles with a column per node.
 
         Shape: [cycles, nodes] or [cycles, nodes, kinds or phases or scores].
         """
@@ -244,19 +235,12 @@ class Source:
 
     def blocks(self, names: Sequence[str]) -> Iterator[tuple[int, int]]:
         """Yield ranges of rows for which these tables together take about BLOCK_BYTES."""
-        row_bytes = sum(8 * self.facts.nodes * self._width(name) for name in names)
+        row_bytes = sum(8 * math.prod(self._root["cycles"][name].shape[1:]) for name in names)
         step = max(1, BLOCK_BYTES // max(1, row_bytes))
         # A power of two, like the chunks of the files, so that no chunk is decompressed twice.
         step = 1 << (step.bit_length() - 1)
         for start in range(0, len(self.cycles), step):
             yield start, min(len(self.cycles), start + step)
-
-    def _width(self, name: str) -> int:
-        if name == "seconds":
-            return len(self.facts.phases)
-        if name in ("scores", "averaged_scores"):
-            return len(self.facts.scores)
-        return len(self.facts.kinds) if name in BY_KIND else 1
 
 
 def open_source(path: Path | str, passing: Collection[str] = ()) -> Source:

@@ -23,8 +23,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
-    from healmpi.results import verify
-    from healmpi.results.integrity import printable
+    from healmpi.results import printable, verify
 
     code = VALID
     for path in options.files:

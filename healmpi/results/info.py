@@ -20,9 +20,9 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, changed, config_hash
-from healmpi.results import curves, peer_log
+from healmpi.results import curves, peer_log, printable
 from healmpi.results.folder import PartsFolder
-from healmpi.results.integrity import attribute_of, damage_of, printable
+from healmpi.results.integrity import attribute_of, damage_of
 from healmpi.results.reader import open_file, open_results
 from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
 from healmpi.results.scores import TESTED_ON, goals_of, scores_of

@@ -29,7 +29,6 @@ from h5py import h5a, h5d, h5g, h5l, h5o, h5s, h5t
 
 from ..files import nesting
 from . import Damage
-from . import printable as printable
 
 DIGEST, ROOT_DIGEST = "sha256", "root_sha256"
 CHANGED = "does not match its stored SHA-256"
@@ -614,8 +613,6 @@ def value_text(one: h5py.Group | h5py.Dataset, value: Any, names: Names | None =
         place = h5py.h5o.get_info(h5py.h5r.dereference(value, one.id)).addr
         return json.dumps((names or {})[place])
     array = np.asarray(value)
-    if isinstance(value, h5py.Empty):
-        raise ValueError("it has an empty attribute")
     if array.dtype.names:
         return (
             "["

@@ -73,7 +73,7 @@ def read_together(tables: Sequence[OfNodes], start: int, stop: int) -> list[np.n
 def joined(run: Run) -> Joined:
     """The root. It lacks `partition`, `models`, `summary`, hub groups and the accuracy by class."""
     attrs, first = run.attrs, run.file(run.first)
-    config = plain_attributes(first["config"]) | {"hash": attrs["config_hash"]}
+    config = first.config | {"hash": attrs["config_hash"]}
     # The result of the audit is in the part of rank 0.
     audit = attrs if run.first.rank == 0 else {}
     root = {

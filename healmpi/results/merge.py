@@ -100,7 +100,7 @@ def state_of_parts(out: Path, only_first: bool = False) -> PartsState | None:
         parts, errors = read_parts(folder.parts())
     if not parts:
         return None
-    ended = not errors and all(part.state == FINISHED for part in parts)
+    ended = not errors and all(part.finished for part in parts)
     whole = ended and len(parts) == int(parts[0].attrs["ranks"])
     with open_part(parts[0].path) as file:
         identity = identity_of(file)

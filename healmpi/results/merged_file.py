@@ -17,7 +17,6 @@ import h5py
 import numpy as np
 from h5py import h5ds, h5s
 
-from healmpi.files.stored_options import changed, read, text_of
 from healmpi.results import integrity, verdict
 from healmpi.results.blocks import of_all_nodes
 from healmpi.results.hosting import as_index
@@ -85,8 +84,6 @@ def write(path: Path, run: Run) -> None:
 
 def _write_root(file: h5py.File, root: Joined) -> None:
     config = root["config"].attrs
-    if "changed" not in config:
-        config["changed"] = text_of(changed(read(json.loads(config["json"]))))
     reserve(file, 4 * sum(len(text) for text in config.values()))
     for name in ("config", "provenance"):
         _write_attributes(file.create_group(name), root[name].attrs)

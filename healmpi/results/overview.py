@@ -9,8 +9,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.results import curves, info
-from healmpi.results.integrity import printable
+from healmpi.results import curves, info, printable
 from healmpi.results.scores import AVERAGED, StoredScore, scores_of
 from healmpi.results.upgrade import Upgraded
 

@@ -17,6 +17,7 @@ from typing import Any
 import h5py
 import numpy as np
 
+from ..files import stored_options
 from .integrity import member_of, plain_attributes
 from .schema import COMMITTED, ONCE, PART_COLUMNS, PHASES, SINCE, minor_of
 from .upgrade import EARLIER_KINDS
@@ -74,6 +75,15 @@ class PartFile:
         if "scenario" not in attrs:
             attrs["scenario"] = plain_attributes(self["faults"]).get("scenario", "")
         return attrs
+
+    @property
+    def config(self) -> dict[str, str]:
+        """The attributes of the group `config`: `json`, `toml` and `changed`."""
+        config = plain_attributes(self["config"])
+        if "changed" not in config:
+            table = stored_options.read(json.loads(config["json"]))
+            config["changed"] = stored_options.text_of(stored_options.changed(table))
+        return config
 
     @functools.cached_property
     def lengths(self) -> dict[str, int]:

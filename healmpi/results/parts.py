@@ -106,11 +106,6 @@ class Part:
         """The hosted nodes as an index of rows."""
         return hosting.as_index(self.hosted)
 
-    @property
-    def state(self) -> int:
-        """FINISHED or UNFINISHED."""
-        return FINISHED if self.finished else UNFINISHED
-
 
 # Open parts.
 
@@ -476,7 +471,7 @@ def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError]) -> R
         else:
             states[rank], damage[rank] = UNREADABLE, what
     for part in parts:
-        states[part.rank] = part.state
+        states[part.rank] = FINISHED if part.finished else UNFINISHED
         if part.damage is not None:
             damage[part.rank] = part.path, _without(part.path, part.damage)
     return Run(parts, states, _common_cycles(parts, files), damage, nobodys, files)

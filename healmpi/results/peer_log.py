@@ -15,8 +15,6 @@ import numpy as np
 from . import Damage, ResultsError, printable
 from .integrity import FAULTS, damage_of, root_text
 from .peer_events import ACCESSES, DROPPED, FOUNDED, JOINED, LEFT, STARTED, TEXT_BYTES
-from .peer_events import CAME as CAME
-from .peer_events import WENT as WENT
 from .reader import open_unchecked, schema_of
 from .schema import PEER_SCHEMA
 

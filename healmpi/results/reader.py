@@ -43,7 +43,7 @@ Made = TypeVar("Made")
 
 
 def open_file(path: Path, mode: str, **options: Any) -> h5py.File:
-    """Open an HDF5 file without locks, if this version of HDF5 supports that.
+    """Open an HDF5 file without locks.
 
     - options: further arguments of h5py.File
 
@@ -51,8 +51,6 @@ def open_file(path: Path, mode: str, **options: Any) -> h5py.File:
     """
     try:
         return h5py.File(path, mode, locking=False, **options)
-    except (TypeError, ValueError):
-        return h5py.File(path, mode, **options)
     except OSError as error:
         # This process has already opened the file with locks, and HDF5 requires the same setting
         # again.

@@ -13,7 +13,6 @@ All raise Wrong for the first problem. Their argument `found` has the objects of
 
 from __future__ import annotations
 
-import hashlib
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Protocol
@@ -21,6 +20,7 @@ from typing import Any, Protocol
 import h5py
 import numpy as np
 
+from ..files.stored_options import hash_of
 from . import integrity
 from .integrity import Wrong
 from .schema import COMMITTED, GROUP_OUTCOMES, RANK_STATES, SIMULATED, STEPS, Attributes, Column
@@ -46,7 +46,7 @@ def check_attributes(
             if not _is_of_kind(value, kind):
                 raise Wrong(f"/{group}", f"attribute {name!r} cannot be {value!r:.60}")
     config = groups["config"]
-    hashed = hashlib.sha256(config["json"].encode()).hexdigest()[:16]
+    hashed = hash_of(config["json"])
     expected = config.get("hash", root.get("config_hash"))
     if hashed != expected:
         raise Wrong("/config", f"attribute 'json' has the hash {hashed}; expected {expected}")

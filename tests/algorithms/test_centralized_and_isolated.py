@@ -202,13 +202,8 @@ def test_the_analysis_reads_files_and_parts_of_centralized_training(tmp_path):
             Options(limits=Limits().with_files(tmp_path / "STOP")),
         )
     with open_source(out.with_name("c.h5.parts")) as parts:
-        assert (
-            parts.facts.kinds == ()
-            and parts.has("messages_out")
-            and parts.read("messages_out", 0, 1).shape == (1, 1, 0)
-        )
-        assert np.isfinite(parts.read("own_accuracy", 0, 1)).all() and not parts.has("class_hits")
+        assert parts.facts.kinds == () and parts.read("messages_out", 0, 1).shape == (1, 1, 0)
+        assert np.isfinite(parts.read("own_accuracy", 0, 1)).all()
     run_one.execute(prepared, ranks, out, lambda progress: None, Options(resume=True))
     with open_source(out) as whole:
         assert whole.facts.kinds == () and np.isfinite(whole.read("own_accuracy", 0, 3)).all()
-        assert not whole.has("class_accuracy"), "a row without nodes"

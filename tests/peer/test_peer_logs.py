@@ -18,7 +18,7 @@ import healmpi
 from healmpi.peer import event_log
 from healmpi.peer.event_log import EventLog, path_for
 from healmpi.results import info, peer_log, verify
-from healmpi.results.peer_log import CAME, DROPPED, JOINED, WENT
+from healmpi.results.peer_events import CAME, DROPPED, JOINED, WENT
 
 
 @pytest.fixture

@@ -37,7 +37,7 @@ from healmpi import messages
 from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
 from healmpi.engine.guard import RunFailed
-from healmpi.files.stored_options import hash_of, text_of
+from healmpi.files.stored_options import hash_of
 from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
@@ -421,7 +421,11 @@ def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
             and len(other["cycles/cycle"]) == CYCLES
         )
         stored = other["config"].attrs
-        assert stored["changed"] == text_of(json.loads(stored["json"])) != "{}"
+        assert json.loads(stored["changed"])["run"] == {
+            "algorithm": "ring",
+            "cycles": 7,
+            "nodes": 4,
+        }
         same = ("alive", "accuracy", "seconds", "messages_out", "bytes_in", "model_crc32")
         tables = [
             *(f"cycles/{name}" for name in same),

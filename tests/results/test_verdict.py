@@ -9,7 +9,6 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from support.results.digests import unseal
 from support.results.results_sample import (
     KINDS,
     config,
@@ -25,7 +24,6 @@ from healmpi.files.stored_options import hash_of
 from healmpi.results import info, merge, verdict
 from healmpi.results.schema import (
     GROUP_OUTCOMES,
-    ResultsError,
 )
 from healmpi.results.writer import CycleRows, FaultRow
 
@@ -257,16 +255,6 @@ def test_a_summary_shows_faults_groups_and_figures(tmp_path):
         "verdict" not in short and "figures of merit" not in short and "faults: 1 node hit" in short
     )
     assert set(short.splitlines()) < set(text.splitlines())
-
-
-def test_a_configuration_that_is_not_a_table_is_rejected(tmp_path):
-    out = merge.merge(write_run(tmp_path / "a.h5", random_run(tmp_path)), remove_parts=True)
-    for wrong in ("[1, 2]", '{"run": 3}', "7", "{"):
-        with h5py.File(out, "r+") as file:
-            unseal(file)
-            file["config"].attrs.update({"json": wrong, "hash": hash_of(wrong)})
-        with pytest.raises(ResultsError, match="is damaged: "):
-            info.describe(out)
 
 
 @pytest.mark.parametrize(

@@ -35,16 +35,19 @@ from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.loading import load
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.records import read_record, reduce_source
-from healmpi_analysis.source import TABLES, open_source
+from healmpi_analysis.source import open_source
 from support.analysis.analysis_sample import config, tables, write, write_parts
 
 from healmpi import messages
 from healmpi.results import merge
 from healmpi.results import writer as writer_module
+from healmpi.results.schema import CYCLE_COLUMNS
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
 
 MEMORY_BYTES = 3 * 2**30
 """Limit of the address space, libraries included. Without a file the process uses half of it."""
+
+TABLES = [one.name for one in CYCLE_COLUMNS]
 
 KINDS = (messages.kind("analysis_ask"), messages.MODEL)
 COUNT, CYCLES = 2, 8
@@ -180,9 +183,7 @@ def fingerprint(path: Path) -> str:
             record.class_accuracy,
         ]
         arrays += [
-            source.read(name, 0, len(source.cycles))
-            for name in ("loss", "train_loss", "trained")
-            if source.has(name)
+            source.read(name, 0, len(source.cycles)) for name in ("loss", "train_loss", "trained")
         ]
         arrays += [source.views(place) for place in range(len(source.view_cycles()))]
         arrays += [source.view_cycles(), np.array(final_distance(source)), record.series.index]
@@ -200,9 +201,8 @@ def rows(path: Path) -> tuple[np.ndarray, dict[str, np.ndarray]]:
             np.arange(first, first + count)
             for first, count in zip(ranks["first_node"], ranks["node_count"], strict=True)
         ]
-        known = [name for name in TABLES if source.has(name)]
         return np.concatenate(hosted), {
-            name: source.read(name, 0, len(source.cycles)) for name in known
+            name: source.read(name, 0, len(source.cycles)) for name in TABLES
         }
 
 
