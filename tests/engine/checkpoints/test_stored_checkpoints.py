@@ -178,7 +178,8 @@ def test_weights_momentum_and_optimizers_are_loaded_bit_for_bit(name, run, copy_
         loaded = loaded_arrays(STORED[name]["runs"][run]["set"], out)
 
     assert any(place.endswith("/model") for place in stored)
-    if (name, run) == ("format-4", "fedbuff-normed"):  # its updates get the server's statistics
+    if name in ("format-3", "format-4") and run == "fedbuff-normed":
+        # Its updates get the server's statistics.
         (model,) = stored["nodes/0/rule/model"]
         for update in stored["nodes/0/rule/_buffer"]:
             update[-STATISTICS:] = model[-STATISTICS:]

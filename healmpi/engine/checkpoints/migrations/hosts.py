@@ -180,8 +180,7 @@ def _from_4(host: State, run: Run) -> State:
     """FedBuff's updates could hold differences of buffers. They get the server's values instead."""
     for state in filter(_is_fedbuff, _states_of_nodes(host)):
         rule = state["own"]
-        is_of_format_3 = KEEPS_OTHERS in state  # its updates are used as they are
-        if run.buffers and "_whole_from" not in rule and not is_of_format_3:
+        if run.buffers and "_whole_from" not in rule:
             values = rule["model"][-run.buffers :]
             rule["_buffer"] = [(with_buffers(one, values), share) for one, share in rule["_buffer"]]
             rule["_whole_from"] = rule.get("_cycle", 0) + 1  # from then on, updates hold values
