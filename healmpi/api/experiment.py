@@ -219,4 +219,4 @@ def _has_models(out: OutputPath) -> bool:
     results = out.look().results
     if results is None or not results.complete:
         return True
-    return bool(results.identity.config.get("results", {}).get("save_models"))
+    return bool(results.identity.config["results"]["save_models"])

@@ -67,7 +67,12 @@ def read(stored: Table) -> dict[str, dict[str, Any]]:
     table = with_todays_values(table)
     if is_up_to_1_1:
         _clear_unused(table)
-    return table
+    return {title: dict(sorted(table[title].items())) for title in sorted(table)}
+
+
+def of_file(file: Any) -> dict[str, dict[str, Any]]:
+    """The configuration of an open results file or part, in today's form."""
+    return read(json.loads(file["config"].attrs["json"]))
 
 
 def _from_schema_1_0(table: dict[str, dict[str, Any]]) -> None:

@@ -111,7 +111,7 @@ def link_bytes(block: Block, config: Mapping[str, Any]) -> np.ndarray:
     Where that was not counted, it is the real size, or NaN if the run simulates another one.
     """
     counted = block["link_bytes"]
-    if np.isnan(counted).any() and not config.get("network", {}).get("model_mb"):
+    if np.isnan(counted).any() and not config["network"]["model_mb"]:
         counted = np.where(np.isnan(counted), block["bytes_out"].sum(axis=2), counted)
     return counted.sum(axis=1)
 
@@ -133,7 +133,7 @@ def kept_share(steps: Any, config: Mapping[str, Any]) -> float:
     trained, kept, still_open = (np.asarray(steps[name]) for name in STEPS)
     due = np.nansum(trained) - np.nansum(still_open[-1:])
     # A custom rule need not record what it averages.
-    is_unknown = config.get("rule", {}).get("factory") and not np.nansum(kept)
+    is_unknown = config["rule"]["factory"] and not np.nansum(kept)
     return float(np.nansum(kept) / due) if due > 0 and not is_unknown else np.nan
 
 

@@ -76,7 +76,7 @@ def _final_scores(file: Upgraded, survey: Survey) -> dict[str, float]:
     # It is NaN if the test set has none of a node's classes.
     if (own := curves.measured(block["own_accuracy"], nodes)).count.any():
         found["own_accuracy_mean"] = own.mean
-        if survey.config.get("data", {}).get("partition") == "natural":
+        if survey.config["data"]["partition"] == "natural":
             found["own_accuracy_min"] = own.min
     distance = curves.measured(cycles["consensus_distance"][row : row + 1], alive[None])
     if distance.count.any():

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.files import stored_options
 from healmpi.results import curves, info, printable
 from healmpi.results.scores import AVERAGED, StoredScore, scores_of
 from healmpi.results.upgrade import Upgraded
@@ -61,7 +61,7 @@ def run_id(path: Path) -> str:
 
 def _course(file: Upgraded) -> Overview:
     """The overview without its verdict and figures."""
-    config, cycles = json.loads(file["config"].attrs["json"]), file["cycles"]
+    config, cycles = stored_options.of_file(file), file["cycles"]
     faults = zip(*(file["faults"][name][:] for name in ("cycle", "node", "kind")), strict=True)
     return Overview(
         printable(file.attrs["run_id"]),

@@ -19,6 +19,7 @@ import h5py
 import numpy as np
 
 from healmpi.algorithms.ask_for_model import HANDOVER
+from healmpi.files import stored_options
 from healmpi.learning.privacy.accounting import Spending, epsilon_of
 from healmpi.learning.privacy.options import NODE
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, PRIVACY_PLAN
@@ -33,7 +34,7 @@ def conclude(file: Upgraded) -> tuple[dict[str, float], list[str]]:
     if importlib.util.find_spec("opacus") is None:
         return {}, ["epsilon is missing, since Opacus was not installed when this file was written"]
     plan = json.loads(file["provenance"].attrs[PRIVACY_PLAN])
-    config = json.loads(file["config"].attrs["json"])
+    config = stored_options.of_file(file)
     noise, delta, unit = plan["noise"], config["privacy"]["delta"], config["privacy"]["unit"]
     run = config["run"]
     plan["cycles"] = 0 if run["seconds"] or run["megabytes"] else run["cycles"]  # 0: unknown

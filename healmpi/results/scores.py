@@ -6,12 +6,13 @@ Classification has one score, accuracy, in the table `accuracy`. Other tasks hav
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
+
+from healmpi.files import stored_options
 
 
 class StoredScore(NamedTuple):
@@ -89,8 +90,8 @@ def _text(value: Any) -> str:
 
 def goals_of(file: Any) -> tuple[str, ...]:
     """The target values of the main score. The file records when each was reached."""
-    config = json.loads(file["config"].attrs["json"])
-    return all_goals(scores_of(file["cycles"])[0], config.get("task", {}).get("goals", ()))
+    config = stored_options.of_file(file)
+    return all_goals(scores_of(file["cycles"])[0], config["task"]["goals"])
 
 
 def all_goals(main: tuple[str, str, bool], given: Iterable[float]) -> tuple[str, ...]:

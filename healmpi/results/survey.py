@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter, defaultdict
 from typing import Any
 
 import h5py
 import numpy as np
 
+from healmpi.files import stored_options
 from healmpi.results import curves
 from healmpi.results.schema import PHASES, ROBUST, STEPS
 from healmpi.results.upgrade import Upgraded
@@ -33,7 +33,7 @@ class Survey:
 
     def __init__(self, file: Upgraded):
         cycles = file["cycles"]
-        self.config: dict[str, Any] = json.loads(file["config"].attrs["json"])
+        self.config: dict[str, Any] = stored_options.of_file(file)
         self.attacks = curves.Attacks(file["faults"], int(file.attrs["nodes"]))
         self.cycles: np.ndarray = cycles["cycle"][:]
         self.times: np.ndarray = cycles["time_s"][:]

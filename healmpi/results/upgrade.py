@@ -12,13 +12,13 @@ A table that was not recorded has the value `missing` of its column everywhere, 
 from __future__ import annotations
 
 import functools
-import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import h5py
 import numpy as np
 
+from ..files import stored_options
 from .integrity import Opened
 from .schema import SINCE, TABLES, Column
 
@@ -58,8 +58,8 @@ class Upgraded(Opened):
     def attrs(self) -> dict[str, Any]:
         attrs = {"run_id": ""} | super().attrs
         if not attrs.get("title"):
-            config = json.loads(self["config"].attrs["json"])
-            attrs["title"] = config.get("run", {}).get("algorithm", "a run")
+            config = stored_options.of_file(self)
+            attrs["title"] = config["run"]["algorithm"]
         return attrs
 
 

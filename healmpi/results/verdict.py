@@ -6,13 +6,13 @@ accuracy is valid. A run that lost a message without recording why is INVALID.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import h5py
 import numpy as np
 
+from healmpi.files import stored_options
 from healmpi.results import baselines, caveats, custom_rule, figures_of_merit, headline, privacy
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.schema import (
@@ -229,7 +229,7 @@ def lacks_local_values(file: Upgraded) -> np.ndarray:
     """Whether the layers of `model.local` of each node are still the initial ones: bool [nodes]."""
     cycles = file["cycles"]
     count, nodes = cycles["alive"].shape
-    if not (count and json.loads(file["config"].attrs["json"]).get("model", {}).get("local")):
+    if not (count and stored_options.of_file(file)["model"]["local"]):
         return np.zeros(nodes, bool)
     lives = cycles["incarnation"][:]
     return np.logical_not(((cycles["trained"][:] != 0) & (lives == lives[-1])).any(axis=0))

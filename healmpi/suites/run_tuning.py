@@ -21,6 +21,7 @@ from healmpi.results import info
 from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import StoredScore, all_goals
+from healmpi.results.upgrade import Upgraded
 from healmpi.settings import UsageError, toml_value, wrapped
 from healmpi.suites import run_suite, tuning_file
 from healmpi.suites.run_suite import Outcome, result_path
@@ -164,7 +165,7 @@ def _standing(outcome: Outcome, folder: Path, verify: bool, rank_by: str) -> Sta
 def seconds_until_ready(path: Path, cycle: int) -> float:
     """The moment in a cycle at which the last of the evaluated nodes had its averaged model."""
     with info.open_run(path, False) as file:
-        cycles = file["cycles"]
+        cycles = Upgraded(file)["cycles"]
         row = cycle - int(cycles["cycle"][0])
         begin_s = cycles["time_s"][row - 1] if row else 0.0
         end_s = cycles["time_s"][row]

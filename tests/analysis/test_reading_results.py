@@ -60,7 +60,7 @@ NO_CRASH = {"faults__crash_hubs": "none"}
         ({"faults__spare_hubs": True}, "spare_hubs=true"),
         (
             {"faults__plan": [{"cycle": 5, "hubs": "one", "point": "start"}]},
-            "plan=[cycle=5 hubs=one]",
+            "plan=[kind=crash cycle=5 hubs=one]",
         ),
         ({"faults__message_loss": 0.05}, "message_loss=0.05"),
     ],
@@ -137,9 +137,7 @@ def test_runs_of_versions_with_different_fields_are_one_group(tmp_path):
         0.0,
         0.1,
     ]
-    assert analysis.runs(tmp_path / "a.h5")["topology.degree"][0] == 7, (
-        "a single file is read unchanged"
-    )
+    assert analysis.runs(tmp_path / "a.h5")["topology.degree"][0] == 0, "it was never used"
 
 
 def test_runs_with_the_section_names_of_schema_1_0_are_grouped_with_later_ones(tmp_path):

@@ -12,7 +12,7 @@ from healmpi.config.configuration import Config
 from healmpi.job.ranks import Refused
 from healmpi.results import info
 from healmpi.suites import run_suite
-from healmpi.suites.suite_file import Experiment
+from healmpi.suites.suite_file import Experiment, Suite
 
 SMALL = ["data.dataset=synthetic", "data.samples=600", "model.name=logistic", "run.nodes=6"]
 SMALL += ["run.algorithm=gossip", "learner.learning_rate=0.002", "run.cycles=30"]
@@ -40,7 +40,7 @@ def test_the_run_is_the_one_with_as_many_cycles_as_the_goal_takes(job, tmp_path)
     path = execute([*job, UNTIL], tmp_path / "short.h5")
     assert figures(path)["cycles_to_0.8"] == metrics.cycles_to(read_record(path), 0.8) == cycles
     experiment = Experiment("short", {}, Config.load(None, [*job, UNTIL]).resolve())
-    assert run_suite.state(experiment, tmp_path) == (run_suite.DONE, "")
+    assert run_suite.states(Suite("one", (experiment,)), tmp_path) == [run_suite.DONE]
     assert_same(tables(path), tables(in_pieces([*job, UNTIL], tmp_path, [cycles - 1])), "resumed")
 
 

@@ -18,7 +18,8 @@ def test_the_rule_can_be_named_heal_and_is_stored_as_central():
     heal, central = (
         Config.load(None, [*given, f"rule.name={name}"]).resolve() for name in ("heal", "central")
     )
-    assert heal.chosen.rule is Heal and heal.rule.name == "central"
+    assert heal.chosen.rule is Heal and heal.rule.name == "heal"
+    assert '"name":"central"' in heal.to_json()
     assert heal.to_toml() == central.to_toml()
 
 

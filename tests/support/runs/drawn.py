@@ -53,7 +53,7 @@ def overrides(number: int) -> list[str]:
         *_common(rng, nodes), f"topology.view_size={view}", f"elevator.hub_count={hubs}", f"rule.fanout={rng.randint(1, hubs)}",
         f"rule.group_attempts={rng.randint(1, 4)}", f"rule.delta_ticks={rng.randint(1, 3)}",
         f"rule.weighting={rng.choice(['hubs', 'models', 'samples'])}", *rng.choice([[], ["learner.proximal=0.1"], SCAFFOLD]),
-        f"rule.hub_exchange={rng.choice(['group', 'group', 'p2p'])}", *participation(rng, "central"),
+        f"rule.hub_exchange={rng.choice(['group', 'group', 'p2p'])}", *participation(rng, "heal"),
     ]  # fmt: skip
 
 
