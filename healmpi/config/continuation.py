@@ -17,8 +17,10 @@ def kept_defaults(config: Config, stored: Identity) -> dict[str, Any]:
 
     They are those that the user has set in neither. There are none if more than these differ.
     """
+    # The automatic number of nodes is that of a job's ranks, see `OutputPath.nodes`.
+    fixed = config.given | stored.given | {"run.nodes"}
     try:
-        config, kept = _with_stored(config, stored.config, config.given | stored.given)
+        config, kept = _with_stored(config, stored.config, fixed)
     except UsageError:
         return {}
     return {} if kept and config.identity().difference(stored, MAY_CHANGE) else kept

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.files import stored_options
+from ..files import stored_options
 
 
 class StoredScore(NamedTuple):

@@ -295,12 +295,12 @@ def test_scaffold_and_an_outer_optimizer_are_refused():
         (
             "gasloc",
             "outer=adam",
-            "runs with rule.name = 'allreduce', 'butterfly', 'central' or 'heal-fast'",
+            "runs with rule.name = 'allreduce', 'butterfly', 'heal' or 'heal-fast'",
         ),
         (
             "noloco",
             "outer_momentum=0.1",
-            "runs with rule.name = 'allreduce', 'butterfly', 'central', 'gasloc' or 'heal-fast'",
+            "runs with rule.name = 'allreduce', 'butterfly', 'gasloc', 'heal' or 'heal-fast'",
         ),
         ("diloco", "outer_tau=0.1", "runs with rule.outer = 'adam' or 'yogi'"),
         ("diloco", "outer_rate=0.3", ""),

@@ -20,7 +20,7 @@ from healmpi.settings import UsageError
 
 def graph(name: str, nodes: int, seed: int = 1, **settings) -> dict[int, tuple[int, ...]]:
     algorithm = [f"{key}={value}" for key, value in settings.items()]
-    rule = "central" if HUBS in TOPOLOGIES[name].serves else "epidemic"
+    rule = "heal" if HUBS in TOPOLOGIES[name].serves else "epidemic"
     overrides = [
         "run.algorithm=custom",
         f"topology.name={name}",

@@ -419,7 +419,7 @@ def test_a_rule_that_needs_hubs_says_which_rules_suit_a_tree(inside):
         word in sentence
         for word in (
             "topology.factory = 'tree:Tree'",
-            "'central'",
+            "rule.name = 'heal'",
             "needs a topology of the kind 'hubs'",
             "epidemic,",
             "gossip,",
@@ -889,9 +889,11 @@ def test_an_error_in_a_custom_restore_method_ends_the_run_on_all_ranks(inside, t
 
 def test_a_class_of_an_installed_package_is_found_by_its_full_name(inside):
     config = Config.load(
-        None, ["topology.factory=healmpi.overlay.ring:Ring", "rule.name=epidemic"]
+        None, ["topology.factory=healmpi.overlay.static:Ring", "rule.name=epidemic"]
     ).resolve()
-    assert config.title == "healmpi.overlay.ring:Ring+epidemic" and config.run.algorithm == "custom"
+    assert (
+        config.title == "healmpi.overlay.static:Ring+epidemic" and config.run.algorithm == "custom"
+    )
 
 
 @pytest.mark.mpi

@@ -16,6 +16,7 @@ from support.results.compare import assert_same, tables
 from support.runs.simulate import execute, until
 
 from healmpi.cli import dispatch
+from healmpi.config import continuation
 from healmpi.config.configuration import Config
 from healmpi.config.sections import SECTIONS
 from healmpi.faults.plan import FaultEvent
@@ -272,3 +273,8 @@ def test_a_changed_data_file_cannot_be_declared_as_edited(capsys):
     Path("a.csv").write_text("\n".join(["a,b,label", *rows[1:]]))
     command = ["run", *sets(*options), "--resume", "--edited", "a.csv", "-o", "a.h5"]
     assert "a.csv, has changed since the run started" in today(capsys, *command, code=2)
+
+
+def test_the_automatic_number_of_nodes_is_no_default_to_keep():
+    began, now = (Config().resolve(ranks) for ranks in (9, 12))
+    assert continuation.kept_defaults(now, began.identity()) == {}

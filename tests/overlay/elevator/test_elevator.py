@@ -91,7 +91,7 @@ def test_the_view_is_filled_with_distinct_other_ids_from_the_backward_lists():
 
 
 def test_all_peers_in_the_view_can_be_asked_for_backward_lists_instead_of_the_preferred():
-    overlay = node((1, 2, 3), c=5, backward_contacts="peers")
+    overlay = node((1, 2, 3), c=5, backward_contacts="neighbours")
     asked = cycle(overlay, {1: (8, 5), 3: (8, 5)}, {1: (20,), 3: (21, 22)})
     assert [message.target for message in asked] == [1, 3], "2 has not answered"
     assert overlay.hubs() == (5, 8) and sorted(overlay.view[2:]) == [20, 21, 22]

@@ -67,7 +67,7 @@ def assert_same_cycle(vectorized, live, cycle):
         ElevatorSettings(4, 2, backward_limit=3, backward_age=2, misses=2, counts_itself=True),
         ElevatorSettings(8, 3, backward_limit=1, backward_age=1, lift_cycle=3, lift_every=4),
         ElevatorSettings(12, 1, backward_contacts="view", misses=3, lift_cycle=11),
-        ElevatorSettings(3, 3, backward_contacts="peers", counts_itself=True),
+        ElevatorSettings(3, 3, backward_contacts="neighbours", counts_itself=True),
         ElevatorSettings(2, 1, backward_limit=1, misses=2),
     ],
 )

@@ -83,7 +83,9 @@ def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
         hub_count=data.draw(st.integers(1, size), label="hub_count"),
         backward_limit=data.draw(st.sampled_from((1, 3, 10, 100)), label="limit"),
         backward_age=data.draw(st.sampled_from((1, 2, 5)), label="age"),
-        backward_contacts=data.draw(st.sampled_from(("hubs", "view", "peers")), label="contacts"),
+        backward_contacts=data.draw(
+            st.sampled_from(("hubs", "view", "neighbours")), label="contacts"
+        ),
         lift_cycle=data.draw(st.sampled_from((0, 4)), label="lift"),
         lift_every=data.draw(st.sampled_from((0, 2)), label="again"),
         misses=data.draw(st.sampled_from((1, 2, 3)), label="misses"),
