@@ -50,8 +50,8 @@ class Identity:
     config: Table
     sources: Mapping[str, str]
     given: frozenset[str] = field(default=frozenset(), compare=False)
-    unused: frozenset[str] = frozenset()
-    edited: frozenset[str] = frozenset()
+    unused: frozenset[str] = field(default=frozenset(), compare=False)
+    edited: frozenset[str] = field(default=frozenset(), compare=False)
 
     @staticmethod
     def stored(text: str, facts: Mapping[str, Any]) -> Identity:
