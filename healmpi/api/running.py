@@ -53,7 +53,7 @@ def resolved(given: Config, ranks: Ranks, out: OutputPath | None, run_options: O
         lambda: resumed.nodes(given, ranks.size) if resumed else ranks.size
     )
     with ranks.refuse_together():
-        config = given.resolve(usual_nodes).with_owners()
+        config = given.resolve(usual_nodes)
         # A run that has begun with such options can be completed.
         if resumed is None or not resumed.folder.has_begun():
             unused_options.check_all(config)

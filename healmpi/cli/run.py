@@ -117,7 +117,7 @@ def execute(options: argparse.Namespace) -> int:
     if options.dry_run and options.world == "auto" and not process.launched():
         request_of(options.trace, options.trace_cycles)
         given = Config.load(options.file, overrides_of(options)).with_local_files(is_preview=True)
-        config = given.resolve().with_owners()
+        config = given.resolve()
         unused_options.check_all(config)
         for text in notes_on([config]):
             process.note(text)

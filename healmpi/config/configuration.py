@@ -3,7 +3,7 @@
 A run is described by a TOML file with one table per section. `--set section.field=value` takes
 precedence over the file. `Config.resolve` fills in values that depend on the number of nodes and
 rejects impossible combinations (resolution/). It never changes a value that the user has set, and
-it loads no data; `Config.with_owners` does, if the number of nodes follows from them.
+it loads data only if the number of nodes follows from their owners.
 """
 
 from __future__ import annotations
@@ -101,14 +101,13 @@ class Config:
         - ranks: number of MPI processes
 
         Raises UsageError for impossible combinations. `datasets.partition` checks what depends on
-        the data set. If each owner in the data gets a node, `with_owners` completes the work.
+        the data set.
         """
         with beside(self._folder):
             if self.data.local:
                 return (self if self._local else self.with_local_files())._resolved_locally()
-            if steps.has_node_per_owner(self.sections):
-                return _AwaitingOwners(self, ranks)
-            return self._with(*steps.resolve(self.sections, ranks))
+            owners = count_owners(self.sections) if steps.has_node_per_owner(self.sections) else 0
+            return self._with(*steps.resolve(self.sections, ranks, owners))
 
     def _resolved_locally(self) -> Config:
         try:
@@ -139,13 +138,6 @@ class Config:
     def without_local_files(self) -> Config:
         """A copy of a stored configuration that can be resolved where its local files are not."""
         return self._with(self.sections, None, NO_FILES)
-
-    def with_owners(self) -> Config:
-        """The resolved configuration, with a node for each owner in the data if it asks for that.
-
-        Only in that case are the data loaded. Raises UsageError.
-        """
-        return self
 
     def path_of(self, text: str) -> Path:
         """The path of a file: in the current folder, else in that of the configuration file."""
@@ -275,33 +267,6 @@ class Config:
             if choice.own and section == title and dataclasses.fields(choice.settings):
                 found[name] = choice.settings
         return found
-
-
-class _AwaitingOwners(Config):
-    """What `resolve` returns if the number of nodes is that of the owners in the data.
-
-    Commands call `with_owners` where they can refuse bad data. A program that reads the
-    configuration without doing so gets the same values: the first access calls it.
-    """
-
-    def __init__(self, unresolved: Config, ranks: int):
-        self._unresolved, self._ranks = unresolved.sections, ranks
-        vars(self).update(_folder=unresolved._folder, given=unresolved.given)
-
-    @functools.cached_property
-    def _complete(self) -> Config:
-        with beside(self._folder):
-            found = steps.resolve(self._unresolved, self._ranks, count_owners(self._unresolved))
-        return self._with(*found)
-
-    def with_owners(self) -> Config:
-        return self._complete
-
-    sections = property(lambda self: self._complete.sections)
-    _chosen = property(lambda self: self._complete.chosen)
-
-    def __eq__(self, other: object) -> bool:
-        return self._complete == other
 
 
 def overridden(table: Mapping[str, Any], overrides: Sequence[str]) -> dict[str, Any]:

@@ -144,7 +144,6 @@ def prepare(config: Config, ranks: Ranks, sharers: int = 0) -> Prepared:
     begun, _started = _started or time.perf_counter(), None
     allocator.keep_freed_memory()
     with ranks.refuse_together():
-        config = config.with_owners()
         marks = _marks(config)
         privacy.check_run(config.sections)
     # Another cell of a notebook may have declared these kinds anew.
@@ -290,7 +289,7 @@ def without_clock(config: Config) -> Prepared:
 
     Raises UsageError.
     """
-    begun, config = time.perf_counter(), config.with_owners()
+    begun = time.perf_counter()
     place = placed(config.run.nodes, 1), 0
     if config.learns:
         return _with_learner(begun, config, _loaded(config, Ranks()), *place)[0]

@@ -1,4 +1,4 @@
-"""`Config.resolve` opens no data; `Config.with_owners` does if each owner gets a node."""
+"""`Config.resolve` opens no data, unless each owner gets a node."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ opened, found = set(), {}
 sys.addaudithook(lambda event, given: event == "open" and opened.add(os.path.basename(str(given[0]))))
 for name, options in json.loads(sys.argv[1]).items():
     opened.clear()
-    config = Config.load(None, options).resolve()
+    Config.load(None, [*options, "run.nodes=3"]).resolve()
     found[name] = [sorted(opened)]
     with contextlib.suppress(UsageError, OSError):
-        config.with_owners().identity()
+        Config.load(None, options).resolve().identity()
     found[name].append(sorted(opened))
 print(json.dumps(found))
 """
@@ -78,22 +78,10 @@ def test_files_are_opened_after_resolving_and_not_by_it(folder):
     assert [name for name in READERS if name in found[name][1]] == [*READERS]
 
 
-def test_a_program_gets_a_node_for_each_owner_without_asking_for_it(folder):
-    expected = Config.load(None, [*CSV, "run.nodes=3"]).resolve()
-    for read in (
-        lambda config: config.run.nodes,
-        lambda config: config.hash(),
-        lambda config: config.to_toml(),
-        lambda config: config.identity(),
-        lambda config: config.chosen.topology.settings,
-        lambda config: config.with_owners(),
-        lambda config: config.resolve(),
-        lambda config: config,
-    ):
-        assert read(Config.load(None, CSV).resolve()) == read(expected)
+def test_each_owner_gets_a_node_unless_their_number_is_set(folder):
+    assert Config.load(None, CSV).resolve() == Config.load(None, [*CSV, "run.nodes=3"]).resolve()
 
 
 def test_what_depends_on_the_owners_is_refused_when_they_are_counted(folder):
-    config = Config.load(None, CSV).resolve(ranks=4)
     with pytest.raises(UsageError, match=r"run\.nodes = 3 .*this job has 4 ranks"):
-        config.with_owners()
+        Config.load(None, CSV).resolve(ranks=4)

@@ -118,7 +118,7 @@ class OutputPath:
             if not config.run.nodes and (index := self.look().index) is not None:
                 there = index.identity
                 nodes = max(ranks, int(there.config["run"]["nodes"]))
-                mine = config.resolve(nodes).with_owners()
+                mine = config.resolve(nodes)
                 if self.look().kept_defaults(mine) or not mine.identity().difference(
                     there, MAY_CHANGE
                 ):

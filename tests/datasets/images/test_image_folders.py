@@ -117,7 +117,7 @@ def test_owners_need_the_option_and_become_the_nodes(tmp_path):
     config = configured(
         folder, "data.layout=owner/class", "data.partition=natural", "run.algorithm=fedavg"
     )
-    assert config.with_owners().run.nodes == 2
+    assert config.run.nodes == 2
 
 
 @pytest.mark.parametrize("place", ["{part}/{owner}/{label}", "{owner}/{part}/{label}"])

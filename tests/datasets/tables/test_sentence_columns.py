@@ -37,7 +37,7 @@ def write(name: str = "set.csv", **columns: list) -> None:
 
 
 def read(*options: str, source: str = "data.file=set.csv") -> Dataset:
-    return load(Config.load(None, [source, *options]).resolve().with_owners().chosen, 1)
+    return load(Config.load(None, [source, *options]).resolve().chosen, 1)
 
 
 def numbers(text: str) -> set[int]:
