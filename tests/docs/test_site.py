@@ -104,7 +104,7 @@ def test_the_site_shows_linked_files_notebooks_and_docstrings(site):
     notebook = (ROOT / "docs/answers.ipynb").read_bytes()
     assert (site / "notebooks/answers.ipynb").read_bytes() == notebook
     api = (site / "docs/api.html").read_text(encoding="utf-8")
-    assert 'id="healmpi.node.Rule.begin"' in api and "<p>Start a round.</p>" in api
+    assert 'id="healmpi.node.rule.Rule.begin"' in api and "<p>Start a round.</p>" in api
     # In its docstring, this list follows a line of text.
     assert "<li><code>kind_messages, kind_bytes</code>: " in api
 

@@ -37,7 +37,7 @@ MAIN_JOB = [
 ]  # fmt: skip
 CLOCKS = {
     "lockstep": [],
-    "virtual": ["clock.kind=virtual", "network.profile=lan"],
+    "simulated": ["clock.kind=simulated", "network.profile=lan"],
     "realtime": ["clock.kind=realtime", "clock.slack_ms=10", "clock.period_s=0.1"],
 }
 
@@ -203,7 +203,7 @@ def test_the_main_job_shows_its_times_its_crash_and_its_new_hub_group(tmp_path):
 
 @pytest.mark.parametrize(
     ("clock", "time_name"),
-    [("lockstep", "tick"), ("virtual", "simulated_s"), ("realtime", "run_s")],
+    [("lockstep", "tick"), ("simulated", "simulated_s"), ("realtime", "run_s")],
 )
 def test_each_clock_is_traced_in_one_process(tmp_path, clock, time_name):
     trace = run(tmp_path, [*SMALL, *CLOCKS[clock]])
@@ -248,7 +248,7 @@ def test_a_rank_that_is_preempted_in_a_group_has_that_time_in_trace_and_results(
 
 @pytest.mark.mpi
 def test_simulated_time_is_traced_under_mpi(tmp_path):
-    settings = sets(*SMALL, *CLOCKS["virtual"], "learner.kind=serial")
+    settings = sets(*SMALL, *CLOCKS["simulated"], "learner.kind=serial")
     done = healmpi_mpi("mpich", 2, "run", *settings, "-o", "x.h5", "--trace", "t", cwd=tmp_path)
     assert done.code == 0, done.err
     trace = Trace(tmp_path / "t")
@@ -269,12 +269,12 @@ def test_ranks_of_hosts_are_traced(tmp_path):
     ("cycles", "expected"),
     [("2", ["cycle 2"]), ("2-3", ["cycle 2", "cycle 3"]), ("5-", ["cycle 5", "end of the run"])],
 )
-@pytest.mark.parametrize("clock", ["lockstep", "virtual"])
+@pytest.mark.parametrize("clock", ["lockstep", "simulated"])
 def test_only_the_chosen_cycles_are_traced(tmp_path, clock, cycles, expected):
     trace = run(tmp_path, [*OVERLAY, *CLOCKS[clock]], cycles)
     assert sorted(trace.names("cycle")) == expected
     assert "handle messages" in trace.names("messaging")
-    assert bool(trace.arrows) == (clock == "virtual")  # in lockstep the overlay needs no messages
+    assert bool(trace.arrows) == (clock == "simulated")  # in lockstep the overlay needs no messages
 
 
 def test_the_limit_of_arrows_is_said_and_long_cycles_are_written_in_batches(
@@ -282,7 +282,7 @@ def test_the_limit_of_arrows_is_said_and_long_cycles_are_written_in_batches(
 ):
     monkeypatch.setattr(timeline, "ARROWS_OF_RANK", 50)
     monkeypatch.setattr(timeline, "BATCH", 2)
-    trace = run(tmp_path, [*OVERLAY, *CLOCKS["virtual"]])
+    trace = run(tmp_path, [*OVERLAY, *CLOCKS["simulated"]])
     assert 0 < len(trace.arrows) <= 50
     (remark,) = trace.about["notes"]
     assert "lacks arrows from cycle 1 on" in remark
