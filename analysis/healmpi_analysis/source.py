@@ -235,7 +235,8 @@ class Source:
 
     def blocks(self, names: Sequence[str]) -> Iterator[tuple[int, int]]:
         """Yield ranges of rows for which these tables together take about BLOCK_BYTES."""
-        row_bytes = sum(8 * math.prod(self._root["cycles"][name].shape[1:]) for name in names)
+        of_node = sum(math.prod(self._root["cycles"][name].shape[2:]) for name in names)
+        row_bytes = 8 * self.facts.nodes * of_node
         step = max(1, BLOCK_BYTES // max(1, row_bytes))
         # A power of two, like the chunks of the files, so that no chunk is decompressed twice.
         step = 1 << (step.bit_length() - 1)

@@ -62,12 +62,17 @@ def read(stored: Table) -> dict[str, dict[str, Any]]:
         if title != PLAN:
             table[title] = {**defaults, **table.get(title, {})}
     entry = first_defaults()[PLAN]
-    table["faults"]["plan"] = [{**entry, **event} for event in table["faults"]["plan"]]
+    table["faults"]["plan"] = [_sorted({**entry, **event}) for event in table["faults"]["plan"]]
     _without_keeps_slices(table["rule"])
     table = with_todays_values(table)
     if is_up_to_1_1:
         _clear_unused(table)
-    return {title: dict(sorted(table[title].items())) for title in sorted(table)}
+    return {title: _sorted(table[title]) for title in sorted(table)}
+
+
+def _sorted(values: Mapping[str, Any]) -> dict[str, Any]:
+    """The options in the order of a file, in which labels and summaries name them."""
+    return dict(sorted(values.items()))
 
 
 def of_file(file: Any) -> dict[str, dict[str, Any]]:
