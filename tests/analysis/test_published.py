@@ -25,11 +25,24 @@ from support.launch import ROOT
 PUBLISHED_SETTING = {
     "run__nodes": 100,
     "run__cycles": 200,
+    "model__name": "logistic",
+    "learner__optimizer": "sgd",
+    "learner__learning_rate": 0.1,
     "elevator__hub_count": 5,
     "data__partition": "iid",
     "topology__view_size": 20,
+    "topology__servers": 5,
+    "topology__factory": "",
+    "learner__weight_decay": 0.0,
     "model__initial": "common",
     "faults__crash_hubs": "none",
+}
+DIGITS = {
+    "data__dataset": "mnist10k",
+    "model__name": "lenet5",
+    "learner__optimizer": "adam",
+    "learner__learning_rate": 0.001,
+    "learner__weight_decay": 0.01,
 }
 
 
@@ -149,19 +162,18 @@ def test_runs_without_published_counterpart_are_left_out_and_reported(
 
 
 def test_a_setting_that_was_not_published_has_its_own_column(tmp_path):
-    digits = {"data__dataset": "mnist10k", "learner__weight_decay": 0.01}
-    write(tmp_path / "a.h5", settings(**digits), scenario=FAULT_FREE)
+    write(tmp_path / "a.h5", settings(**DIGITS), scenario=FAULT_FREE)
     write(
         tmp_path / "b.h5",
-        settings(**digits | {"learner__weight_decay": 0.0}),
+        settings(**DIGITS | {"learner__weight_decay": 0.0}),
         scenario=FAULT_FREE,
         lift=-0.2,
     )
-    independent = settings(**digits | {"learner__weight_decay": 0.0}, model__initial="independent")
+    independent = settings(**DIGITS | {"learner__weight_decay": 0.0}, model__initial="independent")
     write(tmp_path / "i.h5", independent, scenario=FAULT_FREE, lift=-0.16)
     write(
         tmp_path / "c.h5",
-        settings(**digits, data__partition="shards", data__shards_per_node=2),
+        settings(**DIGITS, data__partition="shards", data__shards_per_node=2),
         scenario=FAULT_FREE,
         lift=-0.1,
     )
@@ -189,9 +201,9 @@ def test_the_hub_sweep_has_a_row_per_number_of_hubs(tmp_path):
 
 
 def test_a_published_scenario_has_its_published_number(tmp_path):
-    write(tmp_path / "a.h5", settings(data__dataset="mnist10k"), scenario=FAULT_FREE)
+    write(tmp_path / "a.h5", settings(**DIGITS), scenario=FAULT_FREE)
     for name in ("heal", "gossip"):
-        fields = settings(name, data__dataset="mnist10k", faults__crash_fraction=0.2)
+        fields = settings(name, **DIGITS, faults__crash_fraction=0.2)
         write(tmp_path / f"{name}.h5", fields, scenario="20% crash at 10", lift=-0.01)
     assert rows_of(text_of(tmp_path), "## Crashes and loss") == {
         "": ["no faults", "20% crash at 10"],
@@ -379,7 +391,7 @@ def test_pages_include_the_runs_of_earlier_calls(tmp_path, capsys):
     for folder, seed in ((first, 1), (second, 2)):
         folder.mkdir()
         write(folder / "a.h5", settings(run__seed=seed), scenario=FAULT_FREE)
-    write(second / "b.h5", settings(data__dataset="mnist10k"), scenario=FAULT_FREE)
+    write(second / "b.h5", settings(**DIGITS), scenario=FAULT_FREE)
     assert main(["published", str(first), "-q", "-o", str(page)]) == 0
     assert capsys.readouterr().out == f"{page}: 1 runs, 1 of them newly read\n"
     assert main(["published", str(second), "-q", "-o", str(page)]) == 0
@@ -415,16 +427,15 @@ def test_a_repeated_run_replaces_the_old_one(tmp_path):
 
 
 def test_the_figure_is_drawn_when_all_its_runs_exist(tmp_path):
-    digits = {"data__dataset": "mnist10k"}
     for name in ("heal", "federated"):
         write(
             tmp_path / f"{name}.h5",
-            settings(name, **digits, faults__crash_hubs="all"),
+            settings(name, **DIGITS, faults__crash_hubs="all"),
             scenario="all hubs crash at 10",
         )
     assert "glance.png" not in make_pages([tmp_path]).files
     for name in ("gossip", "epidemic"):
-        write(tmp_path / f"{name}.h5", settings(name, **digits), scenario=FAULT_FREE)
+        write(tmp_path / f"{name}.h5", settings(name, **DIGITS), scenario=FAULT_FREE)
     pages = make_pages([tmp_path])
     assert (
         pages.files["glance.png"].startswith(b"\x89PNG")

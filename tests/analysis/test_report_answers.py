@@ -110,7 +110,7 @@ def cell_of(task: Task, variant: str, scenario: str) -> Cell:
 
 
 def test_losses_are_paired_by_seed(task):
-    assert task.name == "spambase" and scenarios(matrix(task)) == [FAULT_FREE, WORDS]
+    assert task.name == "spambase, mlp" and scenarios(matrix(task)) == [FAULT_FREE, WORDS]
     heal = cell_of(task, "heal", WORDS)
     assert (heal.n, heal.pairs, heal.hubs_died) == (3, 3, True)
     # Student's t with two degrees of freedom is 4.3027.
@@ -341,7 +341,7 @@ def test_tasks_and_algorithms_can_be_chosen(tmp_path):
         for data in ("spambase", "mnist")
     ]
     records = [read_record(path) for path in paths]
-    assert {task.name for task in split_tasks(records)} == {"spambase", "mnist"}
+    assert {task.name for task in split_tasks(records)} == {"spambase, mlp", "mnist, mlp"}
     assert [
         (one.algorithm, one.config["data.dataset"]) for one in chosen(records, ["MNI"], ["gaia"])
     ] == [("gaia", "mnist")]
@@ -364,7 +364,7 @@ def test_the_python_interface_gives_the_same_answers(tmp_path):
     ]
     (sentence,) = analysis.sentences(tmp_path, algorithms=["gaia"])
     assert sentence.startswith(
-        "mnist. After the death of all hubs (all hubs crash at 3): gaia: final accuracy 0.900"
+        "mnist, mlp. After the death of all hubs (all hubs crash at 3): gaia: final accuracy 0.900"
     )
     (picture,) = analysis.pictures(tmp_path, "survive", task="spam")
     assert picture.csv().decode().splitlines()[:2] == [

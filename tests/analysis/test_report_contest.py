@@ -28,7 +28,7 @@ from support.analysis.analysis_sample import CYCLES, config, write
 from support.runs.simulate import execute
 
 NEVER = CYCLES + 1
-LAN = {"clock.kind": "virtual", "network.profile": "lan", "network.model_mb": 1.0}
+LAN = {"clock.kind": "simulated", "network.profile": "lan", "network.model_mb": 1.0}
 
 
 @pytest.fixture(scope="module")

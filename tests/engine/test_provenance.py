@@ -22,7 +22,7 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
         "OMPI_MCA_btl": "self,sm",
         "UCX_TLS": "tcp",
         "OMP_PROC_BIND": "close",
-        "AWS_SECRET": "hidden",
+        "AWS_SECRET": "concealed",
         "ATEN_CPU_CAPABILITY": "default",
     }
     small = sets("data.dataset=synthetic", "run.nodes=3", "run.cycles=1", "model.name=logistic")
@@ -35,7 +35,7 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
             and "UCX_TLS=tcp" in facts["mpi_variables"]
         )
         assert facts["omp_proc_bind"] == "close" and len(facts["git_commit"]) == 40
-        assert "hidden" not in str(facts)
+        assert "concealed" not in str(facts)
         assert (
             re.fullmatch(WITHOUT_AVX, ranks["cpu_capability"][0].decode())
             and ranks["cpu_model"][0]

@@ -20,6 +20,7 @@ from healmpi.config.identity import Identity
 from healmpi.engine.checkpoints import checkpoint, state_file
 from healmpi.engine.checkpoints.checkpoint import Index, Unusable
 from healmpi.engine.checkpoints.state_file import Damaged
+from healmpi.files import stored_options
 from healmpi.messages import MODEL, Message
 from healmpi.results.folder import PartsFolder
 from healmpi.results.schema import COMMITTED
@@ -383,7 +384,8 @@ def test_an_impossible_index_with_a_valid_digest_is_rejected(change, tmp_path):
         ({"config": {"run": {"cycles": 9, "seed": 7}}}, "run.seed was 1 but is now 7"),
         (
             {"sources": {"rule_sha256": "other", "rule_file": "/a/rule.py"}},
-            "the file of your rule, /a/rule.py, has changed since the run started",
+            "the file of your rule, /a/rule.py, has changed since the run started (if it still "
+            "computes the same, say so with --edited /a/rule.py)",
         ),
         ({"sources": {"samples_sha256": "not known there"}}, None),
     ],
@@ -392,7 +394,9 @@ def test_an_impossible_index_with_a_valid_digest_is_rejected(change, tmp_path):
 def test_the_difference_between_a_run_and_its_checkpoint_is_named(here, why, tmp_path):
     out = tmp_path / "x.h5"
     index = saved(out, 4)
-    mine = Identity(here.get("config", json.loads(CONFIG)), here.get("sources", {}))
+    mine = Identity(
+        stored_options.read(here.get("config", json.loads(CONFIG))), here.get("sources", {})
+    )
     if why is None:
         checkpoint.check(index, PartsFolder(out), mine)
         return

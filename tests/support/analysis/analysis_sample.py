@@ -38,7 +38,7 @@ CONFIG = {
     "data": {"dataset": "spambase"},
     "topology": {"name": "elevator", "view_size": 3, "hub_count": 1},
     "rule": {"name": "central", "fanout": 1},
-    "model": {"hidden": [200, 200]},
+    "model": {"name": "mlp", "hidden": [200, 200]},
     "faults": {
         "crash_cycle": CRASH, "crash_fraction": 0.0, "crash_nodes": [], "crash_hubs": "all", "crash_point": "start",
         "churn_fraction": 0.0, "churn_first_cycle": 10, "churn_last_cycle": 20, "newcomer_model": "random", "plan": [],
