@@ -24,7 +24,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add = parser.getgroup("choosing tests by their cost").addoption
     add("--tier", choices=("short", "gate"), help="run only this tier; jobs/test.sh explains them")
     add("--commit", default="", help="the commit that chooses the gate's share of costly tests")
-    add("--store-durations", "--slow-marks", action="store_true", help=f"renew {durations.FILE}")
+    add("--store-durations", action="store_true", help=f"renew {durations.FILE}")
     add("--processor-times", metavar="FILE", type=Path, help="write the durations there instead")
 
 
