@@ -25,10 +25,9 @@ LAYERS = {
         ("bench: benchmarks of MPI", "api: Experiment, Suite, Result", ""),
         ("finished_runs: export, replay, check", "suites: sets of runs, tuning", "option_tables: options from Python"),
         ("", "runs: prepare, execute, resume", ""),
-        ("", "job: this process among the ranks", ""),
     ],
     "What runs the nodes": [
-        ("", "clocks: lockstep, simulated, real time", ""),
+        ("job: this process among the ranks", "clocks: lockstep, simulated, real time", ""),
         ("", "engine: the cycles of one rank", ""),
         ("", "ledger: signed records, proofs", "results: HDF5 files, verdict"),
         ("", "config: sections, resolution, identity", ""),
