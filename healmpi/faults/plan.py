@@ -51,6 +51,11 @@ FAULT_FREE = "no faults"
 """The description of an empty plan."""
 
 
+def fields_of_kind(kind: str) -> set[str]:
+    """The fields of an entry of the plan that apply to this kind of fault."""
+    return {*field_names(Common), *field_names(FAULTS[kind].Event)}
+
+
 def _check_event(event: Any) -> None:
     Section.__post_init__(event)
     if event.kind not in FAULTS:
@@ -59,7 +64,7 @@ def _check_event(event: Any) -> None:
         )
     kind = FAULTS[event.kind]
     # Reject fields of other kinds: they would have no effect.
-    own = {*field_names(Common), *field_names(kind.Event)}
+    own = fields_of_kind(event.kind)
     for name, value in described(event).items():
         if name not in own:
             others = ", ".join(

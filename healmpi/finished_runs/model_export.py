@@ -22,8 +22,8 @@ from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.plugins import global_generators
 from healmpi.results import final_models
+from healmpi.results.schema import EDITED
 from healmpi.runs import local_data
-from healmpi.runs.conversion import EDITED
 from healmpi.runs.preparation import without_clock
 from healmpi.settings import UsageError
 

@@ -113,6 +113,9 @@ They say who computed which cycles, what was corrected on the way, and the first
 last correction.
 """
 
+EDITED = "edited_files"
+"""Attribute of `provenance` that records the use of `run.edited_files`."""
+
 CORRECTED_IN = "corrected_in"
 """Attribute of `provenance`: the first value of `computation` that computes the run in this way."""
 

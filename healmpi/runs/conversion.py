@@ -33,7 +33,13 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import FAULTS, Wrong, first_line, plain_attributes
 from healmpi.results.parts import Part, open_part
-from healmpi.results.schema import COMPUTED_DIFFERENTLY, DIFFERENT_FROM, EARLIER, SCHEMA_VERSION
+from healmpi.results.schema import (
+    COMPUTED_DIFFERENTLY,
+    DIFFERENT_FROM,
+    EARLIER,
+    EDITED,
+    SCHEMA_VERSION,
+)
 from healmpi.runs import computation, rank_part
 from healmpi.runs.preparation import Prepared
 from healmpi.settings import plural
@@ -41,9 +47,6 @@ from healmpi.transport.interface import blocks
 from healmpi.version import __version__
 
 State = dict[str, Any]
-
-EDITED = "edited_files"
-"""The attribute of /provenance that records the use of `run.edited_files`."""
 
 DATA_DIFFER = "the samples are split or read differently"
 

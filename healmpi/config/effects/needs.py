@@ -296,8 +296,6 @@ def unused_in(run: Run) -> frozenset[str]:
         if decides(option) == NOTHING or not all(need.holds(run) for need in NEEDS.of(option))
     }
     for index, event in enumerate(run[PLAN]):
-        own = {*field_names(plan.Common), *field_names(FAULTS[event.kind].Event)}
-        unused |= {
-            f"{PLAN}[{index}].{name}" for name in field_names(type(event)) if name not in own
-        }
+        others = set(field_names(plan.FaultEvent)) - plan.fields_of_kind(event.kind)
+        unused |= {f"{PLAN}[{index}].{name}" for name in others}
     return frozenset(unused - {undecided})

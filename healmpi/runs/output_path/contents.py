@@ -99,8 +99,8 @@ def read_results(folder: PartsFolder, verify: bool) -> Contents:
 
 def runs_in(folder: Path, pattern: str) -> dict[str, Identity]:
     """The finished and stopped runs in a folder, by their names without .h5, if these match."""
-    files = (path.name.removesuffix(".parts") for path in folder.glob("*.h5*"))
-    names = sorted({name.removesuffix(".h5") for name in files if name.endswith(".h5")})
+    files = {PartsFolder.owner(path) or path for path in folder.glob("*.h5*")}
+    names = sorted(path.stem for path in files if path.suffix == ".h5")
     found = {
         name: read(PartsFolder(folder / f"{name}.h5"), verify=False).last_run
         for name in fnmatch.filter(names, pattern)
