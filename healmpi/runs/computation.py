@@ -31,7 +31,7 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.runs.preparation import Prepared
 
-VERSION = 9
+VERSION = 10
 
 HIGHEST_ORDER_BEFORE = 63
 """The highest order of the Rényi divergence with which version 3 planned noise."""
