@@ -202,7 +202,19 @@ def given_in(provenance: Mapping[str, Any], table: Table) -> frozenset[str]:
     """
     if GIVEN in provenance:
         return frozenset(str(provenance[GIVEN]).split())
-    return frozenset(by_name(changed(table)))
+    values = by_name(changed(table))
+    return frozenset(name for name in values if not was_default(table, name, values[name]))
+
+
+def was_default(table: Table, option: str, value: Any) -> bool:
+    """Whether 0.6.0 gave this value to a learner's option that is automatic today."""
+    if option != "learner.weight_decay":
+        return option == "learner.learning_rate" and value == 0.001
+    task, model = table["task"]["name"], table["model"]
+    if model["pretrained"] and not model["lora_rank"] and table["learner"]["optimizer"] == "adam":
+        return value == 0
+    # A custom task had the decay of classification if it was derived from that.
+    return value in {"classification": [0.01], "custom": [0, 0.01]}.get(task, [0])
 
 
 def unused_in(provenance: Mapping[str, Any]) -> frozenset[str]:

@@ -50,7 +50,6 @@ class Task:
       any shape, also for masks (see `output_shape`); 'flags', 0 or 1; or 'tokens'. csv and npz
       files are read accordingly. '': whatever another data set has
     - scores: the scores, the main one first; tables, figures and comparisons use the main one
-    - weight_decay: the usual value of `learner.weight_decay`
     - factory: the value of `task.factory` for a custom task; else ''
 
     A custom task defines `scores`, `loss` and `measure`. It need not handle the padding of texts:
@@ -62,7 +61,6 @@ class Task:
     Settings: ClassVar[type[Section]] = NoSettings
     targets: ClassVar[str] = ""
     scores: ClassVar[Sequence[Score]] = ()
-    weight_decay: ClassVar[float] = 0.0
 
     settings: Any
     factory: str = ""

@@ -45,7 +45,6 @@ from healmpi.learning.augmentation import augmented
 from healmpi.learning.footprint import Footprint
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.learners.local_layers import LocalLayers
-from healmpi.learning.models.huggingface.pretrained import trains_embeddings
 from healmpi.learning.privacy.options import NONE
 from healmpi.machine import allocator, memory
 from healmpi.messages import Kind, put_in_force
@@ -208,8 +207,6 @@ def prepare(config: Config, ranks: Ranks, sharers: int = 0) -> Prepared:
     for remark in (
         learner.remark,
         *config.chosen.model.remarks,
-        _erased_embeddings(config, learner),
-        _high_rate(config, learner),
         start.remark if start else "",
         *prepared.data.get("privacy_remarks", "").splitlines(),
     ):
@@ -225,31 +222,6 @@ def _is_cyclic(config: Config, ranks: int) -> bool:
     if config.faults.real or not config.learns:
         return False
     return config.run.placement == CYCLIC and 1 < ranks < config.run.nodes
-
-
-def _erased_embeddings(config: Config, learner: Learner) -> str:
-    """A sentence for the user if weight decay erases pretrained embeddings; else ''."""
-    settings, network = config.learner, getattr(getattr(learner, "flat", None), "module", None)
-    decays = settings.optimizer == "adam" and settings.weight_decay > 0
-    if not decays or config.chosen.task.has_optimizer or not trains_embeddings(network):
-        return ""
-    return (
-        f"with 'adam', learner.weight_decay = {settings.weight_decay} soon erases the pretrained "
-        "embeddings of tokens that a node does not see; 0 or learner.optimizer = 'adamw' keeps them"
-    )
-
-
-def _high_rate(config: Config, learner: Learner) -> str:
-    """A sentence for the user if texts fine-tune a network at a rate for new ones; else ''."""
-    settings, chosen = config.learner, config.chosen
-    is_high = settings.optimizer != "sgd" and settings.learning_rate >= 0.001
-    is_tuned = chosen.model.trains_pretrained and bool(learner.dataset.encoding)
-    if not (is_high and is_tuned) or chosen.task.has_optimizer:
-        return ""
-    return (
-        f"learner.learning_rate = {settings.learning_rate} can undo the pretraining; if the scores "
-        "stay low, set it to 5e-5, or set model.lora_rank"
-    )
 
 
 def say_data(prepared: Prepared) -> None:

@@ -17,7 +17,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.continuation import described
 from healmpi.config.identity import defaults_in
 from healmpi.config.sections import REALTIME
-from healmpi.files.stored_options import with_values
+from healmpi.files.stored_options import was_default, with_values
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused
 from healmpi.results.folder import refusing
@@ -72,7 +72,7 @@ def _kept_defaults(
             kept = {name: of_suite[name] for name in of_suite.keys() - config.given - config.unused}
             table = config.to_table()
             plain = {name for name, value, _, today in defaults_in(table) if value == today}
-            if not kept.keys() <= plain:
+            if not all(name in plain or was_default(table, name, kept[name]) for name in kept):
                 return {}
         if kept:
             of_experiment[one.name] = kept

@@ -201,7 +201,7 @@ def test_new_fields_with_their_defaults_change_no_hash():
     del earlier["learner"]["proximal"], earlier["clock"], earlier["faults"]["plan"][0]["dose"]
     config = Config.load(None, ["learner.learning_rate=0.5", plan]).resolve()
     assert read(earlier) == table and config_hash(earlier) == config.hash()
-    assert changed(table)["learner"] == {"learning_rate": 0.5}
+    assert changed(table)["learner"] == {"learning_rate": 0.5, "weight_decay": 0.0}
     assert changed(table)["faults"]["plan"][0] == {"cycle": 3, "nodes": [1, 2]}
 
 

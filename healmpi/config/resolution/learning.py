@@ -196,11 +196,12 @@ def resolve_partition(draft: Draft) -> Partition:
     return partition
 
 
-def resolve_learner(draft: Draft, task: Task, model: Model) -> Any:
-    """The kind of learner."""
+def resolve_learner(draft: Draft, task: Task, model: Model, learns: bool) -> Any:
+    """The kind of learner. Automatic values that have no effect stay open in the configuration."""
     kind = LEARNERS[draft.sections["learner"].kind]
     settings: Any = pick(kind.Settings, draft.sections)
     kind.check(settings)
     filled = settings.of_task(task, model)
-    put_back(filled, draft.sections)
+    if learns and not task.has_optimizer:
+        put_back(filled, draft.sections)
     return kind(filled)

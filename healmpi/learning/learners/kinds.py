@@ -12,7 +12,7 @@ import numpy as np
 
 from healmpi.datasets.data import Dataset
 from healmpi.learning.learners.learner import Assignment, Learner
-from healmpi.learning.learners.options import LearnerSettings, VmapSettings
+from healmpi.learning.learners.options import AUTOMATIC, LearnerSettings, VmapSettings
 from healmpi.learning.model import Model, widths_of
 from healmpi.learning.privacy.options import SAMPLE, PrivacySettings
 from healmpi.learning.task import Task
@@ -40,9 +40,10 @@ class LearnerKind:
         """Raise UsageError if options contradict each other."""
         if settings.momentum and settings.optimizer != "sgd":
             raise settings.refusal("momentum", "expected 0 unless learner.optimizer is 'sgd'")
-        if -1 < settings.weight_decay < 0:
-            allowed = "at least 0, or -1 for the task's default"
-            raise settings.refusal("weight_decay", allowed)
+        if AUTOMATIC < settings.learning_rate <= 0:
+            raise settings.refusal("learning_rate", "expected more than 0, or -1 for a fitting one")
+        if AUTOMATIC < settings.weight_decay < 0:
+            raise settings.refusal("weight_decay", "expected at least 0, or -1 for torch's default")
         if settings.final_share and settings.schedule == "constant":
             allowed = "expected 0 unless learner.schedule is 'cosine' or 'linear'"
             raise settings.refusal("final_share", allowed)

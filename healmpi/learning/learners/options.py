@@ -6,17 +6,25 @@ This module does not import torch, which takes seconds.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from healmpi.learning.learners.local_steps import local_steps_option
 from healmpi.learning.model import Model
 from healmpi.learning.task import Task
-from healmpi.learning.tasks.classification import Classification
 from healmpi.machine import cores
 from healmpi.settings import NOTHING, Section, option
 
 REPLACED_BY_TASK = ("optimizer", "learning_rate", "momentum", "weight_decay", "weight_decay_on")
 """Options without effect if the task has an optimizer."""
+
+AUTOMATIC = -1.0
+"""The learning rate or weight decay that stands for a fitting one."""
+
+USUAL_RATE, ADAMW_DECAY = 0.001, 0.01
+"""The defaults of torch's optimizers. Those other than AdamW have no weight decay."""
+
+FINE_TUNING_RATE = 5e-5
+"""The default of transformers' Trainer. At the usual rate, Adam undoes the pretraining."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +33,13 @@ class LearnerSettings(Section):
 
     title: ClassVar[str] = "learner"
     optimizer: str = option("adam", "The optimizer.", choices=("sgd", "adam", "adamw"))
-    learning_rate: float = option(0.001, "Learning rate.", above=0.0, high=1e3)
+    learning_rate: float = option(
+        AUTOMATIC,
+        "Learning rate. -1: 0.001, or 5e-5 if 'adam' or 'adamw' trains the weights of "
+        "`model.pretrained`, and not only an adapter or the last layer.",
+        low=AUTOMATIC,
+        high=1e3,
+    )
     schedule: str = option(
         "constant",
         "How the learning rate changes after `warmup`, over all of a node's steps in the run. The schedule "
@@ -51,11 +65,10 @@ class LearnerSettings(Section):
     )
     momentum: float = option(0.0, "'sgd': momentum.", low=0.0, high=0.9999)
     weight_decay: float = option(
-        -1.0,
-        "L2 penalty, added to the gradient; 'adamw' applies it to the weights instead. -1: 0.01 for "
-        "classification, 0 for other tasks, and 0 if 'adam' trains pretrained weights, since it would "
-        "erase the embeddings of rare tokens.",
-        low=-1.0,
+        AUTOMATIC,
+        "L2 penalty, added to the gradient; 'adamw' applies it to the weights instead. -1: as in "
+        "torch, 0.01 for 'adamw' and 0 for the others.",
+        low=AUTOMATIC,
         high=1e3,
     )
     weight_decay_on: str = option(
@@ -120,20 +133,15 @@ class LearnerSettings(Section):
     )
 
     def of_task(self, task: Task, model: Model | None = None) -> LearnerSettings:
-        """These options, with the default weight decay if the user has chosen none."""
-        if model is not None and self.spares_embeddings(task, model):
-            return replace(self, weight_decay=0.0)
-        return self if self.weight_decay >= 0 else replace(self, weight_decay=task.weight_decay)
-
-    def spares_embeddings(self, task: Task, model: Model) -> bool:
-        """Whether the weight decay is 0 instead of the default for classification.
-
-        Adam normalizes the gradient. Where the penalty is all of it, as for a token that a node
-        never sees, each step takes the whole learning rate off the weight.
-        """
-        origin = next(kind for kind in type(task).__mro__ if "weight_decay" in vars(kind))
-        is_open = self.weight_decay < 0 and origin is Classification and not task.has_optimizer
-        return is_open and self.optimizer == "adam" and model.trains_pretrained
+        """These options, with a learning rate and a weight decay where they are automatic."""
+        is_adam = self.optimizer != "sgd" and not task.has_optimizer
+        is_tuned = is_adam and model is not None and model.trains_pretrained
+        fitting = {
+            "learning_rate": FINE_TUNING_RATE if is_tuned else USUAL_RATE,
+            "weight_decay": ADAMW_DECAY if self.optimizer == "adamw" else 0.0,
+        }
+        chosen: dict[str, Any] = {k: one for k, one in fitting.items() if getattr(self, k) < 0}
+        return replace(self, **chosen)
 
     @property
     def is_scheduled(self) -> bool:

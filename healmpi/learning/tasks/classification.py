@@ -19,7 +19,6 @@ class Classification(Task):
     name: ClassVar[str] = "classification"
     targets: ClassVar[str] = CLASSES
     scores = (Score("accuracy"),)
-    weight_decay: ClassVar[float] = 0.01
 
     @property
     def is_classification(self) -> bool:

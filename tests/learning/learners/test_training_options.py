@@ -177,18 +177,18 @@ def test_weight_decay_on_matrices_has_the_bits_of_torch():
     assert not np.allclose(model, trained(learner_of(**options)), atol=0.01)
 
 
-def test_the_task_decides_about_the_usual_weight_decay():
-    def decay(*options):
-        return Config.load(None, options).resolve().learner.weight_decay
-
-    assert (decay(), decay("learner.weight_decay=0.5")) == (0.01, 0.5)
-    assert decay("task.name=regression") == 0
-    assert decay("task.name=regression", "learner.weight_decay=0.01") == 0.01
-    same = [Config.load(None, one).resolve() for one in ([], ["learner.weight_decay=0.01"])]
-    assert same[0].hash() == same[1].hash()
-    other = Config.load(None, ["learner.weight_decay=0"]).resolve()
-    found = same[0].identity().difference(other.identity())
-    assert found == "learner.weight_decay was 0.0 but is now 0.01"
+@pytest.mark.parametrize("task", ["classification", "regression"])
+@pytest.mark.parametrize("name", ["SGD", "Adam", "AdamW"])
+def test_rate_and_weight_decay_are_by_default_those_of_torch(name, task):
+    options = [f"learner.optimizer={name.lower()}", f"task.name={task}"]
+    found = Config.load(None, options).resolve()
+    usual = getattr(torch.optim, name)([torch.zeros(1)]).defaults
+    assert found.learner.learning_rate == usual["lr"]
+    assert found.learner.weight_decay == usual["weight_decay"]
+    spelt = Config.load(None, [*options, f"learner.weight_decay={usual['weight_decay']}"])
+    assert spelt.resolve().hash() == found.hash()
+    other = Config.load(None, [*options, "learner.weight_decay=0.5"]).resolve()
+    assert other.learner.weight_decay == 0.5
 
 
 # A custom task's own optimizer.
@@ -430,7 +430,7 @@ def test_a_run_whose_schedule_depends_on_its_length_is_not_continued(tmp_path):
             "must take random numbers from the global generators of torch, numpy or Python",
         ),
         (["data.factory=own:Single"], "must return two tensors"),
-        (["learner.weight_decay=-0.5"], "at least 0, or -1 for the task's default"),
+        (["learner.weight_decay=-0.5"], "at least 0, or -1 for torch's default"),
         (["learner.warmup=1.5"], "a whole number of steps, or a share below 1"),
         (
             ["learner.schedule=cosine", "learner.optimizer=sgd", "rule.control_variates=true"],

@@ -81,9 +81,7 @@ class HuggingFace(Model):
 
     @property
     def trains_pretrained(self) -> bool:
-        # What the cache holds must not decide about a default.
-        has_adapter = self._folder.is_local and self._base is not None
-        return has_adapter or not {*self._trainable} <= {LORA, HEAD}
+        return not {*self._trainable} <= {LORA, HEAD}
 
     @property
     def _trainable(self) -> tuple[str, ...]:

@@ -291,19 +291,6 @@ def _order_outputs(
                 one.copy_(one[order])
 
 
-def trains_embeddings(network: Any) -> bool:
-    """Whether a torch module contains a pretrained network whose embeddings are trained."""
-    import torch
-
-    parts = network.modules() if isinstance(network, torch.nn.Module) else ()
-    return any(
-        isinstance(layer, torch.nn.Embedding) and layer.weight.requires_grad
-        for part in parts
-        if getattr(part, "name_or_path", "")
-        for layer in part.modules()
-    )
-
-
 def listed(names: Collection[str]) -> str:
     """The first few names in alphabetical order, for a sentence."""
     first = sorted(names)[: 4 if len(names) == 4 else 3]

@@ -83,12 +83,11 @@ def test_the_exported_model_and_tokenizer_give_the_loss_of_the_run(family, is_pa
     assert network(**batch, labels=torch.tensor(labels)).loss.item() == pytest.approx(loss, 1e-5)
 
 
-def test_documents_have_the_loss_that_transformers_computes(capfd):
+def test_documents_have_the_loss_that_transformers_computes():
     network = tiny_models.make("gpt2", CAUSAL, Path("model"), pad_token_id=None)
     texts = tokenizer_in("model", like_bert=False)(TEXTS)["input_ids"]
     losses = [network(torch.tensor([one]), labels=torch.tensor([one])).loss.item() for one in texts]
     prepared = tiny_models.prepare(*RUN, *SHORT, "task.name=next-token", "data.text=text")
-    assert "learning_rate = 0.001 can undo the pretraining" in capfd.readouterr().err
     wanted = np.average(losses, weights=[len(one) - 1 for one in texts])
     assert tiny_models.first_loss(prepared) == pytest.approx(wanted, 1e-5)
 
