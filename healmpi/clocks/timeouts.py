@@ -57,10 +57,10 @@ A rank polls for messages after each step, and may delay a message by at most a 
 that nodes wait.
 """
 
-LEAST_SLACK = 5000
-"""Minimum time that nodes wait for each other in real time, in ticks.
+USUAL_SLACK, LEAST_SLACK = 200_000, 5000
+"""Time that nodes wait for each other in real time, in ticks, and its minimum in a short period.
 
-Shared machines do not schedule a process much more precisely than this.
+A virtual or shared machine can stop a process for a tenth of the usual time.
 """
 
 SHORTEST_SILENCE = TICKS_IN_S
@@ -210,8 +210,13 @@ def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace
     """
     chosen = config.chosen
     answering = math.ceil(hosted * chosen.topology.view_size * MESSAGE_US)
+    usual = USUAL_SLACK
+    if period := round(TICKS_IN_S * config.clock.period_s):
+        # A quarter of what an overlay step leaves of the period.
+        each_hop = period // max(1, chosen.overlay_ticks) - pace.hop - way_of(needs.round_trip)
+        usual = min(usual, each_hop // 4)
     slack = given_slack(config.clock) or max(
-        LEAST_SLACK, STEPS_OF_SLACK * needs.step, 2 * answering
+        LEAST_SLACK, usual, STEPS_OF_SLACK * needs.step, 2 * answering
     )
     # The nodes of a rank share its link. If it hosts all hubs, all models cross that link.
     models = _fanout(chosen) * (config.run.nodes if chosen.rule.needs == HUBS else hosted)

@@ -198,8 +198,8 @@ class ClockSection(Section):
     )
     slack_ms: float = option(
         0.0,
-        "Extra time that nodes wait for a message, on top of the network delay. Real time needs "
-        "it, because ranks answer only between training steps; there 0 means that it is measured.",
+        "Extra time that nodes wait for a message, on top of the network delay. In real time, 0 "
+        "selects 200, or more if training steps are long, or less if `period_s` is short.",
         low=0.0,
         high=1e6,
     )

@@ -7,7 +7,11 @@ import pytest
 from support.runs.simulate import simulate
 
 from healmpi.clocks import timeouts
+from healmpi.clocks.choose import clock_of
 from healmpi.clocks.timeouts import Needs, durations_of
+from healmpi.config.configuration import Config
+from healmpi.results.verdict import BUSY_SHARE
+from healmpi.transport.placement import placed
 
 RUN = [
     *("data.dataset=synthetic", "data.samples=600", "model.name=logistic"),
@@ -37,3 +41,21 @@ def test_with_the_measurement_all_nodes_learn_from_the_same_hubs():
 
 def test_without_the_measurement_no_node_gets_a_global_model():
     assert (with_measurement(0).column("staleness") == -1).all()
+
+
+def real_clock(*options):
+    """The clock of eight nodes on one rank whose steps take 100 microseconds."""
+    config = Config.load(None, ["clock.kind=realtime", *options]).resolve()
+    return clock_of(config, 100, [50] * 8, placed(8, 1), [Needs(work=1000, step=100)])
+
+
+@pytest.mark.parametrize("algorithm", ["heal", "federated", "gossip", "heal-fast"])
+def test_by_default_a_machine_may_pause_for_twenty_milliseconds(algorithm):
+    assert BUSY_SHARE * real_clock(f"run.algorithm={algorithm}").precision >= 20_000
+
+
+@pytest.mark.parametrize(("period_s", "slack_ms"), [(10, 200), (0.8, 50), (0.05, 5)])
+def test_the_default_slack_leaves_most_of_a_given_period_to_the_round(period_s, slack_ms):
+    """A step of Elevator has four hops. They take a quarter of the period, or 5 ms each."""
+    hop = real_clock(f"clock.period_s={period_s}").pace.hop
+    assert hop == pytest.approx(1000 * slack_ms, abs=2)
