@@ -214,7 +214,7 @@ def sent_bytes(record: Record) -> pd.Series:
 
 
 def link_bytes(record: Record) -> pd.Series:
-    """Like `sent_bytes`, with models counted as in `network.model_mb`."""
+    """Like `sent_bytes`, without what is queued, and with models as in `network.model_mb`."""
     return record.series["link_bytes"].cumsum(skipna=False)
 
 

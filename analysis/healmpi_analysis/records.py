@@ -51,7 +51,7 @@ class Record:
     - stale: number of live nodes that used no other node's model in this cycle
     - messages, model_messages, bytes: sent by all nodes in this cycle
     - ready_s: when the last of the evaluated nodes got its averaged model; nan if that is unknown
-    - link_bytes: like bytes, with models counted as in `network.model_mb`
+    - link_bytes: the bytes that have left the nodes, with models counted as in `network.model_mb`
     - consensus_distance: mean squared distance of the live nodes' models from their mean
     - steps_trained, steps_kept, steps_open: sums over nodes, the last one over live nodes. These
       and the consensus distance are nan if they were not measured

@@ -218,20 +218,19 @@ class _Rounds:
 
 
 class _Uplinks:
-    """Adds up, block by block, the time and bytes of the cycles in which a node sent models."""
+    """Adds up, block by block, the busy time and the bytes of each node's uplink."""
 
     def __init__(self, nodes: int):
         self._busy_s = np.zeros(nodes)
         self._bytes = np.zeros(nodes)
 
     def add(self, block: curves.Block) -> None:
-        sends = (block["uplink_s"] > 0) & (block["link_bytes"] > 0)
-        self._busy_s += block["uplink_s"].sum(axis=0, where=sends)
-        self._bytes += block["link_bytes"].sum(axis=0, where=sends)
+        self._busy_s += np.nansum(block["uplink_s"], axis=0)
+        self._bytes += np.nansum(block["link_bytes"], axis=0)
 
     def spread(self) -> float:
         """Return Record.link_spread."""
-        has_sent = self._bytes > 0
+        has_sent = (self._busy_s > 0) & (self._bytes > 0)
         if not has_sent.any():
             return np.nan
         fast, slow = np.percentile(self._busy_s[has_sent] / self._bytes[has_sent], [10, 90])

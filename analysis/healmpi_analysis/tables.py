@@ -413,8 +413,9 @@ def traffic_table(groups: Sequence[Group]) -> Table:
         for group in groups
     ]
     note = (
-        "Sent per cycle by all nodes together, including headers; mean over n seeds with its 95 % "
-        "interval. Averaging among hubs is counted as the equivalent point-to-point messages."
+        "Offered to the links per cycle by all nodes together, including headers; mean over n "
+        "seeds with its 95 % interval. Averaging among hubs is counted as the equivalent "
+        "point-to-point messages."
     )
     columns = (
         _GROUP,

@@ -157,12 +157,20 @@ class EndOfCycle(ABC):
     def _report(self, cycle: int) -> None:
         """Collect the differences that the audit found, and call `watch` on rank 0."""
 
-    def count_bytes(self) -> int:
-        """Record the bytes that the nodes of this rank have sent in this cycle; return their sum."""
+    def count_bytes(self, tick: int) -> int:
+        """Record the bytes that have left the nodes of this rank in this cycle; return their sum.
+
+        tick: first tick of the next cycle
+        """
         simulated = 1e6 * self._config.network.model_mb
         size = self._learner and self._learner.whole_size
         scale = simulated / (4 * size) if simulated and size else 1.0
         found = self._recorder.measures["link_bytes"] = self._recorder.link_bytes(scale)
+        if (links := self._transport.clock.links) is not None:
+            for node, growth in links.take_queue_growth(tick).items():
+                index = self._recorder.index(node)
+                # Links round the size of each message, and the recorder rounds their sum.
+                found[index] = max(0, found[index] - growth)
         return int(found.sum())
 
     def end_cycle(self, cycle: int, ticks: int, started: float, tick: int, is_last: bool) -> bool:

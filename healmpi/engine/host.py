@@ -118,7 +118,7 @@ class Host(ABC):
             driver.ledger = self._ledger
             learns = self._learner is not None and cycle >= 1
             self._tick, ticks = driver.run_cycle(cycle, self._tick, learns)
-            is_last = self._budget.is_used_up(cycle, self.end_of_cycle.count_bytes())
+            is_last = self._budget.is_used_up(cycle, self.end_of_cycle.count_bytes(self._tick))
             if is_last:
                 driver.end_last_cycle()
             # 4. Evaluate models and write the rows of the cycle.

@@ -193,7 +193,7 @@ class Recorder:
         self.measures: dict[str, np.ndarray] = {}  # further fields of CycleRows
 
     def link_bytes(self, scale: float) -> np.ndarray:
-        """Bytes that each node has sent in this cycle, float64 [nodes], all whole numbers.
+        """Bytes that each node has handed to its link in this cycle: whole numbers, float64 [nodes].
 
         scale: the factor by which models count as larger than they are, see `counts_as_model`
         """

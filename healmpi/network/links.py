@@ -19,7 +19,7 @@ import itertools
 import math
 import random
 import statistics
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Sequence
 from typing import Any
 
@@ -101,6 +101,9 @@ class Links:
         # For uplinks and for downlinks: node -> tick in which the link becomes free.
         self._free: tuple[dict[int, int], dict[int, int]] = ({}, {})
         self._busy: tuple[dict[int, int], dict[int, int]] = ({}, {})
+        # node -> first tick, last tick and bytes of what its uplink has not yet transmitted
+        self._unsent: dict[int, deque[tuple[int, int, int]]] = defaultdict(deque)
+        self._queued = Counter[int]()  # node -> bytes that it has queued in this cycle
 
     def _rates(self, way: str, nodes: int) -> list[float]:
         """Bytes per tick of each node in this direction; empty if there is no limit."""
@@ -281,10 +284,10 @@ class Links:
             rate = self._rate[here][there] if self._rate else self._up[source] if self._up else 0.0
             if self._server and KIND_OF[kind].serves:
                 # Its connections run side by side, each at the rate of its regions at most.
-                sent = self._through(UP, source, tick, size / self._server)
+                sent = self._upload(source, tick, size, self._server)
                 due += max(sent - tick, math.ceil(size / rate) if self._rate else 0)
             elif rate:
-                due += self._through(UP, source, tick, size / rate) - tick
+                due += self._upload(source, tick, size, rate) - tick
             if due - tick > FULL:
                 # A queue of hours is treated as loss. The wire format could not encode longer
                 # delays.
@@ -298,6 +301,13 @@ class Links:
             if self.lossy and self._loses(source, target, rng):
                 return due, message._replace(payload=LOST)
         return due, message
+
+    def _upload(self, node: int, tick: int, size: int, rate: float) -> int:
+        """Queue so many bytes at a node's uplink. Returns the tick in which they have left."""
+        left = self._through(UP, node, tick, size / rate)
+        self._unsent[node].append((left - math.ceil(size / rate), left, size))
+        self._queued[node] += size
+        return left
 
     def _through(self, way: int, node: int, tick: int, takes: float) -> int:
         """The tick in which a link has transmitted this message, after all earlier ones.
@@ -343,15 +353,29 @@ class Links:
         taken, self._busy = self._busy, ({}, {})
         return taken
 
+    def take_queue_growth(self, tick: int) -> Counter[int]:
+        """Return by how many bytes the queue of each uplink has grown since the last call."""
+        growth, self._queued = self._queued, Counter()
+        for node, unsent in self._unsent.items():
+            while unsent and unsent[0][0] < tick:
+                first, last, size = unsent.popleft()
+                rest = size * max(0, last - tick) // (last - first)
+                growth[node] -= size - rest
+                if rest:
+                    unsent.appendleft((tick, last, rest))
+        return growth
+
     # Checkpoints.
 
     def state(self) -> Any:
         """The state for a checkpoint."""
-        return self._rngs, self._bad, self._free
+        unsent = {node: list(queue) for node, queue in self._unsent.items() if queue}
+        return self._rngs, self._bad, self._free, unsent
 
     def restore(self, state: Any) -> None:
         """Restore what `state` returned."""
-        self._rngs, self._bad, self._free = state
+        self._rngs, self._bad, self._free, unsent = state
+        self._unsent = defaultdict(deque, {node: deque(queue) for node, queue in unsent.items()})
 
 
 def _counted(size: int) -> int:

@@ -48,6 +48,20 @@ def test_a_run_ends_with_the_cycle_that_uses_up_its_megabytes(tmp_path):
     assert_same(tables(whole), tables(in_pieces(job, tmp_path, [2])), "resumed")
 
 
+FLOOD = [
+    *SMALL, "run.algorithm=epidemic", "rule.fanout=5", "clock.kind=simulated", "clock.period_s=1.5",
+    "network.profile=uniform", "network.latency_ms=0.001", "network.rate_mbit=8", "network.model_mb=1",
+]  # fmt: skip
+"""In each cycle, six nodes queue 5 MB each, and their uplinks carry 1.5 MB."""
+
+
+def test_bytes_count_when_they_leave_a_node_and_not_when_they_are_queued():
+    job = [*FLOOD, "run.megabytes=40"]
+    found = bits(job)
+    np.testing.assert_allclose(found["link_bytes"], np.full((5, 6), 1.5e6), rtol=2e-3)
+    assert_same(found, bits(job, stops=[1, 3]), "resumed")
+
+
 @pytest.mark.parametrize("more", [[], ["run.algorithm=elevator", "run.nodes=30"], TIMED])
 def test_a_run_with_megabytes_is_the_run_with_as_many_cycles(more):
     expected = bits([*SMALL, *more, "run.cycles=4"])

@@ -123,7 +123,7 @@ def test_a_payload_has_the_same_size_in_the_results_and_on_the_links(options, pa
 
 def test_a_budget_of_megabytes_ends_a_run_whose_kind_is_not_marked():
     run = simulate(*job(marked=False), "run.megabytes=7")
-    assert len(run.rows) == 1  # eight models
+    assert len(run.rows) == 2  # the second models of the four nodes leave in the second cycle
 
 
 @pytest.mark.parametrize("form", ["list", "tuple", "dict", "dataclass", "tensor"])

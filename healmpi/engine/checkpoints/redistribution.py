@@ -148,11 +148,12 @@ def _links(nodes: Sequence[int], states: Sequence[Any]) -> Any:
     """Links.state. Streams and losses belong to the sender."""
     if states[0] is None:
         return None
-    streams, bad, free = zip(*states, strict=True)
+    streams, bad, free, unsent = zip(*states, strict=True)
     return (
         _tables(nodes, streams),
         {link for links in bad for link in links if link[0] in nodes},
         tuple(_tables(nodes, way) for way in zip(*free, strict=True)),
+        _tables(nodes, unsent),
     )
 
 

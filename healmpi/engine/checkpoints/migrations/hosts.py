@@ -316,8 +316,23 @@ def _from_8(host: State, run: Run) -> State:
             own.setdefault("_cycles", {})
         elif _is_fedbuff(state) and (first_cycle := own.pop("_whole_from", 0)):
             _replace_sent_buffers(host, own, first_cycle, run)
+    if "schedule" in host:
+        host = host | {"transport": _with_unsent_bytes(host)}
     population = {"newcomers": {}, "lineages": {}} | host["population"]
     return {"restarts": {}, "spent": (0, 0)} | host | {"population": population}
+
+
+def _with_unsent_bytes(host: State) -> Any:
+    """The state of the transport. Up to 0.6.0 no bytes were unsent: they counted when queued."""
+
+    def filled(links: Any) -> Any:
+        return (*links, {}) if links and len(links) == 3 else links
+
+    *boundary, below = host["transport"]
+    if "real_time" in host:
+        return *boundary, (*below[:3], filled(below[3]), *below[4:])
+    counts, (queue, groups, links) = below
+    return *boundary, (counts, (queue, groups, filled(links)))
 
 
 def _replace_sent_buffers(host: State, rule: State, first_cycle: int, run: Run) -> None:
