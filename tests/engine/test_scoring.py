@@ -152,7 +152,8 @@ def test_old_results_are_forgotten(monkeypatch):
 
 
 def test_gossip_does_not_score_a_model_again_as_an_average():
-    run = simulate(*drawn.TINY, "run.algorithm=gossip", "run.nodes=6", "run.cycles=5")
+    apart = "learner.learning_rate=0.1"  # so that unlike models have unlike losses
+    run = simulate(*drawn.TINY, "run.algorithm=gossip", "run.nodes=6", "run.cycles=5", apart)
     losses = np.concatenate([run.column("loss"), run.column("averaged_loss")])
     assert run.host.end_of_cycle.models_scored == len(np.unique(losses))
 

@@ -52,7 +52,8 @@ YOUNGER = (
 )  # fmt: skip
 """Tables that did not exist when the file was made."""
 
-SERIAL = ("learner.kind=serial",)
+SERIAL = ("learner.kind=serial", "learner.weight_decay=0.01")
+"""How the stored runs were trained."""
 """The only way to train when the file was made."""
 
 BY_KIND = ("messages_out", "messages_in", "messages_dropped", "bytes_out", "bytes_in")

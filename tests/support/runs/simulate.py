@@ -28,6 +28,7 @@ from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import SIMULATED
 from healmpi.runs import run_one
 from healmpi.runs.options import Options
+from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
 
 
@@ -252,7 +253,8 @@ def until(
     In real time, several ranks stop a few cycles later.
     """
     ranks, stop = ranks or Ranks(), stop_conditions.stop_path(out)
-    prepared = prepare(Config.load(None, overrides).resolve(ranks.size), ranks)
+    config = Config.load(None, overrides).resolve(ranks.size)
+    prepared = prepare(OutputPath(out).continued(config, ranks), ranks)
     options = Options(resume=True, limits=stop_conditions.Limits(files=(stop,)))
     try:
         run_one.execute(

@@ -21,7 +21,7 @@ def options(tmp_path, monkeypatch) -> list[str]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("FORK_SERVER_IMPORTS", HUGGING_FACE)
     tiny.make("distilbert", CLASSIFIER, Path("model"))
-    return tiny.options_for("model", CLASSIFIER)
+    return [one for one in tiny.options_for("model", CLASSIFIER) if "learning_rate" not in one]
 
 
 def test_unseen_tokens_keep_their_embeddings(options):
