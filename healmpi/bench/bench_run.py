@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from healmpi.bench import machine, summary
 from healmpi.bench.case import Case, with_needs
 from healmpi.bench.measuring import GRACE_S, Measurement, Watchdog
+from healmpi.engine import provenance
 from healmpi.job import process
 from healmpi.job.process import FAULT, INVALID, VALID
 from healmpi.job.ranks import Ranks
@@ -101,7 +102,7 @@ class _Session:
             "clock_cost_s": cost_s,
             "precision": self._options.precision,
             "confidence": 0.95,
-            "command": " ".join(["healmpi", *sys.argv[1:]]),
+            "command": provenance.command(),
         }
 
     def run(self) -> int:

@@ -1,6 +1,7 @@
 """Collects where a result comes from: versions, machine, launcher, MPI settings and job.
 
-Only the environment variables named here are recorded, so that no secrets get into results.
+Results are made to be shared. So they get only the values of the environment variables named here,
+and no arguments but those of healmpi's own commands.
 """
 
 from __future__ import annotations
@@ -30,7 +31,21 @@ JOB_VARIABLES = (
     "OMP_NUM_THREADS",
 )
 TRANSPORT_PREFIXES = ("OMPI_MCA_", "PRTE_MCA_", "PMIX_MCA_", "MPIR_CVAR_", "I_MPI_", "UCX_", "FI_")
-"""Prefixes of the variables that configure MPI's transport and the placement of ranks."""
+"""Prefixes of the variables that configure MPI's transport and the placement of ranks.
+
+Some of these carry keys, or the values of other variables for the ranks. So only their names are
+recorded, unless they are in TRANSPORT_SETTINGS.
+"""
+
+TRANSPORT_SETTINGS = (
+    *("OMPI_MCA_btl", "OMPI_MCA_pml", "OMPI_MCA_mtl", "OMPI_MCA_coll", "OMPI_MCA_smsc"),
+    *("OMPI_MCA_btl_tcp_if_include", "OMPI_MCA_btl_tcp_if_exclude"),
+    *("OMPI_MCA_mpi_ft_enable", "OMPI_MCA_mpi_yield_when_idle"),
+    *("PRTE_MCA_rmaps_default_mapping_policy", "PRTE_MCA_hwloc_default_binding_policy"),
+    *("MPIR_CVAR_CH4_NETMOD", "MPIR_CVAR_NOLOCAL", "MPIR_CVAR_CH4_PROGRESS_THROTTLE"),
+    *("I_MPI_FABRICS", "I_MPI_OFI_PROVIDER", "I_MPI_PIN_DOMAIN"),
+    *("UCX_TLS", "UCX_NET_DEVICES", "FI_PROVIDER"),
+)
 
 TRANSPORT = "mpi_variables"
 OTHER_VARIABLES = (
@@ -51,7 +66,7 @@ def collect(
         "python": platform.python_version(),
         "platform": platform.platform(),
         "started": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-        "command": " ".join(sys.argv),
+        "command": command(),
         "world": world,
         "mpi_library": mpi_library,
         "ranks": ranks,
@@ -65,10 +80,19 @@ def collect(
         if name in os.environ
     }
     set_here = sorted(name for name in os.environ if name.startswith(TRANSPORT_PREFIXES))
-    facts[TRANSPORT] = " ".join(f"{name}={os.environ[name]}" for name in set_here)
+    facts[TRANSPORT] = " ".join(
+        f"{name}={os.environ[name]}" if name in TRANSPORT_SETTINGS else name for name in set_here
+    )
     if found := commit():
         facts["git_commit"] = found
     return facts
+
+
+def command() -> str:
+    """The command line if the program is healmpi; else only the program, such as a user's script."""
+    program = Path(sys.argv[0])
+    is_healmpi = program.name == "healmpi" or program.parts[-2:] == ("healmpi", "__main__.py")
+    return " ".join(sys.argv if is_healmpi else sys.argv[:1])
 
 
 _WITHOUT_EFFECT = ("api", "cli", "runs", "bench", "suites")

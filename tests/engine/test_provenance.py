@@ -11,6 +11,7 @@ from support.launch import (
     sets,
 )
 
+from healmpi import Experiment
 from healmpi.machine import cores
 
 WITHOUT_AVX = "(DEFAULT|NO AVX)"
@@ -23,6 +24,10 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
         "UCX_TLS": "tcp",
         "OMP_PROC_BIND": "close",
         "AWS_SECRET": "concealed",
+        "OMPI_MCA_mca_base_env_list": "HF_TOKEN=concealed",
+        "PRTE_MCA_plm_ssh_args": "-o SetEnv=TOKEN=concealed",
+        "I_MPI_HYDRA_BOOTSTRAP_EXEC_EXTRA_ARGS": "--export=TOKEN=concealed",
+        "SLURM_EXPORT_ENV": "ALL,TOKEN=concealed",
         "ATEN_CPU_CAPABILITY": "default",
     }
     small = sets("data.dataset=synthetic", "run.nodes=3", "run.cycles=1", "model.name=logistic")
@@ -35,13 +40,25 @@ def test_provenance_contains_processor_binding_transport_and_commit_but_no_secre
             and "UCX_TLS=tcp" in facts["mpi_variables"]
         )
         assert facts["omp_proc_bind"] == "close" and len(facts["git_commit"]) == 40
-        assert "concealed" not in str(facts)
+        assert b"concealed" not in (tmp_path / "a.h5").read_bytes()
+        assert "OMPI_MCA_mca_base_env_list" in facts["mpi_variables"].split()
+        assert facts["command"].endswith("--set model.name=logistic -o a.h5")
         assert (
             re.fullmatch(WITHOUT_AVX, ranks["cpu_capability"][0].decode())
             and ranks["cpu_model"][0]
             and ranks["binding"][0].decode() == cores.as_text()
         )
         assert ranks["cores"][0] == len(cores.GIVEN)
+
+
+def test_no_file_of_a_run_has_the_arguments_of_a_script(tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.argv", ["mine.py", "--hub", "https://me:concealed@example.org"])
+    options = {"data.dataset": "synthetic", "run.nodes": 3, "run.cycles": 1}
+    Experiment(options).run(tmp_path / "a.h5", progress=False, keep_state=True)
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert len(files) > 2 and not [path for path in files if b"concealed" in path.read_bytes()]
+    with h5py.File(tmp_path / "a.h5") as file:
+        assert file["provenance"].attrs["command"] == "mine.py"
 
 
 def test_resuming_with_other_processor_instructions_is_reported(tmp_path):
