@@ -35,6 +35,17 @@ RENAMED_VALUES = {
 }
 """Option -> one of its values as files and hashes spell it, and as the code does."""
 
+PUBLIC_DATA = (
+    "cifar",
+    "fashion-mnist",
+    "mnist",
+    "mnist10k",
+    "shakespeare",
+    "spambase",
+    "synthetic",
+)
+"""Data sets that everybody has, so that their statistics tell nothing."""
+
 _USED_BY = {
     "topology.view_size": ("elevator", "newscast", "uniform"),
     "topology.degree": ("random-regular",),
@@ -65,9 +76,18 @@ def read(stored: Table) -> dict[str, dict[str, Any]]:
     table["faults"]["plan"] = [_sorted({**entry, **event}) for event in table["faults"]["plan"]]
     _without_keeps_slices(table["rule"])
     table = with_todays_values(table)
+    if has_open_noise(table):  # up to 0.6.0, since later runs store 'system'
+        table["privacy"]["randomness"] = "seed"
     if is_up_to_1_1:
         _clear_unused(table)
     return {title: _sorted(table[title]) for title in sorted(table)}
+
+
+def has_open_noise(table: Table) -> bool:
+    """Whether a private run on samples of the user leaves it to healmpi where its noise comes from."""
+    privacy, data = table["privacy"], table["data"]
+    is_open = privacy["unit"] != "none" and privacy["randomness"] == "auto"
+    return is_open and data["dataset"] not in PUBLIC_DATA and not data["local"]
 
 
 def _sorted(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -207,9 +227,9 @@ def given_in(provenance: Mapping[str, Any], table: Table) -> frozenset[str]:
 
 
 def was_default(table: Table, option: str, value: Any) -> bool:
-    """Whether 0.6.0 gave this value to a learner's option that is automatic today."""
+    """Whether 0.6.0 may have chosen this value by itself, for an option that is automatic today."""
     if option != "learner.weight_decay":
-        return option == "learner.learning_rate" and value == 0.001
+        return (option, value) in [("learner.learning_rate", 0.001), ("privacy.randomness", "seed")]
     task, model = table["task"]["name"], table["model"]
     if model["pretrained"] and not model["lora_rank"] and table["learner"]["optimizer"] == "adam":
         return value == 0

@@ -20,6 +20,7 @@ from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
 from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.learning.models.huggingface.model import HuggingFace
+from healmpi.learning.privacy.options import NONE
 from healmpi.plugins import global_generators
 from healmpi.results import final_models
 from healmpi.results.schema import EDITED
@@ -55,9 +56,11 @@ def export(
     if not config.data.local:
         (found,) = learner.evaluate([model.vector])
         name = learner.task.scores[0].name
-        facts[name] = found.scores[0] if found.scores else found.accuracy
+        score = found.scores[0] if found.scores else found.accuracy
+        if model.identity.config["privacy"]["unit"] == NONE:  # it has no noise
+            facts[name] = score
         part = "validation" if config.data.validation_fraction else "test"
-        scored = f"{name} {facts[name]:.4g} on the {part} samples"
+        scored = f"{name} {score:.4g} on the {part} samples"
     is_pretrained = isinstance(config.chosen.model, HuggingFace) and not out.suffix
     if is_pretrained:
         learner.flat.module.config.problem_type = PROBLEMS.get(config.task.name)

@@ -1,13 +1,17 @@
 """`privacy.randomness`: noise from the system, which no rank can compute, or from the seed."""
 
+from unittest import mock
+
 import h5py
 import numpy as np
 import pytest
+import torch
 from support.datasets import hospitals
 from support.results.compare import tables
-from support.runs.simulate import execute, in_pieces
+from support.runs.simulate import execute, in_pieces, until
 
 from healmpi.config.configuration import Config
+from healmpi.finished_runs.model_export import export
 from healmpi.finished_runs.replay_run import replay
 from healmpi.learning.learners.learner import TrainJob
 from healmpi.results import info
@@ -90,6 +94,32 @@ def test_local_data_get_secret_noise_unless_the_seed_is_asked_for(
         assert ("come from the operating system" in text) != is_seeded
     _, (reasons, _) = info.ending(paths[0])
     assert reasons == []
+
+
+@pytest.fixture
+def own_data(tmp_path):
+    x = np.random.default_rng(0).normal(size=(120, 3)).astype(np.float32)
+    np.savez(tmp_path / "mine.npz", x=x, y=(x[:, 0] > 0).astype(np.int64))
+    data = f"data.file={tmp_path / 'mine.npz'}", "data.scaling=none", "results.save_models=true"
+    return *data, "run.nodes=4", "run.cycles=3", "privacy.noise=1"
+
+
+@pytest.mark.parametrize("unit", ["sample", "node"])
+def test_a_run_on_the_users_data_cannot_be_repeated_from_its_seed(unit, own_data, tmp_path):
+    paths = [execute([*own_data, f"privacy.unit={unit}"], tmp_path / f"{n}.h5") for n in range(2)]
+    first, second = (tables(path)["cycles/model_crc32"][-1] for path in paths)
+    assert (first != second).all()
+    export(paths[0], tmp_path / "a.pt", None, False)
+    assert "accuracy" not in torch.load(tmp_path / "a.pt")["metadata"]
+
+
+def test_a_run_that_began_with_seeded_noise_by_default_ends_with_it(own_data, tmp_path):
+    options = *own_data, "privacy.unit=node"
+    whole = execute([*options, "privacy.randomness=seed"], tmp_path / "whole.h5")
+    with mock.patch("healmpi.config.resolution.steps.resolve_randomness"):  # as in 0.6.0
+        until(options, tmp_path / "a.h5", 1)
+    resumed = until(options, tmp_path / "a.h5", None)
+    assert np.array_equal(*(tables(one)["cycles/model_crc32"] for one in (whole, resumed)))
 
 
 def test_a_resumed_run_says_that_repeated_cycles_are_not_covered(tmp_path):

@@ -17,13 +17,11 @@ from healmpi.config.resolution.draft import Draft
 from healmpi.config.sections import LOCKSTEP, UNSCALED
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.tables import TableData
+from healmpi.files.stored_options import PUBLIC_DATA, has_open_noise
 from healmpi.learning.privacy.accounting import noise_for, require_opacus
-from healmpi.learning.privacy.options import NODE, NONE, SAMPLE
+from healmpi.learning.privacy.options import NODE, NONE, SAMPLE, SYSTEM
 from healmpi.learning.tasks.regression import Regression
-from healmpi.settings import UsageError
-
-PUBLIC = ("cifar", "fashion-mnist", "mnist", "mnist10k", "shakespeare", "spambase", "synthetic")
-"""Data sets that everybody has, so that their statistics tell nothing."""
+from healmpi.settings import UsageError, table_of
 
 SEEDED = (
     "this run is a simulation of privacy: its noise follows from run.seed, which every rank knows "
@@ -38,6 +36,12 @@ NOT_PRIVATE = (
     "losses, scores and label counts in the results have no noise and are not private, nor are "
     "checkpoints"
 )
+
+
+def resolve_randomness(draft: Draft) -> None:
+    """Keep the noise secret if the samples are the user's. With `data.local` it is so anyway."""
+    if has_open_noise({title: table_of(draft.sections[title]) for title in ("privacy", "data")}):
+        draft.set("privacy", randomness=SYSTEM)
 
 
 def check_options(draft: Draft, chosen: Chosen) -> None:
@@ -143,7 +147,7 @@ def _on_rules(sections: Mapping[str, Any], chosen: Chosen) -> Iterator[str]:
 
 
 def _is_public(chosen: Chosen) -> bool:
-    return not chosen.choices["data"].own and chosen.data.name in PUBLIC
+    return not chosen.choices["data"].own and chosen.data.name in PUBLIC_DATA
 
 
 def _has_tokenizer(chosen: Chosen, data: Dataset) -> bool:

@@ -24,6 +24,7 @@ from healmpi.config.resolution.learning import (
     resolve_start,
     resolve_task,
 )
+from healmpi.config.resolution.privacy import resolve_randomness
 from healmpi.config.sections import NO_LEDGER, SECTIONS
 from healmpi.datasets.local_files import LocalFiles
 from healmpi.faults import plan, restarts
@@ -58,6 +59,7 @@ def resolve(
         protocol = replace(protocol, rule_settings=asking)
 
     data = resolve_data(draft)
+    resolve_randomness(draft)
     task = resolve_task(draft, data)
     model = resolve_model(draft, data, task)
     partition = resolve_partition(draft)

@@ -60,14 +60,14 @@ class PrivacySettings(Section):
         "Where the noise and the choice of batches come from.",
         choices=(AUTO, SEED, SYSTEM),
         meanings={
-            AUTO: "the system with data.local and in a Peer, and otherwise the seed",
+            AUTO: "the seed for the public data sets that healmpi knows by name, and otherwise the system",
             SEED: "run.seed, which every rank knows: a simulation of privacy that can be repeated",
             SYSTEM: "the operating system: nobody else can compute them, and no run is like another",
         },
     )
 
     def is_seeded(self, has_local_data: bool) -> bool:
-        """Whether the noise of a run follows from its seed."""
+        """Whether the noise of a run follows from its seed. The options must be resolved."""
         return not has_local_data if self.randomness == AUTO else self.randomness == SEED
 
     def check(self) -> None:
