@@ -15,7 +15,7 @@ as "module:Name". Nothing here imports torch or MPI.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -48,10 +48,14 @@ from healmpi.plugins.finding import (
     discover,
     file_source,
 )
+from healmpi.plugins.imports import imported_by
 from healmpi.settings import UsageError
 
 DIGEST = "_sha256"
 """Suffix of the names under which the SHA-256 of a custom file is recorded."""
+
+IMPORTED = "module "
+"""Prefix of the names under which the files that custom code imports are recorded."""
 
 DATASETS = discover(formats, Data)
 MODELS = discover(models, Model)
@@ -63,6 +67,7 @@ class Chosen(ChosenProtocol):
     """The objects that a resolved configuration describes.
 
     - data, partition, model, learner, task: created, but no data are loaded yet
+    - imported: see `imported_files`
     """
 
     data: Data
@@ -70,6 +75,7 @@ class Chosen(ChosenProtocol):
     model: Model
     learner: LearnerKind
     task: Task
+    imported: Mapping[str, Source]
     local: LocalFiles | None = None
     """With `data.local`, the files of all ranks."""
 
@@ -84,6 +90,13 @@ class Chosen(ChosenProtocol):
                 source = choice.source
                 file, sha256 = source.source if isinstance(source, NamedFile) else source
                 found |= {what: choice.label, f"{what}_file": file, f"{what}{DIGEST}": sha256}
+        return found
+
+    def imported_sources(self) -> dict[str, str]:
+        """Like `sources`, for the user's files that these import."""
+        found = {}
+        for name, (file, sha256) in self.imported.items():
+            found |= {f"{IMPORTED}{name}_file": file, f"{IMPORTED}{name}{DIGEST}": sha256}
         return found
 
     def data_files(self) -> tuple[Path, ...] | None:
@@ -126,6 +139,14 @@ class Chosen(ChosenProtocol):
                 found[f"{what}_file"] = ", ".join(one.file for one in files)
                 found[f"{what}{DIGEST}"] = " ".join(one.sha256 for one in files)
         return found
+
+
+def imported_files(choices: Collection[Choice]) -> dict[str, Source]:
+    """The further files of the user that custom code imports, by module. Raises UsageError."""
+    code = [one for one in choices if one.own and one.chosen is not None]
+    named = {one.source for one in code}
+    found = (pair for one in code for pair in imported_by(one.option, one.label).items())
+    return {name: source for name, source in found if source not in named}
 
 
 def _as_one(folder: Path, files: Sequence[Source]) -> Source:

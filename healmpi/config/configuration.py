@@ -239,14 +239,20 @@ class Config:
         - sources: see Identity. None: the custom files and data files are read, if they exist
         """
         if sources is None:
-            sources = self.chosen.sources() | self.chosen.file_sources()
+            sources = self.code_sources() | self.chosen.file_sources()
         edited = frozenset(key for file in self.run.edited_files for key in self.digests_of(file))
         return Identity(self.stored_table(), sources, self.given, self.unused, edited)
 
+    def code_sources(self) -> dict[str, str]:
+        """The part of `Identity.sources` that is known without reading data."""
+        return self.chosen.sources() | self.chosen.imported_sources()
+
     def digests_of(self, file: str) -> list[str]:
         """The keys of `Identity.sources` under which a file of custom code has its digest."""
-        sources, path = self.chosen.sources(), self.path_of(file).resolve()
-        code = [what for what in self.chosen.choices if what in sources and what not in INPUT_FILES]
+        sources, path = self.code_sources(), self.path_of(file).resolve()
+        code = {key.removesuffix(DIGEST) for key in sources if key.endswith(DIGEST)} - {
+            *INPUT_FILES
+        }
         return [what + DIGEST for what in code if Path(sources[f"{what}_file"]).resolve() == path]
 
     def to_toml(self) -> str:

@@ -51,7 +51,7 @@ def export(
     model = final_models.read(results, node)
     config, learner = _loaded(results, model, edited)
     facts, scored = _facts(learner), "not scored, since the samples stay with their owners"
-    if edited and (edits := config.identity(config.chosen.sources()).edits(model.identity)):
+    if edited and (edits := config.identity(config.code_sources()).edits(model.identity)):
         facts[EDITED] = edits
     if not config.data.local:
         (found,) = learner.evaluate([model.vector])

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.config.catalogue import DIGEST
+from healmpi.config.catalogue import DIGEST, IMPORTED
 from healmpi.config.identity import Identity, decides
 from healmpi.config.sections import REALTIME
 from healmpi.files.atomic import write_whole
@@ -96,7 +96,9 @@ def configuration_of(identity: Identity) -> str:
         if title != "results" and decides(option := f"{title}.{name}") != NOTHING
         if option not in FREE
     }
-    files = {name: one for name, one in identity.sources.items() if name.endswith(DIGEST) and one}
+    # After an edit in an imported file, a run is still compared with its reference.
+    named = {name: one for name, one in identity.sources.items() if not name.startswith(IMPORTED)}
+    files = {name: one for name, one in named.items() if name.endswith(DIGEST) and one}
     return hash_of(json.dumps([fixed, files], sort_keys=True))
 
 

@@ -54,17 +54,33 @@ def digest_of_data(value: Any) -> str:
     return _digest(value, {}, lambda one: () if isinstance(one, _CODE) else _parts(one))
 
 
+def late_imports(value: Any) -> tuple[str, ...]:
+    """The names that the user's functions within an object import when they are called."""
+    names: set[str] = set()
+
+    def parts_of(one: Any) -> Iterable[Any]:
+        if isinstance(one, FunctionType) and not _runs_library_code(one):
+            members = "", *_names_in(one.__code__, "IMPORT_FROM")
+            for module in filter(None, _names_in(one.__code__, "IMPORT_NAME")):
+                names.update(f"{module}.{member}" for member in members)
+        return () if _is_array(one) else _parts(one)
+
+    _digest(value, {}, parts_of)
+    return tuple(sorted(names))
+
+
 def is_installed(module: str | None) -> bool:
     """Whether a loaded module belongs to an installed package or the standard library."""
     name = module or "builtins"
     if name == "__main__":  # its file may be that of the program that runs a notebook or script
         return False
     file = getattr(sys.modules.get(name), "__file__", None) or ""
-    return name.partition(".")[0] in LIBRARIES or _is_installed_file(file)
+    return name.partition(".")[0] in LIBRARIES or is_installed_file(file)
 
 
 @functools.cache
-def _is_installed_file(file: str | Path) -> bool:
+def is_installed_file(file: str | Path) -> bool:
+    """Whether a file or folder is among the installed packages."""
     return not INSTALLED.isdisjoint(PurePath(file).parts)
 
 
@@ -219,7 +235,7 @@ def _imported(name: str) -> bytes:
     places = [Path(folder, *inner) for folder in spec.submodule_search_locations or ()]
     files = [file for one in places for file in (one / "__init__.py", one.with_suffix(".py"))]
     files = files or [Path(spec.origin or "")]
-    return b"".join(f.read_bytes() for f in files if f.is_file() and not _is_installed_file(f))
+    return b"".join(f.read_bytes() for f in files if f.is_file() and not is_installed_file(f))
 
 
 def _parts_of_class(kind: type) -> Iterator[Any]:

@@ -132,6 +132,12 @@ def find(field: str, text: str, base: type | None = None) -> Any:
     return found
 
 
+def module_of(field: str, text: str) -> ModuleType:
+    """Return the module in which `find` has found "module:Name"."""
+    name = text.rpartition(":")[0]
+    return sys.modules[name] if objects.offer_of(text) else _module(field, text, name)
+
+
 def _public_name(kind: type) -> str:
     """The name under which the manual shows a class: that in its package, if it is there too."""
     package = kind.__module__.rpartition(".")[0]

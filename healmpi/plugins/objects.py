@@ -22,16 +22,21 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from healmpi.plugins import model_arguments
-from healmpi.plugins.digests import codes_in, digest_of, is_installed
+from healmpi.plugins.digests import codes_in, digest_of, is_installed, late_imports
 from healmpi.settings import UsageError
 
 
 class Offer(NamedTuple):
-    """An object, the text that names it, and its SHA-256; '': that of its file applies."""
+    """An object, and the text that names it.
+
+    - sha256: its digest; '': that of its file applies
+    - imports: the modules that an object with a digest imports when it is called
+    """
 
     text: str
     value: Any
     sha256: str
+    imports: tuple[str, ...]
 
 
 _OFFERS: list[Offer] = []
@@ -56,10 +61,11 @@ def offered(option: str, value: Any, digest: str = "") -> Iterator[str]:
     # Under its name on the command line, an ambiguous model would get arguments.
     is_ambiguous = option == "model.factory" and model_arguments.is_ambiguous(value)
     text = "" if digest or is_ambiguous else _importable_name(value)
+    imports = () if text or digest else late_imports(value)
     if not text:
         digest = digest or digest_of(value)
         text = f"python:{_name(value)}@{digest[:8]}"
-    offer = Offer(text, value, digest)
+    offer = Offer(text, value, digest, imports)
     _OFFERS.append(offer)
     try:
         yield text
@@ -119,10 +125,10 @@ def _importable_name(value: Any) -> str:
     if is_installed(home):
         return f"{home}:{name}"
     is_imported = getattr(module, "__spec__", None) is not None and file.suffix == ".py"
-    return f"{home}:{name}" if is_imported and _is_current(vars(module), file) else ""
+    return f"{home}:{name}" if is_imported and is_current(vars(module), file) else ""
 
 
-def _is_current(space: dict[str, Any], file: Path) -> bool:
+def is_current(space: dict[str, Any], file: Path) -> bool:
     """Whether a module has the functions and constants of its file.
 
     The file may have been edited since it was imported, or the session may have set one of them.

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from healmpi.algorithms.heal.settings import HealSettings
-from healmpi.config.catalogue import Chosen
+from healmpi.config.catalogue import Chosen, imported_files
 from healmpi.config.protocol.checks import check_learner
 from healmpi.config.protocol.configuration import DEFAULT_NODES as DEFAULT_NODES
 from healmpi.config.protocol.configuration import count_nodes, resolve_protocol
@@ -85,6 +85,7 @@ def resolve(
         model=model,
         learner=learner,
         task=task,
+        imported=imported_files(draft.choices.values()),
         local=files,
     )
     if files is not None:
