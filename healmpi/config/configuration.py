@@ -170,6 +170,11 @@ class Config:
         return self.chosen.rule.learns
 
     @property
+    def failures_abort(self) -> bool:
+        """Whether nodes fail in this run, and then lose what they have under way."""
+        return self.rule.failures_abort and "rule.failures_abort" not in self.unused
+
+    @property
     def hubs_wanted(self) -> int:
         """Number of hubs or servers that there should be; 0 if all nodes are alike."""
         return self.chosen.topology.hubs_wanted

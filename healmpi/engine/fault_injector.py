@@ -212,8 +212,7 @@ class FaultInjector:
 
     def replace(self, nodes: Sequence[int], kind: str) -> None:
         for node in nodes:
-            self._boundary.attackers.remove(node)
-            self._boundary.ids.replace(node, self._tick)
+            self._boundary.replace(node, self._tick)
         # Newcomers know only nodes that are there after this cycle's crashes and churn.
         known = self._live_ids()
         for node in nodes:

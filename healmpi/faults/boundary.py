@@ -17,7 +17,7 @@ import functools
 import math
 import random
 from array import array
-from collections.abc import Callable, Container, Iterable, Sequence, Set
+from collections.abc import Callable, Collection, Container, Iterable, Sequence, Set
 from typing import Any, Protocol
 
 import numpy as np
@@ -288,6 +288,7 @@ class FaultBoundary:
         # Nodes of the run: alive; crashing inside this cycle; absent in this cycle.
         self._live, self._crashing = set(range(nodes)), set[int]()
         self._absent: frozenset[int] = frozenset()
+        self._failed = set[int]()  # crashed or replaced since the last cycle's own faults
         self._survivors: list[int] | None = None  # None after a change of these
         # Nodes of this rank: crashed; crashed or absent.
         self._crashed = set[int]()
@@ -329,18 +330,12 @@ class FaultBoundary:
             self._survivors = sorted(self.remaining - self._absent)
         return self._survivors
 
-    def are_connected(self, nodes: Sequence[int]) -> bool:
-        """Whether these nodes were all live when this cycle began, and no partition divides them."""
-        return self.live >= set(nodes) and all(
-            len({sides[node] for node in nodes} - {None}) < 2 for sides in self._partitions
-        )
-
     # Faults. These methods are called on all ranks.
 
     def begin_cycle(self) -> None:
         """Reset what lasted one cycle: message loss, partitions, absences."""
         self._live -= self._crashing
-        self._crashing = set()
+        self._failed, self._crashing = self._crashing, set()
         self._arriving, self._partitions = 1.0, []
         self.byzantine_actions = None if self.byzantine_actions is None else {}
         self.packed_actions = {}
@@ -364,9 +359,28 @@ class FaultBoundary:
     def crash(self, node: int, hosted: bool) -> None:
         """Isolate a node at the start of a cycle. hosted: whether it is on this rank."""
         self._live.discard(node)
+        self._failed.add(node)
         self._survivors = None
         if hosted:
             self._isolate(node)
+
+    def replace(self, node: int, tick: int) -> None:
+        """Let a node leave at the start of a cycle, and give its place to a newcomer."""
+        self._failed.add(node)
+        self.attackers.remove(node)
+        self.ids.replace(node, tick)
+
+    def interrupt(self, tick: int) -> None:
+        """Abort what the faults at the start of this cycle keep nodes from finishing."""
+        failed = self._failed | self._absent
+        self._lossy = True  # also after a resumed run's earlier failures
+
+        def is_broken(members: Collection[int]) -> bool:
+            parts = ({sides[node] for node in members} - {None} for sides in self._partitions)
+            return not failed.isdisjoint(members) or any(len(some) > 1 for some in parts)
+
+        if failed or self._partitions:
+            self._transport.interrupt(tick, failed, is_broken)
 
     def restart(self, node: int) -> None:
         """End the isolation of a crashed node, at the start of a cycle."""

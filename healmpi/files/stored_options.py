@@ -74,7 +74,7 @@ def read(stored: Table) -> dict[str, dict[str, Any]]:
             table[title] = {**defaults, **table.get(title, {})}
     entry = first_defaults()[PLAN]
     table["faults"]["plan"] = [_sorted({**entry, **event}) for event in table["faults"]["plan"]]
-    _without_keeps_slices(table["rule"])
+    _without_idle_options(table["rule"])
     table = with_todays_values(table)
     if has_open_noise(table):  # up to 0.6.0, since later runs store 'system'
         table["privacy"]["randomness"] = "seed"
@@ -107,11 +107,13 @@ def _from_schema_1_0(table: dict[str, dict[str, Any]]) -> None:
     table["topology"] = {"name": "elevator", "view_size": view_size}
 
 
-def _without_keeps_slices(rule: dict[str, Any]) -> None:
-    """It was an option of heal-fast without an effect, and so of custom rules that inherit from it."""
+def _without_idle_options(rule: dict[str, Any]) -> None:
+    """Drop former options that had no effect, also those that custom rules have inherited."""
     rule.pop("keeps_slices", None)
-    if "exact_copies" in rule["options"]:
-        rule["options"] = {k: one for k, one in rule["options"].items() if k != "keeps_slices"}
+    # The option, and another one of the same rule.
+    for name, sibling in (("keeps_slices", "exact_copies"), ("failures_abort", "outer_momentum")):
+        if sibling in rule["options"]:
+            rule["options"] = {key: one for key, one in rule["options"].items() if key != name}
 
 
 def _clear_unused(table: dict[str, dict[str, Any]]) -> None:

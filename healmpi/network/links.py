@@ -345,6 +345,20 @@ class Links:
         size = self._bytes(message) if rate else 0
         return self._through(DOWN, message.target, tick, size / rate) if size else tick
 
+    def is_unsent(self, message: Message, due: int, now: int) -> bool:
+        """Whether a part of a message is still at its sender. due: what `send` has returned.
+
+        The receiver's rank must decide this, so jitter counts as a delay at the sender.
+        """
+        left = due - self._latency[self.region[message.source]][self.region[message.target]]
+        has_queues = bool(self._up or self._rate or self._server)
+        return has_queues and left > now and self._bytes(message) > 0
+
+    def clear_uplinks(self, nodes: Collection[int]) -> None:
+        for node in nodes:
+            self._free[UP].pop(node, None)
+            self._unsent.pop(node, None)
+
     def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:
         """Return for how many ticks each link was in use since the last call.
 

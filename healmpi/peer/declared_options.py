@@ -247,6 +247,7 @@ OPTIONS = (
     # The user's loop goes on while its node waits, so waiting costs nothing. Custom rules use this.
     PeerOption("rule.longest_wait", default=1e6),
     PeerOption("rule.probe_share", default=0.25),
+    PeerOption("rule.failures_abort", default=False),  # only simulated links have it
     PeerOption(
         "rule.hubs_train", default=True, fixed=Fixed(True, "your loop trains whatever its role")
     ),

@@ -152,6 +152,10 @@ def _has_budget_on_links(run: Prepared, learner: Learner) -> bool:
     return run.config.run.megabytes > 0 and run.clock.links is not None
 
 
+def _aborts_at_failures(run: Prepared, learner: Learner) -> bool:
+    return run.config.failures_abort
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -177,6 +181,7 @@ CORRECTIONS = (
     Correction(8, "a restarted node waits for a model in float32", _restarts_with_codec),
     Correction(8, "butterfly asks again for slices, and waits for packed ones", _waits_for_slices),
     Correction(10, "run.megabytes counts only what has left a node", _has_budget_on_links),
+    Correction(10, "a failure aborts queued messages and all reductions", _aborts_at_failures),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

@@ -12,7 +12,7 @@ wraps any of them, so that nodes can crash.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
@@ -119,6 +119,10 @@ def nothing() -> bool:
     return False
 
 
+IsBroken = Callable[[Collection[int]], bool]
+"""Whether one of these members of a group has failed, or a partition divides them."""
+
+
 class HubGroups(Protocol):
     """The hub groups of a rank's nodes.
 
@@ -197,6 +201,9 @@ class Transport(Protocol):
         In lockstep all ranks advance to the same tick. Otherwise each advances to its own, and all
         reach `end` together; events of that tick are returned by the next call. Raises StepTimeout.
         """
+
+    def interrupt(self, tick: int, failed: Set[int], is_broken: IsBroken) -> None:
+        """Lose the queues of failed nodes, and abort broken groups. Called on all ranks."""
 
     def drain(self) -> dict[int, list[Message]]:
         """Remove and return all messages that are under way to nodes of this rank, after a run."""
@@ -358,6 +365,9 @@ class TransportBase:
 
     def quiet_until(self) -> int:
         return 0
+
+    def interrupt(self, tick: int, failed: Set[int], is_broken: IsBroken) -> None:
+        """In lockstep nothing is under way between two cycles."""
 
     def drain(self) -> dict[int, list[Message]]:
         return {}

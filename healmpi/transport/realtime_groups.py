@@ -23,7 +23,7 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.messages import Commitment, Message, message_of
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.transport.hub_groups import GuardedAverage, group_lifetime
-from healmpi.transport.interface import Outcome
+from healmpi.transport.interface import IsBroken, Outcome
 from healmpi.transport.wire import NOTICE
 
 Send = Callable[[int, int, Message], None]
@@ -139,6 +139,12 @@ class RealTimeGroups:
         """A node of this rank has crashed and receives no outcome."""
         for one in self._open.values():
             one.waiting.pop(node, None)
+
+    def interrupt(self, now: int, is_broken: IsBroken) -> None:
+        """Abort the groups whose members cannot finish them. They notice at their deadlines."""
+        for one in self._open.values():
+            if (one.ready is None or one.ready > now) and is_broken(one.entered):
+                one.ready = NEVER
 
     def _outcome_at(self, one: _OpenGroup, since: int) -> int:
         """When a member that has waited since this tick receives an outcome."""

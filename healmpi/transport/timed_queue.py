@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
 from heapq import heappop, heappush
 from typing import Any
 
-from healmpi.messages import Message
+from healmpi.messages import LOST, Message
 from healmpi.network.links import Links
 from healmpi.node import NEVER
 from healmpi.transport.interface import Arrival
@@ -77,6 +78,15 @@ class TimedQueue:
         while (mail := self.next(now + 1)) is not None:
             found.setdefault(mail[1], []).extend(mail[2])
         return found
+
+    def lose_unsent(self, sources: Set[int], now: int) -> None:
+        """Lose the messages that have not yet left these nodes, and free their uplinks."""
+        if self._links is None:
+            return
+        self._links.clear_uplinks(sources)
+        for place, (due, target, source, count, message) in enumerate(self._arriving):
+            if source in sources and self._links.is_unsent(message, due, now):
+                self._arriving[place] = due, target, source, count, message._replace(payload=LOST)
 
     def drain(self) -> dict[int, list[Message]]:
         """Remove and return all messages, by target."""

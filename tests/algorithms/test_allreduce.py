@@ -151,12 +151,12 @@ def test_a_failure_is_noticed_only_by_a_timeout():
     ],
     ids=["crash", "churn", "partition"],
 )
-def test_a_failure_during_the_reduction_can_abort_it(event, sizes):
+def test_a_failure_during_the_reduction_aborts_it(event, sizes):
     """The reduction lasts from 1.15 s to 2.92 s, and the second cycle begins at 2 s."""
     network = simulated("uniform", *STEADY, "network.rate_mbit=8", "clock.period_s=2")
     common = [*SMALL, *network, "run.nodes=6", "run.cycles=4", plan(event | {"cycle": 2})]
-    assert groups(simulate(*common))[0] == (2, tuple(range(6)))
-    run = simulate(*common, "rule.failures_abort=true")
+    assert groups(simulate(*common, "rule.failures_abort=false"))[0] == (2, tuple(range(6)))
+    run = simulate(*common)
     assert groups(run, "abandoned") == [(3, tuple(range(6)))]
     assert [(cycle, len(members)) for cycle, members in groups(run)] == [(4, one) for one in sizes]
 

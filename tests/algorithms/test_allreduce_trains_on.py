@@ -100,6 +100,6 @@ def test_a_resumed_run_has_the_same_bits():
 
 @pytest.mark.mpi
 def test_three_ranks_give_the_same_bits(tmp_path):
-    runs = [HARD, [*HARD, "rule.failures_abort=true", "clock.phases=random"]]
+    runs = [HARD, [*HARD, "clock.phases=random"]]
     for run, one in zip(runs, bits_on_ranks("openmpi", 3, runs, tmp_path), strict=True):
         assert_same(reference_bits(*run), one, str(run))

@@ -191,7 +191,7 @@ def test_the_hash_identifies_the_configuration():
 
 
 def table_of(*overrides: str) -> dict:
-    return Config.load(None, overrides).resolve().to_table()
+    return Config.load(None, overrides).resolve().stored_table()
 
 
 def test_new_fields_with_their_defaults_change_no_hash():

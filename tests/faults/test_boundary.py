@@ -105,7 +105,6 @@ def test_crashes_absences_and_restarts_decide_who_is_alive(boundary):
     assert (boundary.survivors(), boundary.isolated) == ([0], {1})
     boundary.begin_cycle()
     assert (boundary.survivors(), boundary.live, boundary.isolated) == ([0, 1], {0, 1}, set())
-    assert boundary.are_connected([0, 1]) and not boundary.are_connected([1, 2])
 
 
 @pytest.mark.parametrize(
@@ -139,10 +138,9 @@ def test_a_bridge_reaches_both_sides_of_a_partition_that_lasts_one_cycle(boundar
     divided = [(0, 3), (1, 3), (3, 0), (3, 1)]
     boundary.partition([0, 0, None, 1])
     assert [pair for pair in pairs if not boundary.accept(pair[1], [model(*pair)])] == divided
-    assert [pair for pair in pairs if not boundary.are_connected(pair)] == divided
     assert not boundary.direct
     boundary.begin_cycle()
-    assert boundary.direct and boundary.are_connected(range(4))
+    assert boundary.direct
 
 
 def test_a_crashed_attacker_gives_no_answers(boundary):

@@ -79,7 +79,7 @@ from healmpi.node import (
     Trained,
 )
 from healmpi.node.pace import Pace
-from healmpi.settings import Section, UsageError, option
+from healmpi.settings import Section, UsageError
 
 OUTER_MOMENTUM = kind("outer_momentum", carries_model=True)
 """For a member whose model was outdated. payload: `Outer.memory`. number: the group's epoch."""
@@ -100,18 +100,6 @@ class GroupSettings(Section):
     outer_rate: float = rate_option()
     outer_momentum: float = momentum_option()
     trains_on: bool = trains_on_option()
-
-
-@dataclass(frozen=True, slots=True)
-class AllReduceSettings(GroupSettings):
-    """Options of the all-reduce."""
-
-    failures_abort: bool = option(
-        False,
-        "'allreduce', simulated time: whether a reduction that is under way fails if a member "
-        "crashes or is cut off, so that the others repeat it after a timeout. Otherwise it "
-        "completes, as in a hub group.",
-    )
 
 
 def resolved(name: str, settings: Any, topology: Any) -> Any:
@@ -144,7 +132,7 @@ class AllReduce(Rule):
 
     name: ClassVar[str] = "allreduce"
     peak_models: ClassVar[float] = 1.1
-    Settings: ClassVar[type[Section]] = AllReduceSettings
+    Settings: ClassVar[type[Section]] = GroupSettings
     needs: ClassVar[str] = HUBS
     kinds: ClassVar[tuple[Kind, ...]] = (*quorum.KINDS, GROUP_REDUCTION, OUTER_MOMENTUM)
     asynchronous: ClassVar[bool] = True
@@ -162,15 +150,15 @@ class AllReduce(Rule):
         return True
 
     @classmethod
-    def resolve(cls, settings: AllReduceSettings, topology: Any) -> AllReduceSettings:
+    def resolve(cls, settings: GroupSettings, topology: Any) -> GroupSettings:
         return resolved(cls.name, settings, topology)
 
     @classmethod
-    def round_ticks(cls, settings: AllReduceSettings) -> int:
+    def round_ticks(cls, settings: GroupSettings) -> int:
         return ATTEMPT_TICKS * ATTEMPTS + 1
 
     @classmethod
-    def round_time(cls, settings: AllReduceSettings, pace: Pace, hubs: int) -> int:
+    def round_time(cls, settings: GroupSettings, pace: Pace, hubs: int) -> int:
         return pace.work + 2 * pace.hop + 2 * pace.model_hop
 
     def __init__(self, setup: Setup):

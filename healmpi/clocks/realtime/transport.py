@@ -9,7 +9,7 @@ emulated, the sender computes when a message is due, and the receiving rank keep
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from typing import Any
 
 import numpy as np
@@ -22,7 +22,7 @@ from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupReport
 from healmpi.node.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S
-from healmpi.transport.interface import FAILED, Seconds, TickEnd, TransportBase, nothing
+from healmpi.transport.interface import FAILED, IsBroken, Seconds, TickEnd, TransportBase, nothing
 from healmpi.transport.placement import Placement
 from healmpi.transport.realtime_groups import RealTimeGroups
 from healmpi.transport.timed_queue import TimedQueue
@@ -182,6 +182,10 @@ class RealTimeTransport(TransportBase):
         """
         self._carrier.settle(self._put)
         self._begun = False
+
+    def interrupt(self, tick: int, failed: Set[int], is_broken: IsBroken) -> None:
+        self._post.lose_unsent(failed, tick)
+        self.hub_groups.interrupt(tick, is_broken)
 
     def drain(self) -> dict[int, list[Message]]:
         self._carrier.settle(self._put)

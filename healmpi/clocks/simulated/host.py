@@ -8,7 +8,6 @@ from typing import Any, cast
 from healmpi.clocks.lockstep.driver import LockstepDriver
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.driver import SimulatedDriver
-from healmpi.clocks.simulated.hub_groups import SimulatedGroups
 from healmpi.config.configuration import Config
 from healmpi.engine.driver import Driver
 from healmpi.engine.end_of_cycle import Watch
@@ -39,7 +38,6 @@ class SimulatedHost(Host):
         self._driver = SimulatedDriver(self._context, self._clock)
         self._timeless = LockstepDriver(self._context)
         self._injector.on_restart = lambda node, *details: self._driver.restart(node)
-        self._incarnations = list(self.population.incarnation)  # as they were in the last cycle
 
     def _prepare_cycle(self) -> Driver:
         self.population.begin_cycle(self._transport.live)
@@ -47,19 +45,7 @@ class SimulatedHost(Host):
         is_whole = self._tick + self._clock.period <= self._budget.last_tick
         if self._clock.timeless and self._timeless.needs_no_messages and is_whole:
             return self._timeless
-        if self._config.rule.failures_abort and self._config.chosen.rule.all_reduces:
-            self._interrupt_groups()
         return self._driver
-
-    def _interrupt_groups(self) -> None:
-        """Let the faults of this cycle break the reductions that are under way."""
-        before, self._incarnations = self._incarnations, list(self.population.incarnation)
-
-        def is_broken(members: Sequence[int]) -> bool:
-            is_replaced = any(before[one] != self._incarnations[one] for one in members)
-            return is_replaced or not self._transport.are_connected(members)
-
-        cast(SimulatedGroups, self._transport.hub_groups).interrupt(self._tick, is_broken)
 
     # Checkpoints.
 
@@ -70,4 +56,3 @@ class SimulatedHost(Host):
     def resume(self, cycle: int, state: dict[str, Any]) -> None:
         super().resume(cycle, state)
         self._driver.restore(state["schedule"])
-        self._incarnations = list(self.population.incarnation)

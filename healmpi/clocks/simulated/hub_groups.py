@@ -9,8 +9,8 @@ messages. So all ranks of a group learn in the same exchange that it is complete
 with MPI collectives (transport/mpi/hub_groups.py) and keep the outcome until its tick has come. The
 outcome is never due earlier than a message could arrive, so no rank has already passed that tick.
 
-A collective is started only when all members have entered, so every rank takes part in it. A node
-that crashes before its group is complete counts as not having entered.
+A collective is started only when all members have entered, so every rank takes part in it. If a
+member fails before the exchange has ended, the group is abandoned too.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.messages import Commitment
 from healmpi.node import NEVER, EnterGroup, GroupAbandoned, GroupAveraged
 from healmpi.transport.hub_groups import Backend, Reduction, group_lifetime
-from healmpi.transport.interface import Outcome
+from healmpi.transport.interface import IsBroken, Outcome
+
+BROKEN = -1
+"""Among the members that have entered a group, it marks that the group cannot complete."""
 
 
 class GroupEntry(NamedTuple):
@@ -63,6 +66,11 @@ class _OpenGroup:
     settled: bool = False
     result: np.ndarray | None = None
     packed: int = 0
+
+    @property
+    def can_complete(self) -> bool:
+        """Whether all members have entered, and none has failed since."""
+        return len(self.entered) == len(self.group[1]) and BROKEN not in self.entered
 
 
 class SimulatedGroups:
@@ -140,17 +148,20 @@ class SimulatedGroups:
                 for table in (open_group.entered, open_group.waiting, open_group.vectors):
                     table.pop(node, None)
 
-    def interrupt(self, now: int, is_broken: Callable[[Sequence[int]], bool]) -> None:
-        """Abandon exchanges under way whose members cannot finish them. Called on all ranks.
+    def interrupt(self, now: int, is_broken: IsBroken) -> None:
+        """Abort the groups whose members cannot finish them. They notice when they stop waiting.
 
-        The members notice it only when they stop waiting, as if the last one had not entered.
+        Called on all ranks between two cycles, when those of a group know the same entries.
         """
-        for epoch, open_group in self._open.items():
-            members = open_group.group[1]
-            if open_group.settled and self._complete_at(open_group) > now and is_broken(members):
+        for epoch, entered in self._entered.items():
+            if BROKEN in entered or not is_broken(entered):
+                continue
+            if (open_group := self._open.get(epoch)) is not None:
+                if open_group.settled and self._complete_at(open_group) <= now:
+                    continue
                 open_group.settled, open_group.result = False, None
-                del open_group.entered[max(members, key=open_group.entered.__getitem__)]
-                self._mark_changed(epoch)
+            entered[BROKEN] = min(entered.values())
+            self._mark_changed(epoch)
 
     def take_entries(self) -> list[GroupEntry]:
         """Remove and return the entries that must be sent to the other ranks of the groups."""
@@ -186,7 +197,7 @@ class SimulatedGroups:
             _, members, weights, reused = open_group.group
             if (
                 open_group.settled
-                or len(open_group.entered) < len(members)
+                or not open_group.can_complete
                 or self._end(open_group) != self._complete_at(open_group)
             ):
                 continue
@@ -220,11 +231,7 @@ class SimulatedGroups:
     def _end(self, open_group: _OpenGroup) -> int:
         """When the group has its outcome, according to what this rank knows."""
         given_up = min(open_group.entered.values()) + self._patience
-        return (
-            min(given_up, self._complete_at(open_group))
-            if len(open_group.entered) == len(open_group.group[1])
-            else given_up
-        )
+        return min(given_up, self._complete_at(open_group)) if open_group.can_complete else given_up
 
     def earliest(self) -> int:
         """When a node of this rank next receives an outcome; NEVER if none waits."""

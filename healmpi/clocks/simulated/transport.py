@@ -8,7 +8,7 @@ them. If nothing takes time, the models are those of lockstep, bit for bit.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import Any
 
 from healmpi.algorithms.averaging import Average
@@ -18,7 +18,7 @@ from healmpi.clocks.simulated.hub_groups import SimulatedGroups
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup
 from healmpi.transport.hub_groups import Backend
-from healmpi.transport.interface import FAILED, Arrival, Facts, TickEnd, TransportBase
+from healmpi.transport.interface import FAILED, Arrival, Facts, IsBroken, TickEnd, TransportBase
 from healmpi.transport.local import SingleProcess
 from healmpi.transport.timed_queue import TimedQueue
 
@@ -49,6 +49,10 @@ class InTime(TransportBase):
 
     def quiet_until(self) -> int:
         return self.hub_groups.earliest()
+
+    def interrupt(self, tick: int, failed: Set[int], is_broken: IsBroken) -> None:
+        self._queue.lose_unsent(failed, tick)
+        self.hub_groups.interrupt(tick, is_broken)
 
     def drain(self) -> dict[int, list[Message]]:
         return self._queue.drain()

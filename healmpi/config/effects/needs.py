@@ -51,6 +51,7 @@ from healmpi.faults.kinds import (
     OUTAGES,
     REGION,
     TRAIN,
+    Byzantine,
     Churn,
     Crash,
     Loss,
@@ -103,6 +104,12 @@ def _has_newcomers(run: Run) -> bool:
     return CHURN.holds(run) or run.chosen.restarts_ask
 
 
+def _has_failures(run: Run) -> bool:
+    kinds = {event.kind for event in plan.events_of(run.sections["faults"])}
+    has_absences = run["compute.availability"] != machines.ALWAYS
+    return has_absences or not kinds <= {Loss.name, Byzantine.name}
+
+
 def _may_lack_test_part(run: Run) -> bool:
     """What files contain shows only when they are read."""
     data = run.chosen.data
@@ -123,6 +130,7 @@ CRASHES = Fact(
     "runs with faults.crash_fraction, crash_nodes, crash_hubs, crash_best_connected or crash_mtbf_s",
     _has_crashes,
 )
+FAILURES = Fact("runs with crashes, churn, partitions or absent nodes", _has_failures)
 ATTACKERS = with_any("faults.byzantine_fraction", "faults.byzantine_nodes")
 PARTITIONER = Fact(
     "runs with a partitioner",
@@ -185,6 +193,7 @@ def _of_faults() -> dict[str, Needs]:
         **each("faults", "churn_fraction loss_fraction partition_cut plan"),
         **each("faults", "churn_first_cycle churn_last_cycle", with_any("faults.churn_fraction")),
         "rule.newcomers_ask": (Fact("runs with churn, or restarts from 'ask'", _has_newcomers),),
+        "rule.failures_abort": (HAS_TIME, FAILURES),
         "faults.churn_ids": (CHURN,),
         "faults.newcomer_model": (LEARNS, CHURN, OneOf("faults.newcomer_start", (AUTO, TRAIN))),
         "faults.newcomer_start": (LEARNS, CHURN),

@@ -11,7 +11,7 @@ from healmpi.algorithms.outer_optimizers import ADAM, MOMENTUM, NESTEROV, NONE, 
 from healmpi.config.effects.conditions import Condition, Fact, OneOf, ProtocolRun, listed, with_any
 from healmpi.config.effects.table import ALWAYS, Needs, NeedsTable, declared_in, each
 from healmpi.config.protocol.catalogue import AVERAGES, CUSTOM, RULES, TOPOLOGIES
-from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, SIMULATED, TIMED
+from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, TIMED
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.messages import GROUP_REDUCTION
@@ -81,7 +81,7 @@ def _of_algorithms() -> dict[str, Needs]:
         **each("rule", "trains_on late quorum longest_wait left_out", HAS_TIME),
         "rule.exact_copies": (Fact("runs with rule.codec", lambda run: run["rule.codec"] != NONE),),
         "rule.keeps_answers": (HAS_TIME, with_any("rule.trains_on")),
-        "rule.failures_abort": (OneOf("clock.kind", (SIMULATED,)),),
+        "rule.failures_abort": (HAS_TIME,),
         **each("rule", "group_attempts confirm_commits", GROUPS),
         "rule.participation": (Fact("runs with several nodes", lambda run: run["run.nodes"] > 1),),
     }

@@ -154,6 +154,11 @@ class RuleSection(Section):
     client_average_options: dict[str, Any] = option({}, "Options of `client_average`.")
     codec: str = codec_option()
     codec_share: float = share_option()
+    failures_abort: bool = option(
+        True,
+        "Whether a node that crashes, leaves or is absent loses the queue of its uplink, and "
+        "aborts the reduction that it is in. So does a partition. If false, both complete.",
+    )
 
 
 @dataclass(frozen=True, slots=True)

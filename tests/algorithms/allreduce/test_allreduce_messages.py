@@ -14,7 +14,7 @@ from healmpi.algorithms.allreduce.quorum import (
     unfolded,
 )
 from healmpi.algorithms.allreduce.rounding import Rounding
-from healmpi.algorithms.allreduce.rule import OUTER_MOMENTUM, AllReduce, AllReduceSettings
+from healmpi.algorithms.allreduce.rule import OUTER_MOMENTUM, AllReduce, GroupSettings
 from healmpi.algorithms.averages.mean import Mean
 from healmpi.algorithms.averaging import Counts
 from healmpi.messages import Message
@@ -117,7 +117,7 @@ MOMENTUM = {"outer": "momentum", "outer_rate": 1.0, "outer_momentum": 0.5}
 
 
 def member(joins=False, lineage=None, **settings):
-    setup = Setup(ME, 9, AllReduceSettings(**settings), FixedHubs(0), vector(1, 2), None, Mean())
+    setup = Setup(ME, 9, GroupSettings(**settings), FixedHubs(0), vector(1, 2), None, Mean())
     return AllReduce(setup._replace(pace=PACE, joins=joins, shared=not joins, lineage=lineage))
 
 

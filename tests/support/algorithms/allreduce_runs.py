@@ -79,6 +79,6 @@ HARD = [
 ]  # fmt: skip
 HARD_RUNS = [
     HARD,
-    [*HARD, *simulated("aws", "rule.failures_abort=true", "run.cycles=12")],
+    [*HARD, *simulated("aws", "run.cycles=12")],
     [*HARD, *simulated("phones", "clock.phases=random")],
 ]
