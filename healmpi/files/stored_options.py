@@ -230,6 +230,10 @@ def given_in(provenance: Mapping[str, Any], table: Table) -> frozenset[str]:
 
 def was_default(table: Table, option: str, value: Any) -> bool:
     """Whether 0.6.0 may have chosen this value by itself, for an option that is automatic today."""
+    if option in ("topology.view_size", "topology.options.view_size"):
+        return table["topology"]["name"] != "uniform" and value == min(
+            20, table["run"]["nodes"] - 1
+        )
     if option != "learner.weight_decay":
         return (option, value) in [("learner.learning_rate", 0.001), ("privacy.randomness", "seed")]
     task, model = table["task"]["name"], table["model"]

@@ -275,7 +275,7 @@ def view_size_option() -> Any:
     return option(
         0,
         "c: number of ids in a node's view. 0 selects 20 (10 for 'uniform'), but at most nodes - "
-        "1.",
+        "1. Beyond 21 nodes, 'elevator' takes at most its hubs and a third of the others.",
         low=0,
         high=1_000_000,
         section="topology",

@@ -22,8 +22,9 @@ from healmpi.learning.privacy.accounting import require_opacus
 from healmpi.learning.privacy.options import NONE, SEED
 from healmpi.messages import Kind
 from healmpi.option_tables import CodeOffering, File
+from healmpi.overlay.elevator.topology import Elevator
 from healmpi.overlay.roster.topology import RosterSettings
-from healmpi.overlay.topology import Topology
+from healmpi.overlay.topology import DEFAULT_VIEW_SIZE, Topology
 from healmpi.peer import algorithms
 from healmpi.peer.declared_options import (
     ALGORITHM,
@@ -198,6 +199,11 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     # A file may have a section of a run, as long as that is empty.
     filled = {title: section for title, section in protocol_table(table).items() if section}
     config = ProtocolConfig.resolved(filled, folder)
+    if config.topology.name == Elevator.name:
+        # A run shortens its views if it has few nodes, but run.nodes is not the size of a team.
+        usual = {"view_size": min(DEFAULT_VIEW_SIZE, config.run.nodes - 1)}
+        filled["topology"] = usual | filled.get("topology", {})
+        config = ProtocolConfig.resolved(filled, folder)
     for option in OPTIONS:
         section = config.sections[option.title]
         if option.if_zero and not getattr(section, option.field):

@@ -94,6 +94,9 @@ class Elevator(Topology):
             raise settings.refusal(
                 "hub_count", f"expected at most topology.view_size ({view_size})"
             )
+        if not settings.view_size and view_size < nodes - 1:
+            # An id that happens to be in most views looks like a hub. Full views have no such chance.
+            view_size = min(view_size, hub_count + (nodes - hub_count) // 3)
         return replace(settings, view_size=view_size, hub_count=hub_count)
 
     def __init__(self, settings: ElevatorSettings, nodes: int, seed: int):
