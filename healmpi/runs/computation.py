@@ -22,6 +22,7 @@ from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.faults import restarts
+from healmpi.faults.kinds import Loss, Partition
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import modes
 from healmpi.learning.models.flat import FlatModel
@@ -29,6 +30,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
+from healmpi.overlay.elevator import Elevator
 from healmpi.runs.preparation import Prepared
 
 VERSION = 10
@@ -156,6 +158,17 @@ def _aborts_at_failures(run: Prepared, learner: Learner) -> bool:
     return run.config.failures_abort
 
 
+def _may_empty_views(run: Prepared, learner: Learner) -> bool:
+    """Whether it is to be expected that, in some cycle, no peer in a view of Elevator answers."""
+    topology, events = run.config.chosen.topology, run.config.fault_events()
+    if not isinstance(topology, Elevator):
+        return False
+    lost = run.config.network.loss + sum(one.fraction for one in events if one.kind == Loss.name)
+    unanswered = min(1, 2 * lost)  # the request or its answer
+    is_cut = any(one.kind == Partition.name for one in events)
+    return is_cut or unanswered**topology.view_size > 1e-3
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -182,6 +195,7 @@ CORRECTIONS = (
     Correction(8, "butterfly asks again for slices, and waits for packed ones", _waits_for_slices),
     Correction(10, "run.megabytes counts only what has left a node", _has_budget_on_links),
     Correction(10, "a failure aborts queued messages and all reductions", _aborts_at_failures),
+    Correction(10, "a node of Elevator keeps its view if nobody answers", _may_empty_views),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

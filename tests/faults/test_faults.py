@@ -616,3 +616,16 @@ def test_a_crashed_node_does_nothing_any_more():
     boundary.crash(1, True)
     assert boundary.act(1, 5, [Message(MODEL, 1, 0, 1, 5)]) == []
     assert not boundary.advance(5, 9).inbox
+
+
+@pytest.mark.parametrize("algorithm", ["heal", "heal+"])
+@pytest.mark.parametrize("nodes", [4, 8])
+def test_heal_averages_again_after_all_messages_were_lost(algorithm, nodes):
+    outage = "faults.loss_fraction=1", "faults.loss_first_cycle=4", "faults.loss_last_cycle=6"
+    data = "data.dataset=synthetic", "data.samples=200"
+    run = simulate(
+        *data, *outage, f"run.algorithm={algorithm}", f"run.nodes={nodes}", "run.cycles=12"
+    )
+    assert (run.column("staleness")[4] > 0).all()
+    assert (run.column("staleness")[-1] == 0).all()
+    assert run.column("is_hub")[-1].sum() == nodes // 4

@@ -37,6 +37,10 @@ PAIRS = {
         [*OF_NODES, "privacy.epsilon=0.2"],
         [*OF_NODES, "privacy.epsilon=4"],
     ),
+    "a node of Elevator keeps its view if nobody answers": (
+        [*SYNTHETIC, "run.algorithm=heal", "faults.loss_fraction=0.5"],
+        [*SYNTHETIC, "run.algorithm=heal", "faults.loss_fraction=0.01"],
+    ),
 }
 """Correction -> the options of a run that it concerns, and of a like one that it does not."""
 

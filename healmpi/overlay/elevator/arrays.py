@@ -446,7 +446,9 @@ class VectorizedElevator:
             missing = size - (view[short] >= 0).sum(axis=1)
             sampled = sample_rows(keys, self._numbers, totals, ids_at, excluded, missing)
             view[short] = pushed_left(np.concatenate((view[short], sampled), axis=1), size)
-        return self._lifted(cycle, view)
+        view = self._lifted(cycle, view)
+        has_peers = ((view >= 0) & (view != block[:, None])).any(axis=1)
+        return np.where(has_peers[:, None], view, self.views[block])
 
     def _own_askers(self, nodes: np.ndarray) -> tuple[np.ndarray, At]:
         """Return `totals` and `ids_at` of `sample_rows` for the nodes that have asked `nodes`."""

@@ -404,7 +404,9 @@ class ElevatorNode(Overlay):
                 view[: self.settings.hub_count], self.nodes, self.settings.lift_generator
             )
             view = [*hubs, *(peer for peer in view[len(hubs) :] if peer not in hubs)]
-        self.view = tuple(view)
+        # A node that has heard of nobody asks the same peers again, or it would be alone for good.
+        if any(peer != self.node for peer in view):
+            self.view = tuple(view)
         self._preferred = ()
 
     def _pooled_ids(self) -> list[Sequence[int]]:
