@@ -217,6 +217,8 @@ class EndOfCycle(ABC):
         assert self._learner is not None
         lineages, whole, found = self._population.lineages, self._learner.whole, Models()
         for node in self._sample(cycle):
+            if node.is_hub and self._learner.lacks_local_values(node.id):
+                continue
             if (model := node.model) is not None:
                 average = lineages[node.id].averaged_model(model, node.updated_in)
                 held = whole(node.id, model)

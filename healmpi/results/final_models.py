@@ -11,7 +11,6 @@ from healmpi.config.identity import Identity
 from healmpi.results.curves import Attacks
 from healmpi.results.info import identity_of, open_run
 from healmpi.results.upgrade import Upgraded
-from healmpi.results.verdict import lacks_local_values
 from healmpi.settings import UsageError
 
 NETWORK_FACTS = "network_facts"
@@ -65,7 +64,7 @@ def read(path: Path, node: int | None) -> FinalModel:
                     f"expected a node with a final model: {_ranges(np.flatnonzero(has_model))}"
                 )
                 raise UsageError("--node", node, allowed)
-            if (lacks := lacks_local_values(file))[node]:
+            if (lacks := _lacks_local_values(file))[node]:
                 allowed = (
                     "expected a node that has trained its layers of model.local: "
                     f"{_ranges(np.flatnonzero(has_model & ~lacks)) or 'there is none'}"
@@ -96,6 +95,16 @@ def read(path: Path, node: int | None) -> FinalModel:
             facts.get("computation"),
             str(facts.get(NETWORK_FACTS, "")),
         )
+
+
+def _lacks_local_values(file: Upgraded) -> np.ndarray:
+    """Whether the layers of `model.local` of each node are still the initial ones: bool [nodes]."""
+    cycles = file["cycles"]
+    count, nodes = cycles["alive"].shape
+    if not (count and identity_of(file).config["model"]["local"]):
+        return np.zeros(nodes, bool)
+    lives = cycles["incarnation"][:]
+    return np.logical_not(((cycles["trained"][:] != 0) & (lives == lives[-1])).any(axis=0))
 
 
 def _average(models: Any, nodes: np.ndarray) -> tuple[np.ndarray, str]:

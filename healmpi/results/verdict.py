@@ -12,7 +12,6 @@ from typing import NamedTuple
 import h5py
 import numpy as np
 
-from healmpi.files import stored_options
 from healmpi.results import baselines, caveats, custom_rule, figures_of_merit, headline, privacy
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.schema import (
@@ -58,7 +57,7 @@ def conclude(stored: h5py.File) -> Conclusion:
     survey = Survey(file)
     diverged, notes = _diverged(survey)
     spent, remarks = privacy.conclude(file)
-    notes += _history(file) + remarks + _untrained(file) + custom_rule.notes(file)
+    notes += _history(file) + remarks + custom_rule.notes(file)
     notes += headline.notes(file) + caveats.handicaps_in(file["provenance"].attrs)
     figures = figures_of_merit.compute(file, survey, spent)
     notes += baselines.notes({one.name: one.value for one in figures})
@@ -223,24 +222,3 @@ def _named(word: str, numbers: Sequence[int] | np.ndarray) -> str:
 def _list(numbers: list[int]) -> str:
     text = ", ".join(str(number) for number in numbers[:MOST_NAMED])
     return text if len(numbers) <= MOST_NAMED else f"{text} and {len(numbers) - MOST_NAMED} more"
-
-
-def lacks_local_values(file: Upgraded) -> np.ndarray:
-    """Whether the layers of `model.local` of each node are still the initial ones: bool [nodes]."""
-    cycles = file["cycles"]
-    count, nodes = cycles["alive"].shape
-    if not (count and stored_options.of_file(file)["model"]["local"]):
-        return np.zeros(nodes, bool)
-    lives = cycles["incarnation"][:]
-    return np.logical_not(((cycles["trained"][:] != 0) & (lives == lives[-1])).any(axis=0))
-
-
-def _untrained(file: Upgraded) -> list[str]:
-    """A note if scores include local layers that were never trained, as those of a server."""
-    lacks = lacks_local_values(file)
-    if not (lacks.any() and (count := int((lacks & (file["cycles/alive"][-1] != 0)).sum()))):
-        return []
-    return [
-        f"{count} of the live nodes never trained, and are scored with the initial values of "
-        "model.local; hubs and servers train only with rule.hubs_train = true"
-    ]

@@ -169,6 +169,12 @@ def _may_empty_views(run: Prepared, learner: Learner) -> bool:
     return is_cut or unanswered**topology.view_size > 1e-3
 
 
+def _has_untrained_layers(run: Prepared, learner: Learner) -> bool:
+    hubs_train = getattr(run.config.chosen.rule_settings, "hubs_train", False)
+    all_have_trained = hubs_train and run.clock.pace.in_step
+    return bool(run.config.model.local and run.config.hubs_wanted) and not all_have_trained
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -196,6 +202,7 @@ CORRECTIONS = (
     Correction(10, "run.megabytes counts only what has left a node", _has_budget_on_links),
     Correction(10, "a failure aborts queued messages and all reductions", _aborts_at_failures),
     Correction(10, "a node of Elevator keeps its view if nobody answers", _may_empty_views),
+    Correction(10, "hubs with untrained local layers are not scored", _has_untrained_layers),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

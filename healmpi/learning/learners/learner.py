@@ -254,6 +254,10 @@ class Learner:
         """
         return model
 
+    def lacks_local_values(self, node: int) -> bool:
+        """Whether the node keeps values to itself, and still has the initial ones."""
+        return False
+
     def completed(self, model: np.ndarray) -> np.ndarray:
         """The model of a node as the network uses it, with exact constant buffers: float32 [size]."""
         return model

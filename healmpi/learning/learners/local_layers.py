@@ -8,7 +8,7 @@ depends on the ranks. So its local values count only once the node has received 
 `network.model_mb` remains the size of the whole model, local layers included.
 
 Local values survive checkpoints, and a node's restart from its state. Newcomers, and hubs that never
-train, have the initial ones.
+train, have the initial ones. Such a hub has no model that anybody would use, so it is not scored.
 """
 
 from __future__ import annotations
@@ -62,8 +62,11 @@ class LocalLayers:
 
     def whole(self, node: int, model: np.ndarray) -> np.ndarray:
         if node not in self._held:
-            self._held[node] = self._inner.initial(node)[self._is_local]
+            return self._joined(model, self._inner.initial(node)[self._is_local])
         return self._joined(model, self._held[node])
+
+    def lacks_local_values(self, node: int) -> bool:
+        return node not in self._held
 
     def initial(self, node: int) -> np.ndarray:
         model = self._inner.initial(node)

@@ -234,10 +234,17 @@ def test_results_hold_the_whole_model_of_each_node(tmp_path, clock):
         assert report[0], report
 
 
-def test_a_node_that_has_never_trained_is_named_and_not_exported(tmp_path):
-    out = execute([*BASE, "run.algorithm=federated", "results.save_models=true"], tmp_path / "a.h5")
-    assert "1 of the live nodes never trained" in info.ending(out)[0]
-    with pytest.raises(UsageError, match=r"expected a node that has trained.*1 to 7"):
+@pytest.mark.parametrize("algorithm", ["federated", "fedasync", "heal"])
+def test_a_hub_that_has_never_trained_is_neither_scored_nor_exported(algorithm, tmp_path):
+    options = [*BASE, f"run.algorithm={algorithm}", "results.save_models=true"]
+    out = execute(options, tmp_path / "a.h5")
+    with h5py.File(out) as file:
+        assert file["summary"].attrs["verdict"] == "VALID"
+        own, mean = file["cycles/own_accuracy"][-1], file["summary/own_accuracy_mean"][()]
+        has_trained = file["cycles/trained"][:].any(axis=0)
+    assert np.isnan(own).tolist() == (~has_trained).tolist()
+    assert mean == pytest.approx(own[has_trained].mean())
+    with pytest.raises(UsageError, match=r"expected a node that has trained.*[12] to 7"):
         model_export.network_of(out, 0)
 
 
