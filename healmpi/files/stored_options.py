@@ -225,6 +225,9 @@ def given_in(provenance: Mapping[str, Any], table: Table) -> frozenset[str]:
     if GIVEN in provenance:
         return frozenset(str(provenance[GIVEN]).split())
     values = by_name(changed(table))
+    for name, first in first_defaults()["rule"].items():  # a custom rule may have inherited it
+        if values.get(f"rule.options.{name}", ()) == first:
+            del values[f"rule.options.{name}"]
     return frozenset(name for name in values if not was_default(table, name, values[name]))
 
 

@@ -25,7 +25,6 @@ Limits:
 - Without a codec, each change that a node keeps for new hubs (outbox.KEPT_COUNTED) takes the memory
   of a model. A hub that is even further behind counts as the other side of a partition.
 - A node that has missed versions takes over a slice with only an estimate of the outer momentum.
-- The uplink is measured once, so a hub whose link was overrated stays a hub. With a model of less
-  than a megabyte, jitter can distort that measurement: raise `rule.probe_share` then.
+- The uplink is measured once, so a hub whose link was overrated stays a hub.
 - Attacks on models alter the slices of a node's change, and robust averages work slice by slice.
 """

@@ -31,8 +31,11 @@ KINDS = (NOTICE, PIECE, ECHO)
 PEERS = 8
 """Number of peers that get a piece."""
 
-SHARE = 1 / 64
-"""The usual size of a piece, as a share of a model."""
+SHARE, REAL_SHARE = 1 / 64, 1 / 4
+"""The usual size of a piece, as a share of a model: on a simulated network, and on a real one.
+
+A real link lets a short burst pass at once, and any other delay counts as time for sending.
+"""
 
 COUNTED = 3
 """The last pieces that count. The best of them does, since a peer's link may have been busy."""

@@ -20,7 +20,7 @@ import numpy as np
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.codec import NONE, codec_of_values, codec_option
 from healmpi.algorithms.heal.settings import BY_SAMPLES, check_samples, weighting_option
-from healmpi.algorithms.heal_fast import exchange, notes, probes
+from healmpi.algorithms.heal_fast import exchange, notes
 from healmpi.algorithms.heal_fast.exchange import Exchange
 from healmpi.algorithms.heal_fast.hub import Waits
 from healmpi.algorithms.heal_fast.slice_codec import SHRINKAGE
@@ -75,10 +75,10 @@ class FastSettings(Section):
         "faster under frequent faults. Only a hub then has its slice in full precision.",
     )
     probe_share: float = option(
-        probes.SHARE,
-        "'heal-fast': a node measures its link with pieces of this share of a model. Real "
-        "networks need larger ones, since any other delay of a piece counts as time for sending.",
-        above=0.0,
+        0.0,
+        "'heal-fast': a node measures its link with pieces of this share of a model. 0 selects "
+        "1/64, and 1/4 in real time.",
+        low=0.0,
         high=1.0,
     )
 

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from healmpi.algorithms import participation
 from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, INT2, INT4, INT8, NONE
+from healmpi.algorithms.heal_fast import probes
+from healmpi.algorithms.heal_fast.rule import FastSettings
 from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, RULES, TOPOLOGIES, Choice
+from healmpi.config.protocol.sections import REALTIME
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.messages import GROUP_REDUCTION, Kind
 from healmpi.node import Rule
@@ -53,12 +57,20 @@ def resolve_rule(draft: Draft, topology: Topology) -> tuple[type[Rule], Any]:
     _check_kinds(choice)
     _check_vectors(choice)
     with choice.called("resolve"):
-        settings = rule.resolve(choice.settings, topology)
+        settings = rule.resolve(_with_probes(draft, choice.settings), topology)
     draft.settle("rule", choice, settings)
     with choice.called("round_ticks"):
         rule.round_ticks(settings)
     _check_codec(draft, choice, settings)
     return rule, settings
+
+
+def _with_probes(draft: Draft, settings: Any) -> Any:
+    """The options of a rule, with a size of heal-fast's probes that fits the clock."""
+    if not isinstance(settings, FastSettings) or settings.probe_share:
+        return settings
+    is_real = draft.sections["clock"].kind == REALTIME
+    return replace(settings, probe_share=probes.REAL_SHARE if is_real else probes.SHARE)
 
 
 def _name_of(draft: Draft, title: str, names: Sequence[str]) -> str:

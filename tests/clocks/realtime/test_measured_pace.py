@@ -59,3 +59,11 @@ def test_the_default_slack_leaves_most_of_a_given_period_to_the_round(period_s, 
     """A step of Elevator has four hops. They take a quarter of the period, or 5 ms each."""
     hop = real_clock(f"clock.period_s={period_s}").pace.hop
     assert hop == pytest.approx(1000 * slack_ms, abs=2)
+
+
+@pytest.mark.parametrize(("clock", "share"), [("simulated", 1 / 64), ("realtime", 1 / 4)])
+def test_heal_fast_measures_a_real_link_with_larger_pieces(clock, share):
+    options = ["run.algorithm=heal-fast", f"clock.kind={clock}"]
+    assert Config.load(None, options).resolve().chosen.rule_settings.probe_share == share
+    given = Config.load(None, [*options, "rule.probe_share=0.1"]).resolve()
+    assert given.chosen.rule_settings.probe_share == 0.1

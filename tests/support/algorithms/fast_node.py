@@ -21,7 +21,15 @@ def fast_setup(node=5, model=(10, 20, 30, 40), **settings) -> Setup:
     """Return the setup of a node among ten that begin with this model. It ends with one buffer."""
     rng = random.Random(node)
     overlay = RosterNode(Start(node, [9], 1, rng), RosterSettings(view_size=1))
-    setup = Setup(node, 10, FastSettings(**settings), overlay, np.float32(model), rng, Mean())
+    setup = Setup(
+        node,
+        10,
+        FastSettings(**{"probe_share": 1 / 64} | settings),
+        overlay,
+        np.float32(model),
+        rng,
+        Mean(),
+    )
     return setup._replace(shared=True, buffers=1)
 
 
