@@ -248,6 +248,7 @@ OPTIONS = (
     PeerOption("rule.longest_wait", default=1e6),
     PeerOption("rule.probe_share", default=0.25),
     PeerOption("rule.failures_abort", default=False),  # only simulated links have it
+    PeerOption("rule.keeps_answers", default=False),
     PeerOption(
         "rule.hubs_train", default=True, fixed=Fixed(True, "your loop trains whatever its role")
     ),

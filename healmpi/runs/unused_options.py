@@ -56,7 +56,7 @@ def check_all(config: Config) -> None:
     shipped = {name for rule in RULES.values() for name in field_names(rule.Settings)}
     # The user has not set the options of an algorithm.
     for algorithm in ALGORITHMS.values():
-        options = algorithm.options.get("rule", {})
+        options = algorithm.options_if(config.clock.kind != LOCKSTEP).get("rule", {})
         if all(getattr(section, name) == value for name, value in options.items()):
             shipped -= options.keys()
     for item in fields(section):

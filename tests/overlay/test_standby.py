@@ -238,3 +238,13 @@ def test_a_client_that_was_late_once_still_gets_global_models():
         for one in ("true", "false")
     )
     assert kept[-3:] == [12] * 3 and max(dropped[-3:]) < 12
+
+
+@pytest.mark.parametrize("algorithm", ["heal+", "heal-diloco"])
+def test_clients_that_train_on_use_late_answers_like_those_of_a_standby(algorithm):
+    late = "compute.profile=uniform", plan(partition(2, 3)), "run.cycles=20"
+    by_default, kept, dropped = (
+        renewed(simulate(*FAR, *late, f"run.algorithm={algorithm}", *more))
+        for more in ([], ["rule.keeps_answers=true"], ["rule.keeps_answers=false"])
+    )
+    assert by_default == kept and sum(kept) > sum(dropped)

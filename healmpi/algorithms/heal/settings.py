@@ -122,8 +122,8 @@ class HealSettings(Section):
     keeps_answers: bool = option(
         False,
         "With `trains_on`: whether a client keeps an answer that arrives after its next model was "
-        "sent, and adopts it if no newer one comes in time. Otherwise a client whose answers are "
-        "always that late never gets a global model.",
+        "sent, and adopts it if no newer one comes in time. All algorithms with hubs or servers "
+        "that set `trains_on` also set this.",
     )
     participation: float = participation_option()
     outer: str = outer_option()

@@ -10,6 +10,7 @@ from typing import Any
 from healmpi.algorithms.averages.robust_base import Centred
 from healmpi.config.effects.conditions import Condition, OneOf, ProtocolRun, listed
 from healmpi.config.protocol.catalogue import ALGORITHMS
+from healmpi.config.protocol.sections import TIMED
 from healmpi.settings import Section, field_names, full_name
 
 Needs = tuple[Condition, ...]
@@ -112,8 +113,9 @@ def notes_on_options(unmet: Mapping[str, Condition | None]) -> list[str]:
 
 def _set_options(sections: Mapping[str, Any]) -> Iterator[str]:
     algorithm = ALGORITHMS.get(sections["run"].algorithm)
+    options = algorithm.options_if(sections["clock"].kind in TIMED) if algorithm else {}
     for title, section in sections.items():
-        implied = algorithm.options.get(title, {}) if algorithm else {}
+        implied = options.get(title, {})
         kind: type = type(section)
         for name in field_names(kind):
             if getattr(section, name) != implied.get(name, getattr(_defaults(kind), name)):

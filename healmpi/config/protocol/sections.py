@@ -291,8 +291,9 @@ def _with_options_of_algorithm(
     algorithm = run.get("algorithm") if isinstance(run, dict) else None
     if not (isinstance(algorithm, str) and algorithm in ALGORITHMS):
         return table
-    completed = dict(table)
-    for title, options in ALGORITHMS[algorithm].options.items():
+    completed, clock = dict(table), table.get("clock")
+    is_timed = isinstance(clock, dict) and clock.get("kind") in TIMED
+    for title, options in ALGORITHMS[algorithm].options_if(is_timed).items():
         given = table.get(title, {})
         if title in kinds and isinstance(given, dict):
             known = field_names(kinds[title])

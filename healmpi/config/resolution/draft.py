@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
+from healmpi.config.protocol.sections import TIMED
 from healmpi.settings import (
     Section,
     UsageError,
@@ -133,10 +134,11 @@ class Draft:
         Returns their values.
         """
         algorithm = ALGORITHMS.get(self.sections["run"].algorithm)
+        options = algorithm.options_if(self.sections["clock"].kind in TIMED) if algorithm else {}
         inherited = {}
         for item in dataclasses.fields(kind):
             title = title_of(kind, item)
-            value = algorithm.options.get(title, {}).get(item.name) if algorithm else None
+            value = options.get(title, {}).get(item.name)
             if value is None:
                 continue
             section: Any = self.sections.get(title)
