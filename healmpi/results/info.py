@@ -19,7 +19,7 @@ import numpy as np
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
-from healmpi.files.stored_options import Table, changed, config_hash
+from healmpi.files.stored_options import Table, by_name, changed, config_hash, unused_in
 from healmpi.results import curves, peer_log, printable
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import attribute_of, damage_of
@@ -269,31 +269,37 @@ _SHOWN = (
 def _differences(file: Upgraded) -> list[str]:
     """Options that differ from their defaults and do not follow from the heading."""
     table = identity_of(file).config
-    defaults = _defaults(table, int(file.attrs["ranks"]))
+    usual = _defaults(table, int(file.attrs["ranks"]))
+    defaults = usual.to_table()
+    defaults["clock"]["kind"] = Config().clock.kind
     brief = changed(table)  # an entry of the fault plan has the fields of all kinds of faults
+    # An option without an effect is stored with its first default, whatever today's is.
+    idle = (unused_in(file["provenance"].attrs) or usual.unused) - by_name(brief).keys()
     found = [
         f"  {section}.{name} = {json.dumps(brief.get(section, {}).get(name, value))}"
         for section, values in table.items()
         for name, value in values.items()
         if (section, name) not in _SHOWN and defaults.get(section, {}).get(name) != value
+        if f"{section}.{name}" not in idle
     ]
     if not found:
         return ["all other options have their defaults"]
     return ["options that differ from their defaults:", *found]
 
 
-def _defaults(table: Table, ranks: int) -> dict[str, Any]:
+def _defaults(table: Table, ranks: int) -> Config:
+    """The defaults of a run with this heading and clock."""
     # The file may contain options of another version, or name a custom class that is not available.
-    for options in (_SHOWN, _SHOWN[:2]):
+    for options in ((*_SHOWN, ("clock", "kind")), _SHOWN[:2]):
         known: dict[str, dict[str, Any]] = {}
         for section, name in options:
             if name in table.get(section, {}):
                 known.setdefault(section, {})[name] = table[section][name]
         try:
-            return Config.from_table(known).resolve(ranks).to_table()
+            return Config.from_table(known).resolve(ranks)
         except UsageError:
             continue
-    return Config().to_table()
+    return Config()
 
 
 def _origin(file: Upgraded) -> list[str]:

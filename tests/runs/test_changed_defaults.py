@@ -22,6 +22,7 @@ from healmpi.config.sections import SECTIONS
 from healmpi.faults.plan import FaultEvent
 from healmpi.files import stored_options
 from healmpi.overlay.elevator.topology import Elevator
+from healmpi.results import info
 from healmpi.runs import computation
 from healmpi.settings import field_names
 
@@ -278,3 +279,16 @@ def test_a_changed_data_file_cannot_be_declared_as_edited(capsys):
 def test_the_automatic_number_of_nodes_is_no_default_to_keep():
     began, now = (Config().resolve(ranks) for ranks in (9, 12))
     assert continuation.kept_defaults(now, began.identity()) == {}
+
+
+@pytest.mark.parametrize("clock", ["lockstep", "simulated"])
+def test_info_lists_only_the_options_that_the_user_has_changed(clock):
+    options = [
+        "data.dataset=synthetic",
+        "run.algorithm=heal+",
+        "run.cycles=2",
+        f"clock.kind={clock}",
+    ]
+    lines = info.describe(execute(options, Path("a.h5"))).splitlines()
+    listed = [line.split()[0] for line in lines if " = " in line]
+    assert listed == ["clock.kind"] * (clock != "lockstep") + ["run.cycles"]
