@@ -24,7 +24,7 @@ from pathlib import Path
 
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import Record, by, options_of
-from healmpi_analysis.results.caveats import NEWCOMER_IDS
+from healmpi_analysis.results.caveats import as_it_ran
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 from healmpi_analysis.settings import SEED
@@ -170,7 +170,7 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
             named.append(PARTITION)
         options = [f"{_short(name)}={record.config.get(name)}" for name in named]
         variant = " ".join([record.algorithm, *options])
-        scenario = _as_it_ran(scenarios[record.path], record)
+        scenario = as_it_ran(scenarios[record.path], record.facts.provenance)
         found.append((f"{variant}, {scenario}" if several else variant, variant))
     if len(set(found)) < len(found):
         scores = [record.score.name for record in records]
@@ -179,12 +179,6 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
             for (label, variant), score in zip(found, scores, strict=True)
         ]
     return found
-
-
-def _as_it_ran(scenario: str, run: Record) -> str:
-    """A scenario names the plan, but a topology with fixed members cannot have new ids."""
-    has_reused = run.facts.provenance.get(NEWCOMER_IDS) == "reused"
-    return scenario.replace("(new ids", "(reused ids") if has_reused else scenario
 
 
 def _separating_options(records: Sequence[Record], scenarios: dict) -> list[str]:

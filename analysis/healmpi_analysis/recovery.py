@@ -147,7 +147,9 @@ def episodes(record: Record) -> list[Episode]:
     found, hits = [], record.faults[~record.faults["kind"].isin((HIT_NOBODY, RESTART))]
     for kind, faults in hits.groupby("kind", sort=True):
         cycles = np.unique(faults["cycle"])
-        for run in np.split(cycles, np.flatnonzero(np.diff(cycles) > 1) + 1):
+        # Lasting churn skips cycles if its share is small, or its turns are longer than a period.
+        is_one = record.facts.config.get("faults", {}).get("churn_fraction") and kind == "churn"
+        for run in np.split(cycles, [] if is_one else np.flatnonzero(np.diff(cycles) > 1) + 1):
             found.append(_episode(record, str(kind), faults[faults["cycle"].isin(run)]))
     return sorted(found, key=lambda episode: (episode.first, episode.kind))
 
@@ -182,15 +184,20 @@ def _moment(fault: Any) -> float:
 def _end_of_window(record: Record, kind: str, first: int) -> int:
     """Return the last cycle of the fault that begins in cycle `first`, capped at the run's end."""
     faults = record.facts.config.get("faults", {})
-    lasts = [
-        _last_cycle(record, event, first)
-        for event in faults.get("plan", [])
-        if event.get("kind") == kind
-    ]
-    if faults.get(f"{kind}_fraction", 0) > 0 and faults.get(f"{kind}_first_cycle") == first:
-        lasts.append(faults.get(f"{kind}_last_cycle", first) or np.inf)
+    events = [event for event in faults.get("plan", []) if event.get("kind") == kind]
+    if faults.get(f"{kind}_fraction") or faults.get(f"{kind}_cut"):
+        events.append(_of_short_options(faults, kind))
+    lasts = [_last_cycle(record, event, first) for event in events]
     end = int(record.cycles[-1]) if len(record.cycles) else first
     return int(max(first, min(end, max(lasts, default=first))))
+
+
+def _of_short_options(faults: dict, kind: str) -> dict:
+    """Return when the short options of a lasting fault act, as fields of an entry of the plan."""
+    first, last = faults.get(f"{kind}_first_cycle", 1), faults.get(f"{kind}_last_cycle", 0)
+    cycle_s = faults.get("cycle_s", 0)
+    seconds = {"at_s": (first - 1) * cycle_s, "until_s": last * cycle_s}
+    return {"cycle": first, "last_cycle": last or np.inf, **seconds}
 
 
 def _last_cycle(record: Record, event: dict, first: int) -> float:

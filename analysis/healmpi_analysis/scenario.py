@@ -29,7 +29,7 @@ _ENTRY = re.compile(
 """An entry of a fault plan as healmpi words it: 'node 3 crash at 4', '10% churn 20-40, hubs
 spared'."""
 
-_OFF = ("", "none", "start", "random", "state", "reused", "auto")
+_OFF = ("", "none", "start", "random", "state", "reused", "auto", "overall", "each")
 """Values of fault options that do not switch a fault on."""
 
 _DETAIL_OF = {"newcomer": "churn"}

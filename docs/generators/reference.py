@@ -41,7 +41,7 @@ All options, suites, figures of merit and datasets. This page is generated from 
 
 OPTIONS = """An option is set in a TOML file (`[section]`, `option = value`) or by `--set section.option=value`. `healmpi run --dry-run`
 prints all options with the values that a run would use. An option has an effect only if all conditions in the column
-*applies to* are met. If it is set otherwise, the run is refused or prints a note, as it does for a fault that hits nothing. A suite
+*applies to* are met. If it is set otherwise, the run prints a note, or is refused, as it is if it would lack a fault or a skew. A suite
 notes an option only if it has an effect in none of the experiments that set it. An option at its default counts as not set.
 
 Some values have an earlier name, which may be written too. Only the attributes `json` and `changed` of a results file have it.

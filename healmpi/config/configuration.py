@@ -107,11 +107,11 @@ class Config:
             if self.data.local:
                 return (self if self._local else self.with_local_files())._resolved_locally()
             owners = count_owners(self.sections) if steps.has_node_per_owner(self.sections) else 0
-            return self._with(*steps.resolve(self.sections, ranks, owners))
+            return self._with(*steps.resolve(self.sections, self.given, ranks, owners))
 
     def _resolved_locally(self) -> Config:
         try:
-            return self._with(*steps.resolve(self.sections, 1, 0, self._local))
+            return self._with(*steps.resolve(self.sections, self.given, 1, 0, self._local))
         except UsageError as error:
             name, value, allowed = error.args
             if name != "run.nodes" or local.WITH_LOCAL in allowed:

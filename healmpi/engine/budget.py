@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 
 from healmpi.config.configuration import Config
@@ -28,6 +30,12 @@ def last_cycle(config: Config, period: int) -> int:
     if run.seconds:
         return -(-last_tick(config) // period) - run.warmup_cycles
     return MOST_CYCLES if run.megabytes else run.cycles
+
+
+def end_s(config: Config, period: int) -> float:
+    """The second since cycle 1 began at which `run.seconds` end the run; inf if they are not set."""
+    ticks = last_tick(config) - config.run.warmup_cycles * period
+    return ticks / TICKS_IN_S if config.run.seconds else math.inf
 
 
 class Budget:

@@ -18,7 +18,7 @@ import numpy as np
 
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
-from healmpi.engine.budget import Budget
+from healmpi.engine.budget import Budget, end_s
 from healmpi.engine.driver import Context, Driver
 from healmpi.engine.end_of_cycle import EndOfCycle, RankResult
 from healmpi.engine.fault_injector import FaultInjector
@@ -80,7 +80,14 @@ class Host(ABC):
         self._budget = Budget(config, boundary)
         cycle_s = boundary.clock.period / TICKS_IN_S
         plan = Plan(
-            config.fault_events(), seed, chosen.topology.spared, cycle_s, nodes, config.path_of
+            config.fault_events(),
+            seed,
+            chosen.topology.spared,
+            cycle_s,
+            nodes,
+            config.path_of,
+            config.faults.churn_rounding,
+            end_s(config, boundary.clock.period),
         )
         self._injector = FaultInjector(
             plan, Restarts(cycle_s), self.population, boundary, recorder, self._guard

@@ -80,7 +80,8 @@ class OverlayOnlyHost:
         self._recorder = Recorder(hosted, config.chosen.kinds, topology.view_size, 0, 0)
         self._guard = Guard(transport)
         self._checkpointing = Checkpointing(transport, self._guard, saver, self._next_cycle)
-        self._plan = plan.Plan(config.fault_events(), config.run.seed, topology.spared)
+        events, rounding = config.fault_events(), config.faults.churn_rounding
+        self._plan = plan.Plan(events, config.run.seed, topology.spared, rounding=rounding)
         self._incarnation = np.zeros(config.run.nodes, np.int32)
 
     def run(self) -> None:

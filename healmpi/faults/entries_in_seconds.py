@@ -4,12 +4,16 @@ Second 0 is the beginning of cycle 1. A moment takes effect at the nearest begin
 next beginning would be half a period late on average, and so spare algorithms with long periods.
 
 Loss, partitions and attacks last at least one cycle.
+
+With `faults.cycle_s`, the short options create such entries too.
 """
 
 from __future__ import annotations
 
 import copy
+import math
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 from healmpi import streams
@@ -25,6 +29,32 @@ def is_timed(event: Any) -> bool:
     """Whether an entry is placed in seconds."""
     bursts = event.kind == Bursts.name and event.mtbf_s
     return bool(event.at_s or event.until_s or event.every_s or bursts)
+
+
+def counts_cycles(event: Any, last_cycle: int = NO_END) -> bool:
+    """Whether the seconds at which an entry acts depend on the period. last_cycle: of the run."""
+    if event.restart_after or event.mtbf_cycles:
+        return True
+    if is_timed(event):
+        return False
+    if FAULTS[event.kind].lasts:
+        return bool(event.cycle > 1 or event.last_cycle < last_cycle)
+    return bool(max(event.cycle, event.last_cycle) > 1)
+
+
+def converted(event: Any, cycle_s: float) -> Any:
+    """Return an entry of the short options in seconds, if each of its cycles takes so long."""
+    if not counts_cycles(event):
+        return event
+    seconds = {"at_s": (event.cycle - 1) * cycle_s}
+    if event.restart_after:
+        seconds["restart_after_s"] = event.restart_after * cycle_s
+    last = 0 if event.last_cycle == NO_END else event.last_cycle
+    if FAULTS[event.kind].lasts:
+        seconds["until_s"] = last * cycle_s
+    elif event.last_cycle > event.cycle:
+        seconds |= {"every_s": cycle_s, "until_s": max(0, last - 1) * cycle_s}
+    return replace(event, cycle=1, last_cycle=0, restart_after=0, **seconds)
 
 
 def check(event: Any) -> None:
@@ -60,18 +90,21 @@ def cycle_of(moment_s: float, cycle_s: float) -> int:
     return 1 + (round(_MICRO * moment_s) + period // 2) // period
 
 
-def due(event: Any, cycle: int, cycle_s: float, seed: int, index: int) -> Iterator[tuple[int, Any]]:
+def due(
+    event: Any, cycle: int, cycle_s: float, seed: int, index: int, end_s: float = math.inf
+) -> Iterator[tuple[int, Any]]:
     """Yield the occurrences of an entry that are due in a cycle.
 
     Each is its number, from 0, and the entry with the cycles of that occurrence.
 
-    index: position of the entry in the plan
+    - index: position of the entry in the plan
+    - end_s: see `begun`
     """
     kind = FAULTS[event.kind]
     if event.mtbf_s:
         numbers: Any = _at_random(event, cycle, cycle_s, streams.picker(seed, "failures", index))
     else:
-        before, by_now = (_begun(event, one, cycle_s) for one in (cycle - 1, cycle))
+        before, by_now = (begun(event, one, cycle_s, end_s) for one in (cycle - 1, cycle))
         # Of a lasting fault only the latest occurrence counts, so that it never adds to itself.
         numbers = range(max(0, by_now - 1) if kind.lasts else before, by_now)
     for number in numbers:
@@ -88,12 +121,18 @@ def due(event: Any, cycle: int, cycle_s: float, seed: int, index: int) -> Iterat
             yield number, placed
 
 
-def _begun(event: Any, cycle: int, cycle_s: float) -> int:
-    """Return how many occurrences of an entry begin in this cycle or earlier."""
+def begun(event: Any, cycle: int, cycle_s: float, end_s: float = math.inf) -> int:
+    """Return how many occurrences of an entry begin in this cycle or earlier.
+
+    end_s: the end of the run. Its last cycle takes all that are left before then, so that their
+    total does not depend on the period.
+    """
     period, first, until, every = (
         round(_MICRO * one) for one in (cycle_s, event.at_s, event.until_s, event.every_s)
     )
     latest = cycle * period - period // 2 - 1
+    if end_s < math.inf and cycle * period >= round(_MICRO * end_s):
+        latest = round(_MICRO * end_s) - 1
     if until and not FAULTS[event.kind].lasts:
         latest = min(latest, until)
     if latest < first:

@@ -355,6 +355,9 @@ RANDOM, INITIAL = "random", "initial"
 REUSED, NEW = "reused", "new"
 """The id of a newcomer, see `faults.churn_ids` and node_ids.py."""
 
+OVERALL, EACH = "overall", "each"
+"""How the share of churn becomes a number of nodes, see `faults.churn_rounding`."""
+
 AUTO, TRAIN = "auto", "train"
 """With ASK, how a newcomer begins, see `faults.newcomer_start`."""
 
@@ -380,13 +383,20 @@ class Churn(FaultKind):
             high=1.0,
         )
         churn_first_cycle: int = option(10, "First cycle of churn.", low=1)
-        churn_last_cycle: int = option(20, "Last cycle of churn.", low=1)
+        churn_last_cycle: int = option(0, "Last cycle of churn. 0: until the end.", low=0)
         churn_ids: str = option(
-            REUSED,
-            "Id of a newcomer, also for churn in `plan`. 'new': one that nobody knows, so the node "
-            "that has left is gone, and messages to it are lost. 'reused': that of the node that "
-            "it replaces, with its place in all views, so churn removes no hub.",
+            NEW,
+            "Id of a newcomer, also for churn in `plan`. 'new': one that nobody knows, unless the "
+            "run has fixed members. The node that has left is gone, and messages to it are lost. "
+            "'reused': that of the node that it replaces, with its place in all views, so churn "
+            "removes no hub.",
             choices=(REUSED, NEW),
+        )
+        churn_rounding: str = option(
+            OVERALL,
+            "How a share becomes whole nodes, also for churn in `plan`. 'overall': the total so "
+            "far is rounded, which keeps the rate. 'each': every turn is rounded by itself.",
+            choices=(OVERALL, EACH),
         )
         newcomer_model: str = option(
             RANDOM,
@@ -406,7 +416,7 @@ class Churn(FaultKind):
         if section.churn_fraction <= 0:
             return []
         victims = {"fraction": section.churn_fraction, "spare_hubs": section.spare_hubs}
-        return [interval(section, Churn.name) | victims]
+        return [interval(section, Churn.name, endless=True) | victims]
 
     @staticmethod
     def is_between_cycles(event: Any) -> bool:

@@ -11,9 +11,10 @@ real time the hubs, and so the victims, can differ between runs with the same se
 
 from __future__ import annotations
 
+import math
 import random
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -30,7 +31,9 @@ from healmpi.faults.kinds import (
     NEW,
     NO_END,
     OUTAGES,
+    OVERALL,
     REUSED,
+    SHORTEST,
     STATE,
     TRAIN,
     Byzantine,
@@ -49,6 +52,9 @@ ANY_NUMBER = 2**31
 
 FAULT_FREE = "no faults"
 """The description of an empty plan."""
+
+USUAL_CYCLES = 30
+"""The length of the run for which the default cycles of the short options are chosen."""
 
 
 def fields_of_kind(kind: str) -> set[str]:
@@ -121,6 +127,14 @@ FaultEvent: Any = assemble(
 class GeneralOptions(ShortFields):
     """Faults. The options below describe one event of each kind; `plan` lists further events."""
 
+    cycle_s: float = option(
+        -1.0,
+        "The seconds that a cycle in the options above stands for, so that faults do not depend on "
+        f"the period. 0: they count the run's own cycles. -1: `run.seconds` / {USUAL_CYCLES}, unless "
+        "a cycle of a fault is given; else 0.",
+        low=-1.0,
+        high=1e9,
+    )
     spare_hubs: bool = option(
         False,
         "Whether crash_fraction, crash_nodes and churn_fraction exclude the current "
@@ -146,12 +160,53 @@ FaultsSection: Any = assemble(
 
 def events_of(section: Any) -> tuple[Any, ...]:
     """Return the whole plan: the entries of the short options, then `plan`. Raises UsageError."""
-    short = [
+    short = short_entries(section)
+    if section.cycle_s > 0:
+        short = [entries_in_seconds.converted(event, section.cycle_s) for event in short]
+    return (*short, *section.plan)
+
+
+def short_entries(section: Any) -> list[Any]:
+    """Return the entries of the short options, in cycles. Raises UsageError."""
+    return [
         FaultEvent(kind=name, **values)
         for name, kind in FAULTS.items()
         for values in kind.short(section)
     ]
-    return (*short, *section.plan)
+
+
+def named_events(section: Any) -> Iterator[tuple[str, Any]]:
+    """Yield each entry of the whole plan, after the prefix with which the user names its fields."""
+    events = events_of(section)
+    for index, event in enumerate(events, len(section.plan) - len(events)):
+        yield f"faults.plan[{index}]." if index >= 0 else f"faults.{event.kind}_", event
+
+
+def as_given(section: Any, prefix: str, event: Any, field: str) -> tuple[str, Any]:
+    """Return the option and the value from which a field of an entry comes."""
+    if prefix.startswith("faults.plan"):
+        return prefix + field, getattr(event, field)
+    option = prefix + (FAULTS[event.kind].first_field if field in ("cycle", "at_s") else field)
+    return option, getattr(section, option.removeprefix("faults."))
+
+
+def cycle_s_of(section: Any, run_s: float, given: Collection[str]) -> float:
+    """Return `faults.cycle_s`, resolved. Raises UsageError.
+
+    - run_s: `run.seconds`
+    - given: the options that the user has set
+    """
+    if section.cycle_s == 0 or section.cycle_s >= SHORTEST:
+        return float(section.cycle_s)
+    if section.cycle_s != -1:
+        raise section.refusal("cycle_s", f"expected -1, 0, or at least {SHORTEST}")
+    in_cycles = [*filter(entries_in_seconds.counts_cycles, short_entries(section))]
+    for event in in_cycles:
+        names = FAULTS[event.kind].first_field, "last_cycle"
+        is_placed = any(f"faults.{event.kind}_{name}" in given for name in names)
+        if is_placed or event.restart_after:
+            return 0.0
+    return math.ceil(1000 * run_s / USUAL_CYCLES) / 1000 if in_cycles else 0.0
 
 
 def has_churn(section: Any) -> bool:
@@ -174,13 +229,9 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
     - rule: the class of the rule; None: not checked
     - regions: names of the regions of the network
     """
-    events = events_of(section)
-    short = len(events) - len(section.plan)
-    for index, event in enumerate(events):
+    for where, event in named_events(section):
         if rule is not None:
             FAULTS[event.kind].check_rule(event, rule)
-        # Name the field as the user wrote it.
-        where = f"faults.plan[{index - short}]." if index >= short else f"faults.{event.kind}_"
         for node in event.nodes:
             if node >= nodes:
                 raise UsageError(f"{where}nodes", node, f"expected a node id: 0 to {nodes - 1}")
@@ -197,15 +248,13 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
                     f"{where}{name}", getattr(event, name), f"expected at most run.nodes ({nodes})"
                 )
         if event.cycle > cycles:
-            first = "cycle" if index >= short else FAULTS[event.kind].first_field
-            raise UsageError(
-                f"{where}{first}", event.cycle, f"expected at most run.cycles ({cycles})"
-            )
+            allowed = f"expected at most run.cycles ({cycles})"
+            raise UsageError(*as_given(section, where, event, "cycle"), allowed)
 
 
 def check_without_time(section: Any, why: str) -> None:
     """Raise UsageError if the plan needs seconds. why: the end of the sentence 'expected 0'."""
-    for name in ("crash_mtbf_s", "crash_restart_after_s"):
+    for name in ("cycle_s", "crash_mtbf_s", "crash_restart_after_s"):
         if getattr(section, name):
             raise UsageError(f"faults.{name}", getattr(section, name), f"expected 0{why}")
     for event in section.plan:
@@ -290,6 +339,9 @@ def scenario(events: Sequence[Any], churn_ids: str = REUSED, start: str = AUTO) 
 
 # The victims.
 
+_IN_CYCLES, _IN_SECONDS = 2**32, 2**33
+"""Added to a cycle, or to the number of an occurrence, in the key of a random stream."""
+
 
 class Surroundings(NamedTuple):
     """What the choice of victims depends on.
@@ -310,6 +362,8 @@ class Plan:
     - spared: whether no node is ever hit
     - cycle_s: seconds from the beginning of a cycle to the beginning of the next; 0 in lockstep
     - nodes, path_of: the number of nodes, and where files are; only for traces and bursts
+    - rounding: `faults.churn_rounding`
+    - end_s: the second since cycle 1 began at which the run ends, if seconds end it
     """
 
     def __init__(
@@ -320,9 +374,11 @@ class Plan:
         cycle_s: float = 0.0,
         nodes: int = 0,
         path_of: PathOf = Path,
+        rounding: str = OVERALL,
+        end_s: float = math.inf,
     ):
         self._events, self._seed, self._spared = tuple(events), seed, spared
-        self._cycle_s = cycle_s
+        self._cycle_s, self._rounding, self._end_s = cycle_s, rounding, end_s
         self._outages = {
             index: Outages(event, index, seed, nodes, cycle_s, path_of)
             for index, event in enumerate(events)
@@ -350,6 +406,7 @@ class Plan:
         hit: set[int] = set()
         if self._spared:
             surroundings = Surroundings(())
+        unhit_before: dict[int, int] = {}  # by position of the entry
         for key, event, times in self._due(cycle):
             rng = streams.picker(self._seed, "faults", *key)
             # A trace yields many entries that name a node. They must not go through all nodes.
@@ -359,10 +416,18 @@ class Plan:
                 if FAULTS[event.kind].hits_nodes:
                     spared = hit.union(surroundings.hubs) if event.spare_hubs else hit
                     free = [node for node in among if node not in spared]
-                    victims = _pick(event, free, surroundings, hit, rng)
+                    # A share refers to all live nodes, spared ones included.
+                    unhit, turn = len(surroundings.live) - len(hit), 0
+                    if self._keeps_rate(event):
+                        unhit, turn = unhit_before.setdefault(key[1], unhit), _turn(key, event)
+                    count = _of_turn(event.fraction * unhit, turn) if event.fraction else 1
+                    victims = _pick(event, free, surroundings, count, rng)
                 hit.update(victims)
                 found.append((event, victims))
         return found
+
+    def _keeps_rate(self, event: Any) -> bool:
+        return bool(event.kind == Churn.name and self._rounding == OVERALL)
 
     def _due(self, cycle: int) -> Iterator[tuple[tuple[int, int], Any, int]]:
         """The entries that are due in a cycle: key of the random stream, entry, number of times."""
@@ -375,12 +440,13 @@ class Plan:
                     yield (cycle, index), FaultEvent(nodes=(node,), **fields), 1
             elif entries_in_seconds.is_timed(event):
                 # The stream does not depend on the cycle, so all periods have the same victims.
+                end_s = self._end_s if self._keeps_rate(event) else math.inf
                 for number, placed in entries_in_seconds.due(
-                    event, cycle, self._cycle_s, self._seed, index
+                    event, cycle, self._cycle_s, self._seed, index, end_s
                 ):
-                    yield (number + 2**33, index), placed, 1
+                    yield (number + _IN_SECONDS, index), placed, 1
             elif times := self._times(index, event, cycle):
-                yield (cycle + 2**32, index), event, times
+                yield (cycle + _IN_CYCLES, index), event, times
 
     def _times(self, index: int, event: Any, cycle: int) -> int:
         """Return how many times an entry is due in a cycle.
@@ -409,6 +475,8 @@ def remarks(cycle: int, due: Sequence[tuple[Any, list[int]]]) -> list[tuple[str,
         count = len(victims)
         if not FAULTS[event.kind].hits_nodes:
             begun += [(event.kind, wording(event))] if event.cycle == cycle else []
+        elif event.kind == Churn.name and event.fraction and not count:
+            continue  # a small share has victims only in some turns
         elif not count or event.dose not in (0, count):
             missed.append(("none", f"{wording(event)}: hit {_nodes(count) if count else 'nobody'}"))
     return missed + begun
@@ -431,13 +499,23 @@ def _among(nodes: Sequence[int], live: Sequence[int]) -> list[int]:
     return [node for node, at in places if at < len(live) and live[at] == node]
 
 
+def _turn(key: tuple[int, int], event: Any) -> int:
+    """Return how often an entry has been due before. key: that of its random stream."""
+    return key[0] - (_IN_SECONDS if key[0] >= _IN_SECONDS else _IN_CYCLES + event.cycle)
+
+
+def _of_turn(mean: float, turn: int) -> int:
+    """Return the number of victims in a turn, such that the total is the nearest whole one."""
+    return round(mean * (turn + 1)) - round(mean * turn)
+
+
 def _pick(
-    event: Any, free: list[int], surroundings: Surroundings, hit: set[int], rng: random.Random
+    event: Any, free: list[int], surroundings: Surroundings, count: int, rng: random.Random
 ) -> list[int]:
     """Return the victims of an entry.
 
     - free: nodes that it may hit
-    - hit: nodes that have already been hit in this cycle
+    - count: how many it hits if it chooses at random
     """
     if event.nodes:
         return [node for node in dict.fromkeys(event.nodes) if node in free]
@@ -447,11 +525,7 @@ def _pick(
         ]
     if event.hubs != ANY:
         return _pick_hubs(event, free, surroundings.hubs, rng)
-    if not event.fraction:
-        return rng.sample(free, min(len(free), 1))
-    # The share refers to all live nodes, spared ones included: 20 % of 100 nodes are 20 nodes.
-    unhit = sum(node not in hit for node in surroundings.live)
-    return rng.sample(free, min(len(free), round(event.fraction * unhit)))
+    return rng.sample(free, min(len(free), count))
 
 
 def _pick_hubs(event: Any, free: list[int], hubs: Sequence[int], rng: random.Random) -> list[int]:

@@ -95,7 +95,7 @@ class Rule(Stateful):
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer` and
-      with `faults.churn_ids = "new"`
+      under true churn
     - sends_updates: it sends updates instead of whole models
     - sends_entries: a message has only some entries of a model
     - sends_slices: these entries are a slice that one node averages for all

@@ -21,6 +21,7 @@ from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, by_name, changed, config_hash, unused_in
 from healmpi.results import curves, peer_log, printable
+from healmpi.results.caveats import as_it_ran
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import attribute_of, damage_of
 from healmpi.results.reader import open_file, open_results
@@ -400,7 +401,7 @@ def _fault_lines(file: Upgraded) -> list[str]:
         said = "" if node >= 0 and said[-1:].isdigit() else said
         events[cycle, node >= 0, printable(kind), said] += 1
     hit = sum(node >= 0 and kind != b"restart" for node, kind in zip(*columns[1:3], strict=True))
-    plan = _facts(file["faults"])["scenario"]
+    plan = as_it_ran(_facts(file["faults"])["scenario"], _facts(file["provenance"]))
     planned = f" ({'planned: ' if incidents else ''}{plan})" if plan else ""
     lines = [_fault_line(*event, number) for event, number in sorted(events.items())]
     return ["", f"faults: {plural(hit, 'node')} hit{planned}", *_first(lines), *_first(incidents)]

@@ -24,7 +24,9 @@ from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.host import RealTimeHost
 from healmpi.clocks.realtime.transport import RealTimeTransport
 from healmpi.config.configuration import Config
-from healmpi.engine import overlay_only, provenance
+from healmpi.config.effects import refusals
+from healmpi.config.effects.idle_faults import Length
+from healmpi.engine import budget, overlay_only, provenance
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.engine.end_of_cycle import Progress, Watch
@@ -46,6 +48,7 @@ from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
 from healmpi.runs.real_time_run import RealTimeRun
 from healmpi.runs.state_saver import State, StateSaver
+from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.interface import Transport
 
 if TYPE_CHECKING:
@@ -103,6 +106,9 @@ def run(
         ranks.of_first(lambda: trace.check_place(out.path, options.force, options.resume))
     options = replace(options, limits=options.limits.with_files(out.stop_file))
     prepared = prepare(config, ranks)
+    with ranks.refuse_together():
+        if not (options.resume and out.folder.has_begun()):
+            _check_faults_come(prepared)
     if trace is not None:
         with ranks.refuse_together():
             trace.check_cycles(1 - config.run.warmup_cycles, prepared.last_cycle)
@@ -110,6 +116,13 @@ def run(
         return Finished(execute(prepared, ranks, out, lambda state: None, options), True)
     with contextlib.closing(display(prepared, ranks, out.folder)) as shown:
         return Finished(execute(prepared, ranks, out, shown.watch, options, shown.start), True)
+
+
+def _check_faults_come(prepared: Prepared) -> None:
+    """Raise UsageError if the run ends before a fault, which may show only with its period."""
+    config, period = prepared.config, prepared.clock.period
+    length = Length(prepared.last_cycle, period / TICKS_IN_S, budget.end_s(config, period))
+    refusals.check_faults(config, length)
 
 
 def execute(

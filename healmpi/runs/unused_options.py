@@ -16,6 +16,7 @@ from healmpi.algorithms.participation import Draw
 from healmpi.clocks.simulated.rehearsal import MOST_ROUNDS, Rehearsal, silenced
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
+from healmpi.config.effects import refusals
 from healmpi.config.sections import LOCKSTEP
 from healmpi.job.process import note
 from healmpi.node import Action, EnterGroup, GroupAveraged, Node, Setup, pace
@@ -45,10 +46,12 @@ LEARNER: Any = SimpleNamespace(size=256, whole_size=256, buffers=0, places=None)
 
 
 def check_all(config: Config) -> None:
-    """Like `check_general`, and refuse the options of shipped rules too.
+    """Like `check_general`, and refuse the options of shipped rules, idle faults and skews too.
 
     A suite does not do this, since it may set them for all of its algorithms.
     """
+    refusals.check_options(config)
+    refusals.check_faults(config)
     check_general(config)
     choice, section = config.chosen.choices["rule"], config.rule
     if not choice.own:

@@ -71,7 +71,11 @@ def _kept_defaults(
         if kept is None:
             kept = {name: of_suite[name] for name in of_suite.keys() - config.given - config.unused}
             table = config.to_table()
-            plain = {name for name, value, _, today in defaults_in(table) if value == today}
+            plain = {
+                name
+                for name, value, first, today in defaults_in(table)
+                if value == today or kept.get(name) == first
+            }
             if not all(name in plain or was_default(table, name, kept[name]) for name in kept):
                 return {}
         if kept:
@@ -121,12 +125,16 @@ def _computation(out: OutputPath) -> tuple[int, str]:
 
 def _corrections(config: Config, version: int, ranks: Ranks) -> str:
     """What this version computes differently in a run. Its data and its model decide that."""
-    job = ranks if config.data.local or can_spread(config, ranks) else Ranks()
     texts = []
     # A run that is refused now cannot be repeated, and gets no further seeds either.
     with contextlib.suppress(Refused):
-        texts = computation.differences(prepare(config, job), version)
+        texts = computation.differences(prepare(config, job_for(config, ranks)), version)
     return "; ".join(dict.fromkeys(text for of_rank in ranks.of_all(texts) for text in of_rank))
+
+
+def job_for(config: Config, ranks: Ranks) -> Ranks:
+    """The ranks on which to prepare a run that is only looked at."""
+    return ranks if config.data.local or can_spread(config, ranks) else Ranks()
 
 
 def can_spread(config: Config, ranks: Ranks) -> bool:

@@ -31,7 +31,7 @@ from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
 from healmpi.runs.progress import Show
 from healmpi.settings import UsageError
-from healmpi.suites import begun
+from healmpi.suites import begun, equal_faults
 from healmpi.suites.begun import can_spread
 from healmpi.suites.free_ranks import Claims, Report, Reports, remove_claims
 from healmpi.suites.progress import BEGUN, CYCLES, ENDED, SAID, SuiteBar
@@ -124,6 +124,7 @@ def run(
     for text in suite.notes():
         note(text)
     paths = _paths(suite, folder)
+    equal_faults.check(suite.experiments, paths, ranks)
     suite = begun.continued(suite, paths, ranks, verify)
     found = ranks.of_first(lambda: _checked_states(suite, folder, paths, force, verify))
     disks.found_at(folder, ranks)

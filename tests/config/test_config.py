@@ -11,6 +11,7 @@ import pytest
 from healmpi.config.configuration import Config
 from healmpi.config.identity import MAY_CHANGE, Identity, decides
 from healmpi.config.sections import SECTIONS
+from healmpi.faults.kinds import NO_END
 from healmpi.faults.plan import FaultEvent
 from healmpi.files.stored_options import changed, config_hash, read
 from healmpi.settings import UsageError
@@ -265,6 +266,6 @@ def test_the_short_fault_fields_become_events_before_the_plan():
     )
     assert config.fault_events() == (
         FaultEvent(kind="crash", cycle=10, fraction=0.2),
-        FaultEvent(kind="churn", cycle=10, last_cycle=20, fraction=0.1),
+        FaultEvent(kind="churn", cycle=10, last_cycle=NO_END, fraction=0.1),
         FaultEvent(kind="crash", cycle=3, hubs="one"),
     )

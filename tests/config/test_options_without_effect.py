@@ -332,12 +332,13 @@ def test_attackers_either_change_a_run_or_get_a_note(algorithm, clock):
 # Where notes appear.
 
 ON_ALPHA = "healmpi: note: data.alpha has no effect"
+ON_TAU = "healmpi: note: rule.outer_tau has no effect"
 
 
 @pytest.mark.parametrize("how", [["--dry-run"], ["-o", "out.h5"]], ids=["dry run", "run"])
 def test_the_command_prints_a_note_once_and_goes_on(how, tmp_path):
-    done = healmpi("run", *sets(*TINY, "data.alpha=0.1"), *how, cwd=tmp_path)
-    assert done.code == 0 and done.err.count(ON_ALPHA) == 1
+    done = healmpi("run", *sets(*TINY, "rule.outer_tau=0.1"), *how, cwd=tmp_path)
+    assert done.code == 0 and done.err.count(ON_TAU) == 1
 
 
 def test_an_experiment_notes_a_test_fraction_beside_test_data(capsys):

@@ -43,7 +43,7 @@ def refused(sentence):
             {"crash_cycle": 1, "crash_hubs": "one", "crash_dose": 2, "crash_best_connected": 3},
             [{"hubs": "one", "dose": 2}, {"best_connected": 3}],
         ),
-        ({"churn_fraction": 0.5}, [CHURN | {"cycle": 10, "last_cycle": 20}]),
+        ({"churn_fraction": 0.5}, [CHURN | {"cycle": 10, "last_cycle": ENDLESS}]),
         ({"loss_fraction": 0.5}, [LOSS | {"last_cycle": ENDLESS}]),
         ({"loss_fraction": 0.5, "loss_last_cycle": 1}, [LOSS | {"last_cycle": 1}]),
         ({"partition_cut": "halves"}, [PARTITION | {"cycle": 10, "last_cycle": 20}]),
@@ -128,7 +128,7 @@ def test_a_trace_takes_no_victims_and_is_not_repeated():
         ),
         (
             {"churn_fraction": 1, "churn_last_cycle": 9},
-            "expected at least faults.churn_first_cycle (10)",
+            "expected 0 or at least faults.churn_first_cycle (10)",
         ),
         (
             {"loss_first_cycle": 3, "loss_last_cycle": 2},

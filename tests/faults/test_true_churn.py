@@ -1,4 +1,4 @@
-"""With `faults.churn_ids = "new"` a node that leaves is gone, and its newcomer is a stranger."""
+"""In true churn a node that leaves is gone, and its newcomer is a stranger."""
 
 import h5py
 import numpy as np
@@ -10,12 +10,10 @@ from support.runs import drawn
 from support.runs.simulate import bits, execute, reference_bits, simulate
 
 from healmpi.config.configuration import Config
-from healmpi.config.effects.notes import notes_on
 from healmpi.faults.node_ids import ID_LIMIT, NodeIds
 from healmpi.messages import MODEL, Message
-from healmpi.settings import UsageError
 
-NEW = "faults.churn_ids=new"
+NEW, REUSED = "faults.churn_ids=new", "faults.churn_ids=reused"
 SMALL = [*drawn.TINY, "run.nodes=16", "topology.view_size=6", "elevator.hub_count=2"]
 CHURN = ["faults.churn_fraction=0.25", "faults.churn_first_cycle=4", "faults.churn_last_cycle=7"]
 HUBS_LEAVE = 'faults.plan=[{kind = "churn", cycle = 8, hubs = "all"}]'
@@ -55,7 +53,7 @@ def test_the_ids_of_a_place_begin_again_at_the_limit():
 
 @pytest.mark.parametrize("clock", [[], SIMULATED], ids=["lockstep", "simulated"])
 def test_a_newcomer_inherits_the_role_of_a_hub_only_with_its_id(clock):
-    reused = simulate(*SMALL, *clock, "run.cycles=8", HUBS_LEAVE)
+    reused = simulate(*SMALL, *clock, "run.cycles=8", HUBS_LEAVE, REUSED)
     hubs = reused.column("is_hub")[6]
     assert hubs.sum() == 2 and reused.column("is_hub")[7, hubs].all()
     assert not reused.column("messages_dropped")[:-1].any()
@@ -169,31 +167,17 @@ def test_a_custom_rule_gets_new_ids_only_if_it_declares_open_membership(tmp_path
     for name, has_new_ids in (("Open", True), ("Closed", False)):
         run = simulate(*options, f"rule.factory={tmp_path}/rules.py:{name}")
         assert run.column("messages_dropped").any() == has_new_ids
-        assert ("has fixed members" in " ".join(notes_on([run.config]))) != has_new_ids
-
-
-@pytest.mark.parametrize(("algorithm", "topology"), [("ring", "ring"), ("allreduce", "standby")])
-def test_fixed_members_keep_their_ids_and_say_so(algorithm, topology):
-    options = [*SMALL, *CHURN, "run.cycles=5", f"run.algorithm={algorithm}"]
-    assert_same(bits(options), bits([*options, NEW]), algorithm)
-    (note,) = (text for text in notes_on([resolved(*options, NEW)]) if "churn_ids" in text)
-    assert f"the topology {topology!r} has fixed members, so a newcomer takes over the id" in note
-
-
-def test_churn_with_reused_ids_gets_a_note_that_names_the_option():
-    (note,) = notes_on([resolved(HUBS_LEAVE)])
-    assert "faults.churn_ids = 'new'" in note
-    assert notes_on([resolved(HUBS_LEAVE, NEW)]) == []
 
 
 @pytest.mark.parametrize(
-    ("option", "reason"),
-    [
-        ("elevator.lift_cycle=3", "Lift draws hubs from a list of all ids"),
-        ("ledger.kind=log", "members and their keys are fixed"),
-        ("run.nodes=65537", "more than 65,536 nodes"),
-    ],
+    "option",
+    ["run.algorithm=ring", "run.algorithm=allreduce", "elevator.lift_cycle=3", "ledger.kind=log"],
 )
-def test_what_needs_known_ids_is_refused(option, reason):
-    with pytest.raises(UsageError, match=f"faults.churn_ids.*expected 'reused'.*{reason}"):
-        resolved(*CHURN, NEW, option)
+def test_fixed_members_keep_their_ids(option):
+    options = [*SMALL, *CHURN, "run.cycles=5", option]
+    assert_same(bits(options), bits([*options, REUSED]), option)
+
+
+@pytest.mark.parametrize(("nodes", "has_new_ids"), [(65536, True), (65537, False)])
+def test_ids_are_new_by_default_while_there_are_enough(nodes, has_new_ids):
+    assert resolved(*CHURN, f"run.nodes={nodes}").chosen.renews_ids == has_new_ids

@@ -86,7 +86,7 @@ def test_every_option_has_a_first_default_and_these_never_change():
 @pytest.mark.parametrize(
     ("faults", "kept"),
     [
-        (CHURN, "faults.churn_ids = 'reused'"),
+        (CHURN, "faults.newcomer_model = 'random'"),
         (["faults.plan=[{kind='loss', cycle=2, fraction=0.5}]"], "faults.plan[0].last_cycle = 0"),
     ],
 )
@@ -99,9 +99,9 @@ def test_a_stopped_run_resumes_with_the_defaults_that_it_began_with(faults, kept
 
 
 def test_a_value_that_the_user_has_set_is_not_taken_for_a_default(capsys):
-    until([*SMALL, *CHURN, "faults.churn_ids=new"], Path("a.h5"), 2)
+    until([*SMALL, *CHURN, "faults.newcomer_model=initial"], Path("a.h5"), 2)
     said = today(capsys, "run", *sets(*SMALL, *CHURN), "--resume", "-o", "a.h5", code=2)
-    assert "faults.churn_ids was 'new' but is now 'reused'" in said
+    assert "faults.newcomer_model was 'initial' but is now 'random'" in said
 
 
 def test_a_stopped_run_may_differ_in_an_option_that_it_does_not_use(capsys):
@@ -130,9 +130,11 @@ def test_a_half_done_suite_goes_on_with_the_defaults_that_it_began_with(capsys):
     today(capsys, "suite", "suite.toml", "--only", "heal-*-s1", "-o", "out")
     before = contents("out")
     said = later("suite", "suite.toml", "-o", "out")
-    assert "goes on as it began, with faults.churn_ids = 'reused';" in said
+    assert "goes on as it began, with faults.newcomer_model = 'random';" in said
     assert before.items() <= contents("out").items()
-    assert {stored(path, "faults.churn_ids") for path in Path("out").glob("*.h5")} == {"reused"}
+    assert {stored(path, "faults.newcomer_model") for path in Path("out").glob("*.h5")} == {
+        "random"
+    }
     assert healmpi_analysis.runs("out").groupby("label").size().tolist() == [2, 2, 2, 2]
 
 
@@ -141,7 +143,7 @@ def test_runs_with_unlike_settings_are_never_averaged(capsys):
     later("suite", "suite.toml", "--only", "heal-*-s2", "-o", "out")
     assert sorted(healmpi_analysis.runs("out").groupby("label").size()) == [1, 1, 2]
     said = later("suite", "suite.toml", "-o", "out", code=2)
-    assert "heal-churn-s2.h5 belongs to another run: faults.churn_ids was 'new'" in said
+    assert "heal-churn-s2.h5 belongs to another run: faults.newcomer_model was 'initial'" in said
 
 
 def test_an_option_that_a_run_has_not_used_neither_repeats_it_nor_splits_its_group(capsys):
@@ -153,7 +155,7 @@ def test_an_option_that_a_run_has_not_used_neither_repeats_it_nor_splits_its_gro
         "suite.toml",
         "--only",
         "*-crash-*",
-        *sets("faults.churn_ids=new"),
+        *sets("faults.newcomer_model=initial"),
         "-o",
         "out",
     )

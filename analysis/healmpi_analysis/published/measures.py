@@ -13,6 +13,7 @@ from healmpi_analysis.published.overlays import can_be_measured, overlay_numbers
 from healmpi_analysis.published.runs import Run, Value, agrees
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
+from healmpi_analysis.results.caveats import as_it_ran
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.scenario import FAULT_FREE
 
@@ -66,7 +67,7 @@ def _refused(record: Record, data: dict) -> str:
         return "" if can_be_measured(record) else unknown
     if record.algorithm not in data["algorithms"]:
         return f"uses an algorithm without published numbers ({record.algorithm})"
-    if record.scenario not in _scenarios(data):
+    if _scenario(record) not in _scenarios(data):
         return f"has faults without published numbers ({record.scenario})"
     return ""
 
@@ -85,6 +86,11 @@ def _task(record: Record, data: dict) -> tuple[str, dict]:
     return name, differing
 
 
+def _scenario(record: Record) -> str:
+    """The tables name only new ids, and only if the run has had them."""
+    return as_it_ran(record.scenario, record.facts.provenance).replace(" (reused ids)", "")
+
+
 def _scenarios(data: dict) -> set[str]:
     return {
         FAULT_FREE,
@@ -96,7 +102,7 @@ def _scenarios(data: dict) -> set[str]:
 def _run(record: Record, data: dict) -> Run:
     task, _ = _task(record, data)
     fields: dict[str, Value] = {"task": task}
-    fields |= {"algorithm": record.algorithm, "scenario": record.scenario}
+    fields |= {"algorithm": record.algorithm, "scenario": _scenario(record)}
     fields |= {name: record.config[name] for name in data["fields"] if name in record.config}
     if data["tasks"][task].get("overlay"):
         numbers, curve = overlay_numbers(record, data["elevator"]["faults"]["watched_cycles"]), None

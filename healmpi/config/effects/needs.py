@@ -38,7 +38,7 @@ from healmpi.config.protocol.needs import (
 from healmpi.config.sections import LOG, REALTIME, SECTIONS, TIMED
 from healmpi.datasets.formats.arrays import InPython
 from healmpi.datasets.formats.synthetic import Synthetic
-from healmpi.faults import plan
+from healmpi.faults import entries_in_seconds, plan
 from healmpi.faults.behaviours import BEHAVIOURS
 from healmpi.faults.behaviours.behaviour import OPTIONS as OPTIONS_OF_BEHAVIOURS
 from healmpi.faults.kinds import (
@@ -108,6 +108,26 @@ def _has_failures(run: Run) -> bool:
     kinds = {event.kind for event in plan.events_of(run.sections["faults"])}
     has_absences = run["compute.availability"] != machines.ALWAYS
     return has_absences or not kinds <= {Loss.name, Byzantine.name}
+
+
+def _rounds_churn(run: Run) -> bool:
+    """Whether churn repeats with a share that may be no whole number of the live nodes."""
+    events = plan.events_of(run.sections["faults"])
+    of_nodes = [one for one in events if FAULTS[one.kind].hits_nodes or one.kind in OUTAGES]
+    loses_nodes = run["compute.availability"] != machines.ALWAYS or run["clock.kind"] == REALTIME
+    for event in of_nodes:
+        is_whole = round(event.fraction * run["run.nodes"], 9).is_integer()
+        is_steady = is_whole and len(of_nodes) == 1 and not loses_nodes
+        repeats = event.fraction and event.last_cycle > event.cycle
+        if event.kind == Churn.name and (
+            entries_in_seconds.is_timed(event) or (repeats and not is_steady)
+        ):
+            return True
+    return False
+
+
+def _has_cycles_of_faults(run: Run) -> bool:
+    return any(map(entries_in_seconds.counts_cycles, plan.short_entries(run.sections["faults"])))
 
 
 def _may_lack_test_part(run: Run) -> bool:
@@ -195,6 +215,8 @@ def _of_faults() -> dict[str, Needs]:
         "rule.newcomers_ask": (Fact("runs with churn, or restarts from 'ask'", _has_newcomers),),
         "rule.failures_abort": (HAS_TIME, FAILURES),
         "faults.churn_ids": (CHURN,),
+        "faults.churn_rounding": (Fact("churn that may need rounding", _rounds_churn),),
+        "faults.cycle_s": (HAS_TIME, Fact("short options with cycles", _has_cycles_of_faults)),
         "faults.newcomer_model": (LEARNS, CHURN, OneOf("faults.newcomer_start", (AUTO, TRAIN))),
         "faults.newcomer_start": (LEARNS, CHURN),
         **each("faults", "loss_first_cycle loss_last_cycle", with_any("faults.loss_fraction")),

@@ -16,7 +16,7 @@ from healmpi.config.effects.run import Run
 from healmpi.config.effects.table import notes_on_options
 from healmpi.faults import plan
 from healmpi.faults.behaviours import kinds_of
-from healmpi.faults.kinds import NEW, Byzantine, Churn
+from healmpi.faults.kinds import Byzantine
 
 
 def notes_on(configs: Iterable[Config]) -> list[str]:
@@ -24,7 +24,7 @@ def notes_on(configs: Iterable[Config]) -> list[str]:
 
     A suite sets options for all of its algorithms, so an option gets a note only if it has an
     effect in none of the runs that set it. A fault gets one if it spares any run, since that run
-    would look robust.
+    would look robust. A single run is refused instead, see refusals.py.
     """
     unmet: dict[str, Condition | None] = {}
     on_faults: list[str] = []
@@ -46,29 +46,11 @@ def unmet_conditions(config: Config) -> dict[str, Condition | None]:
 def _on_faults(config: Config) -> Iterator[str]:
     run = Run(config.sections, config.chosen)
     for event in config.fault_events():
-        if reason := why_idle(event, run):
-            yield f"the fault {plan.wording(event)!r} has no effect on {config.title}: {reason}"
-        elif event.kind == Churn.name:
-            yield from _on_reused_ids(config)
+        if idle := why_idle(event, run):
+            fault = plan.wording(event)
+            yield f"the fault {fault!r} has no effect on {config.title}: {idle.reason}"
         elif event.kind == Byzantine.name:
             for behaviour in kinds_of(event.behaviour):
                 if target := missing_target(behaviour, run):
                     attack = f"the Byzantine behaviour {behaviour.name!r}"
                     yield f"{attack} has no effect on {config.title}: it alters only {target}"
-
-
-def _on_reused_ids(config: Config) -> Iterator[str]:
-    """Say so if churn is milder than it sounds, because newcomers keep the ids of those that left."""
-    fixed = config.chosen.fixed_membership
-    is_new = config.faults.churn_ids == NEW
-    if is_new and fixed:
-        name = config.chosen.choices[fixed].label
-        yield (
-            f"faults.churn_ids = {NEW!r} has no effect on {config.title}: the {fixed} {name!r} has "
-            "fixed members, so a newcomer takes over the id and the links of the node that has left"
-        )
-    elif not is_new and not fixed:
-        yield (
-            "in churn, a newcomer takes over the id of the node that has left, and so its place in "
-            f"all views, even as a hub; with faults.churn_ids = {NEW!r} that node is gone"
-        )

@@ -106,9 +106,13 @@ def notes_on_options(unmet: Mapping[str, Condition | None]) -> list[str]:
     options_by_need: dict[str, list[str]] = {}
     for option, condition in unmet.items():
         if condition is not None:
-            need = f"runs with {condition.text}" if isinstance(condition, OneOf) else condition.text
-            options_by_need.setdefault(need, []).append(option)
+            options_by_need.setdefault(applies_to(condition), []).append(option)
     return [_on_options(options, need) for need, options in options_by_need.items()]
+
+
+def applies_to(condition: Condition) -> str:
+    """A noun phrase that continues "it applies only to"."""
+    return f"runs with {condition.text}" if isinstance(condition, OneOf) else condition.text
 
 
 def _set_options(sections: Mapping[str, Any]) -> Iterator[str]:

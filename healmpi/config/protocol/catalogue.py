@@ -202,13 +202,11 @@ class ChosenProtocol:
     renews_ids: bool = False
 
     @property
-    def fixed_membership(self) -> str:
-        """What needs the same ids throughout a run: 'topology', 'rule', or '' if neither does."""
-        if not self.topology.open_membership:
-            return "topology"
+    def open_membership(self) -> bool:
+        """Whether topology and rule cope with ids that did not exist when the run began."""
         # Shipped rules without hubs know only the ids of their views.
         follows_view = self.rule.needs in (PEERS, ALONE) and not self.choices["rule"].own
-        return "" if self.rule.open_membership or follows_view else "rule"
+        return self.topology.open_membership and (self.rule.open_membership or follows_view)
 
     @property
     def fetches_model(self) -> bool:

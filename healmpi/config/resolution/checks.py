@@ -33,8 +33,7 @@ from healmpi.faults import outages, plan, restarts
 from healmpi.faults.behaviours import kinds_of
 from healmpi.faults.behaviours.hubs import Withhold
 from healmpi.faults.behaviours.models import LabelFlip
-from healmpi.faults.kinds import REUSED, Byzantine
-from healmpi.faults.node_ids import MOST_PLACES
+from healmpi.faults.kinds import Byzantine
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
 from healmpi.plugins.finding import path_of
@@ -56,8 +55,6 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     if chosen.has_ledger:
         _check_ledger(draft, chosen)
     check_lift(draft, chosen)
-    if chosen.renews_ids:
-        _check_new_ids(draft, nodes, chosen)
     regions = _check_network(draft)
     most, rule = (plan.ANY_NUMBER, None) if chosen.topology.spared else (nodes, chosen.rule)
     cycles = MOST_CYCLES if draft.has_budget else run.cycles
@@ -177,19 +174,6 @@ def _check_ledger(draft: Draft, chosen: Chosen) -> None:
         if place in draft.choices and draft.choices[place].own:
             why = "proofs are verified without custom code"
             refuse_changed(ledger, "check_rate", f" with a custom rule.{place}; {why}")
-
-
-def _check_new_ids(draft: Draft, nodes: int, chosen: Chosen) -> None:
-    """Raise UsageError if the run needs ids that are known from its beginning."""
-    if chosen.has_ledger:
-        why = "with a ledger, whose members and their keys are fixed when the run begins"
-    elif getattr(chosen.topology.settings, "lift_cycle", 0):
-        why = "with elevator.lift_cycle, since Lift draws hubs from a list of all ids"
-    elif nodes > MOST_PLACES:
-        why = f"with more than {MOST_PLACES:,} nodes, for which there are too few ids"
-    else:
-        return
-    raise draft.sections["faults"].refusal("churn_ids", f"expected {REUSED!r} {why}")
 
 
 def _check_attacks_on_packed(draft: Draft) -> None:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
 from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.config.catalogue import Chosen, imported_files
+from healmpi.config.protocol.catalogue import ChosenProtocol
 from healmpi.config.protocol.checks import check_learner
 from healmpi.config.protocol.configuration import DEFAULT_NODES as DEFAULT_NODES
 from healmpi.config.protocol.configuration import count_nodes, resolve_protocol
@@ -28,14 +29,20 @@ from healmpi.config.resolution.privacy import resolve_randomness
 from healmpi.config.sections import NO_LEDGER, SECTIONS
 from healmpi.datasets.local_files import LocalFiles
 from healmpi.faults import plan, restarts
+from healmpi.faults.node_ids import MOST_PLACES
 from healmpi.settings import defaults_of
 
 
 def resolve(
-    sections: Mapping[str, Any], ranks: int, owners: int = 0, files: LocalFiles | None = None
+    sections: Mapping[str, Any],
+    given: Collection[str],
+    ranks: int,
+    owners: int = 0,
+    files: LocalFiles | None = None,
 ) -> tuple[dict[str, Any], Chosen]:
     """The sections with all values filled in, and the objects that they name.
 
+    - given: the options that the user has set
     - ranks: number of MPI processes
     - owners: number of owners in the data if `has_node_per_owner`, else 0
     - files: with `data.local`, the files of all ranks
@@ -52,6 +59,8 @@ def resolve(
         draft.set("run", cycles=defaults_of(SECTIONS["run"])["cycles"])
 
     protocol = resolve_protocol(draft, choice)
+    run_s = draft.sections["run"].seconds
+    draft.set("faults", cycle_s=plan.cycle_s_of(draft.sections["faults"], run_s, given))
     faults = draft.sections["faults"]
     if plan.wants_asking(faults) and isinstance(protocol.rule_settings, HealSettings):
         # In the rule's own way, a hub or server goes on serving while it has no model.
@@ -79,7 +88,7 @@ def resolve(
         has_ledger=draft.sections["ledger"].kind != NO_LEDGER,
         restarts_ask=churn_asks or (sends_messages and restarts.may_ask(plan.events_of(faults))),
         churn_asks=churn_asks,
-        renews_ids=plan.wants_new_ids(faults) and not protocol.fixed_membership,
+        renews_ids=plan.wants_new_ids(faults) and _takes_new_ids(draft, protocol),
         data=data,
         partition=partition,
         model=model,
@@ -92,6 +101,16 @@ def resolve(
         local.check(draft, chosen)
     check_combination(draft, nodes, chosen)
     return draft.sections, chosen
+
+
+def _takes_new_ids(draft: Draft, protocol: ChosenProtocol) -> bool:
+    """Whether nothing in the run needs ids that are known from its beginning."""
+    has_fixed_keys = draft.sections["ledger"].kind != NO_LEDGER
+    draws_from_all_ids = getattr(protocol.topology.settings, "lift_cycle", 0)
+    has_enough_ids = draft.sections["run"].nodes <= MOST_PLACES
+    return (
+        protocol.open_membership and has_enough_ids and not (has_fixed_keys or draws_from_all_ids)
+    )
 
 
 def fixed_nodes(sections: Mapping[str, Any]) -> int:

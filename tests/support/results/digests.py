@@ -52,9 +52,11 @@ YOUNGER = (
 )  # fmt: skip
 """Tables that did not exist when the file was made."""
 
-SERIAL = ("learner.kind=serial", "learner.weight_decay=0.01")
-"""How the stored runs were trained."""
-"""The only way to train when the file was made."""
+SERIAL = (
+    *("learner.kind=serial", "learner.weight_decay=0.01"),
+    *("faults.churn_ids=reused", "faults.churn_rounding=each"),
+)
+"""How the stored runs were trained, and their churn."""
 
 BY_KIND = ("messages_out", "messages_in", "messages_dropped", "bytes_out", "bytes_in")
 

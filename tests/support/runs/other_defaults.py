@@ -5,7 +5,7 @@ import sys
 from healmpi import settings
 
 DEFAULTS = {
-    "Id of a newcomer": "new",
+    "Model of a newcomer": "initial",
     "'stragglers': share of slow nodes": 0.3,  # refused where it has no effect
     "Last cycle of the kinds other than crash": 4,  # of entries of the fault plan
 }
