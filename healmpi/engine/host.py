@@ -121,7 +121,7 @@ class Host(ABC):
             # 1. Crashes, churn and other faults of the plan.
             self._injector.begin_cycle(cycle, self._tick)
             if self._config.failures_abort:
-                self._transport.interrupt(self._tick)
+                self._transport.abort_transfers(self._tick)
             # 2. and 3. The overlay step and the learning round of all nodes.
             driver = self._prepare_cycle()
             driver.ledger = self._ledger

@@ -275,6 +275,7 @@ class FaultBoundary:
         self.allgather, self.add_up = transport.allgather, transport.add_up
         self.totals, self.deliver = transport.totals, transport.deliver
         self.give_up, self.finish = transport.give_up, transport.finish
+        self.interrupt = transport.interrupt
         self.ids = NodeIds(nodes, renews_ids)
         self.attackers = Attackers(seed, self.ids.id_at)
         self.byzantine_actions: dict[int, list[Action]] | None = None
@@ -370,7 +371,7 @@ class FaultBoundary:
         self.attackers.remove(node)
         self.ids.replace(node, tick)
 
-    def interrupt(self, tick: int) -> None:
+    def abort_transfers(self, tick: int) -> None:
         """Abort what the faults at the start of this cycle keep nodes from finishing."""
         failed = self._failed | self._absent
         self._lossy = True  # also after a resumed run's earlier failures
@@ -380,7 +381,7 @@ class FaultBoundary:
             return not failed.isdisjoint(members) or any(len(some) > 1 for some in parts)
 
         if failed or self._partitions:
-            self._transport.interrupt(tick, failed, is_broken)
+            self.interrupt(tick, failed, is_broken)
 
     def restart(self, node: int) -> None:
         """End the isolation of a crashed node, at the start of a cycle."""
