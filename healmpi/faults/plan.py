@@ -421,6 +421,8 @@ class Plan:
                     if self._keeps_rate(event):
                         unhit, turn = unhit_before.setdefault(key[1], unhit), _turn(key, event)
                     count = _of_turn(event.fraction * unhit, turn) if event.fraction else 1
+                    if unhit and not count and self._keeps_rate(event):
+                        continue  # a small share has victims only in some turns
                     victims = _pick(event, free, surroundings, count, rng)
                 hit.update(victims)
                 found.append((event, victims))
@@ -475,8 +477,6 @@ def remarks(cycle: int, due: Sequence[tuple[Any, list[int]]]) -> list[tuple[str,
         count = len(victims)
         if not FAULTS[event.kind].hits_nodes:
             begun += [(event.kind, wording(event))] if event.cycle == cycle else []
-        elif event.kind == Churn.name and event.fraction and not count:
-            continue  # a small share has victims only in some turns
         elif not count or event.dose not in (0, count):
             missed.append(("none", f"{wording(event)}: hit {_nodes(count) if count else 'nobody'}"))
     return missed + begun

@@ -18,7 +18,8 @@ from healmpi.settings import field_names
 BETWEEN_CYCLES = (
     'faults.plan=[{cycle = 2, nodes = [6, 7]}, {kind = "churn", cycle = 3, fraction = 0.3}]'
 )
-SMALL = [*drawn.TINY, "run.nodes=10", "run.cycles=4", "topology.view_size=4"]
+REUSED = "faults.churn_ids=reused"  # after a node has left for good, all messages are sent
+SMALL = [*drawn.TINY, "run.nodes=10", "run.cycles=4", "topology.view_size=4", REUSED]
 
 
 def run_both_ways(overrides: Sequence[str]) -> Simulated:

@@ -164,7 +164,7 @@ def test_a_suite_runs_if_its_faults_come_at_the_same_seconds(faults, periods, tm
         ("run.algorithm=gossip faults.crash_hubs=all", "crash_hubs = 'all' .*has no hubs"),
         ("run.algorithm=ring faults.byzantine_nodes=[1]", "behaviour = 'collude' .*only the views"),
         (
-            "topology.name=ring rule.name=isolated faults.partition_cut=halves",
+            "run.algorithm=custom topology.name=ring rule.name=isolated faults.partition_cut=halves",
             "cut = 'halves' .*no messages",
         ),
         ("run.algorithm=central run.nodes=1 faults.crash_nodes=[0]", "crash_nodes .*hit no node"),

@@ -167,17 +167,18 @@ def test_an_option_that_a_run_has_not_used_neither_repeats_it_nor_splits_its_gro
 
 
 def test_a_suite_keeps_an_automatic_value_only_where_its_folder_has_it(capsys, monkeypatch):
-    today(capsys, "suite", "suite.toml", "--only", "heal-crash-s1", "-o", "out")
     resolve = Elevator.resolve
 
     def with_smaller_views(settings, nodes):
         return resolve(replace(settings, view_size=settings.view_size or 5), nodes)
 
-    monkeypatch.setattr(Elevator, "resolve", with_smaller_views)
+    with monkeypatch.context() as earlier:
+        earlier.setattr(Elevator, "resolve", with_smaller_views)
+        today(capsys, "suite", "suite.toml", "--only", "heal-crash-s1", "-o", "out")
     said = today(capsys, "suite", "suite.toml", "--only", "heal-*", "-o", "out", code=2)
-    assert "topology.view_size was 7 but is now 5" in said
+    assert "topology.view_size was 5 but is now 7" in said
     today(capsys, "suite", "suite.toml", "--only", "heal-crash-*", "-o", "out")
-    assert stored("out/heal-crash-s2.h5", "topology.view_size") == 7
+    assert stored("out/heal-crash-s2.h5", "topology.view_size") == 5
 
 
 def test_a_suite_goes_on_with_experiments_that_only_its_folder_has(capsys):

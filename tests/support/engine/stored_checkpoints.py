@@ -32,7 +32,7 @@ STOP = 4
 BASE = [*drawn.TINY, "run.nodes=10", "run.cycles=8", "elevator.hub_count=3", "topology.view_size=5"]
 FAULTS = [
     "faults.loss_fraction=0.1", "faults.churn_fraction=0.1", "faults.churn_first_cycle=2", "faults.churn_last_cycle=6",
-    "faults.crash_cycle=3", "faults.crash_fraction=0.2",
+    "faults.crash_cycle=3", "faults.crash_fraction=0.2", "faults.churn_ids=reused", "faults.churn_rounding=each",
 ]  # fmt: skip
 # Cycles are shorter than rounds, so that messages, trainings and hub groups are under way at the stop.
 BUSY = [
