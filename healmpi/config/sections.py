@@ -161,6 +161,11 @@ class TaskSection(Section):
     )
     factory: str = option("", "'module:Class' of a custom task, see docs/models.md.")
     options: dict[str, Any] = option({}, "Options of the custom task.")
+    score: str = option(
+        "",
+        "The main score: one of the task's, or 'auc' or 'macro_f1' for classification and "
+        "multi-label. Empty: the task's first.",
+    )
     goals: tuple[float, ...] = option(
         (),
         "Target values of the main score. The results record when each is reached. For accuracy, "

@@ -50,6 +50,7 @@ class Task:
       any shape, also for masks (see `output_shape`); 'flags', 0 or 1; or 'tokens'. csv and npz
       files are read accordingly. '': whatever another data set has
     - scores: the scores, the main one first; tables, figures and comparisons use the main one
+    - further_scores: those that are computed only if `task.score` names one
     - factory: the value of `task.factory` for a custom task; else ''
 
     A custom task defines `scores`, `loss` and `measure`. It need not handle the padding of texts:
@@ -60,13 +61,22 @@ class Task:
     name: ClassVar[str] = ""
     Settings: ClassVar[type[Section]] = NoSettings
     targets: ClassVar[str] = ""
-    scores: ClassVar[Sequence[Score]] = ()
+    scores: Sequence[Score] = ()
+    further_scores: ClassVar[Sequence[Score]] = ()
 
     settings: Any
     factory: str = ""
 
     def __init__(self, settings: Any):
         self.settings = settings
+
+    def lead_with(self, name: str) -> None:
+        """Make this score the main one, as `task.score` asks. Raises UsageError."""
+        known = {score.name: score for score in (*self.further_scores, *self.scores)}
+        if name not in known:
+            raise UsageError("task.score", name, f"expected one of {', '.join(map(repr, known))}")
+        if name != self.scores[0].name:
+            self.scores = (known[name], *(score for score in self.scores if score.name != name))
 
     def prepare(self, data: Dataset) -> None:
         """Look at the data before the run. Raises UsageError if they do not fit the task."""
@@ -82,7 +92,7 @@ class Task:
         if not self.factory or type(self).prepare is Task.prepare:
             return self
         own = type(self)(self.settings)
-        own.factory = self.factory
+        own.factory, own.scores = self.factory, self.scores
         try:
             own.prepare(data.tested_on(rows))
         except UsageError:  # for example, the samples lack a class
@@ -118,16 +128,17 @@ class Task:
         raise NotImplementedError
 
     def measure(self, outputs: torch.Tensor, targets: torch.Tensor) -> Mapping[str, Any]:
-        """Means over the samples of a batch, by name. The test set is evaluated in batches.
+        """What is measured on the whole test set, by name: by default, each score.
 
-        The default `evaluate` expects the name of each score here.
+        Padded texts come one by one, and a test set with more than 2**26 outputs in batches. The
+        results must then be means, such as counts for each sample, which `evaluate` combines.
         """
         raise NotImplementedError
 
     def evaluate(self, means: Mapping[str, np.ndarray]) -> Mapping[str, float]:
         """The scores of a model by name.
 
-        - means: means over the whole test set of what `measure` returns, and of the loss as `loss`
+        - means: what `measure` has found for the whole test set, and the mean loss as `loss`
         """
         return {score.name: float(means[score.name]) for score in self.scores}
 
@@ -135,6 +146,12 @@ class Task:
     def is_classification(self) -> bool:
         """Whether loss and scores are those of the shipped classification."""
         return False
+
+    @property
+    def may_need_all_samples(self) -> bool:
+        """Whether `measure` may return something else than means over samples."""
+        is_shipped = type(self).measure.__module__.startswith("healmpi.")
+        return not is_shipped or any(score in self.further_scores for score in self.scores)
 
     @property
     def has_optimizer(self) -> bool:
@@ -159,13 +176,19 @@ class Task:
 
 def means_of(task: Task, outputs: Any, targets: torch.Tensor) -> dict[str, np.ndarray]:
     """The loss of a batch and the results of `task.measure`, by name, in float64."""
+    return {"loss": in_float64(task.loss(outputs, targets))} | measured(task, outputs, targets)
+
+
+def measured(task: Task, outputs: Any, targets: torch.Tensor) -> dict[str, np.ndarray]:
+    """The results of `task.measure`, by name, in float64."""
+    found = {**task.measure(outputs, targets)}  # a TypeError if it is no mapping
+    return {name: in_float64(value) for name, value in found.items()}
+
+
+def in_float64(value: Any) -> np.ndarray:
     import torch
 
-    found = {"loss": task.loss(outputs, targets), **task.measure(outputs, targets)}
-    return {
-        name: torch.as_tensor(value).detach().cpu().numpy().astype(np.float64)
-        for name, value in found.items()
-    }
+    return torch.as_tensor(value).detach().cpu().numpy().astype(np.float64)
 
 
 def check(task: type[Task], refuse: Any) -> None:

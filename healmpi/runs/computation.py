@@ -97,6 +97,10 @@ def _has_own_scores(run: Prepared, learner: Learner) -> bool:
     return may_pool and learner.own_tests is not None
 
 
+def _measures_whole_test_set(run: Prepared, learner: Learner) -> bool:
+    return getattr(learner, "joins_batches", False) and not run.config.task.score
+
+
 def _attends_on_gpu(run: Prepared, learner: Learner) -> bool:
     model = run.config.chosen.model
     return run.config.learner.device == "cuda" and (model.reads_tokens or not model.name)
@@ -199,6 +203,7 @@ CORRECTIONS = (
     Correction(8, "whole models are rounded to few bits at random", _rounds_whole_models),
     Correction(8, "a restarted node waits for a model in float32", _restarts_with_codec),
     Correction(8, "butterfly asks again for slices, and waits for packed ones", _waits_for_slices),
+    Correction(10, "a custom task measures the whole test set at once", _measures_whole_test_set),
     Correction(10, "run.megabytes counts only what has left a node", _has_budget_on_links),
     Correction(10, "a failure aborts queued messages and all reductions", _aborts_at_failures),
     Correction(10, "a node of Elevator keeps its view if nobody answers", _may_empty_views),

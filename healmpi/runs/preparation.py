@@ -586,7 +586,7 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
     data = scored.limited(data, config.data.test_samples or chosen.data.test_samples(), seed)
     by_class = data.has_classes and chosen.task.is_classification
     if not by_class and plan.poisonings(config.fault_events()):
-        allowed = "these attacks need class labels, but the samples of this task have none"
+        allowed = "these attacks need class labels, and a task that is scored by its accuracy"
         raise UsageError("faults: behaviour", "flipped labels or a backdoor", allowed)
     chosen.rule.check_samples(chosen.rule_settings, data.sizes[0])
     if chosen.local is not None:

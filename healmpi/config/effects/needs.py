@@ -177,7 +177,7 @@ def _of_learning() -> dict[str, Needs]:
         **each("data", "partitioner_options partitioner_shuffle", PARTITIONER),
         "partition.factory": ALWAYS,
         "partition.options": (with_any("partition.factory"),),
-        **each("task", "name factory goals"),
+        **each("task", "name factory score goals"),
         "task.options": (with_any("task.factory"),),
         **each("model", "name factory initial start local"),
         "model.options": (with_any("model.factory"),),

@@ -104,6 +104,8 @@ def resolve_task(draft: Draft, data: Data) -> Task:
         )
         raise choice.refusal(f"its `targets` must say {how}")
     data.wanted, task.factory = task.targets, choice.label if choice.own else ""
+    if score := draft.sections["task"].score:
+        task.lead_with(score)
     return task
 
 

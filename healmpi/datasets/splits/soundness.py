@@ -22,6 +22,9 @@ class Task(Protocol):
     def targets(self) -> str: ...
 
     @property
+    def factory(self) -> str: ...
+
+    @property
     def is_classification(self) -> bool: ...
 
 
@@ -40,7 +43,7 @@ def checked(data: Dataset, task: Task) -> Dataset:
         data = data.noting(parts.note)
     has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32
     # Other tasks with classes may test on new ones by design, as face recognition does.
-    if has_flags or (data.has_classes and task.is_classification):
+    if has_flags or (data.has_classes and (task.is_classification or not task.factory)):
         data = data.noting(*labels.compare(data))
     return data
 

@@ -121,6 +121,7 @@ class LearnerKind:
         settings = self.settings
         # The gradients of batched nodes are written by hand, for cross entropy.
         conditions = {
+            "task.score is not 'auc' or 'macro_f1'": task.scores[0] not in task.further_scores,
             "task.name is 'classification'": task.is_classification and not task.has_optimizer,
             "the data set has no augment(x, targets)": dataset.augment is None,
             "learner.weight_decay_on is 'all'": settings.weight_decay_on == "all",

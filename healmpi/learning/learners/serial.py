@@ -36,6 +36,7 @@ from healmpi.learning.learners import (
     optimizers,
     probabilities,
     task_checks,
+    whole_test_set,
 )
 from healmpi.learning.learners.learner import (
     Assignment,
@@ -54,7 +55,7 @@ from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.mlp import Mlp
 from healmpi.learning.poisoning import poisoned
-from healmpi.learning.task import Task, means_of
+from healmpi.learning.task import Task, in_float64, means_of, measured
 from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
@@ -90,6 +91,7 @@ class SerialLearner(Learner):
     - flat: the network that serves all nodes
     - staging: copies models into and out of it
     - logits: how its outputs become those that the task gets
+    - joins_batches: whether the task measures all test samples at once, see whole_test_set.py
     """
 
     kind = "serial"
@@ -138,6 +140,7 @@ class SerialLearner(Learner):
         if self._custom and probabilities.expects_logits(self.task):
             self.logits = self._find_logits(given.sizes)
             self.remark = "; ".join(filter(None, (self.remark, self.logits.remark)))
+        self.joins_batches = self._finds_joining_needed()
         module = self._build(streams.whole(self._seed, "init common")) if first is None else first
         hashes = model_checks.hashes if self._custom else model_checks.frozen_hashes
         self.model_hashes = {**hashes(module), **findings.marks}
@@ -233,6 +236,19 @@ class SerialLearner(Learner):
         with global_generators.isolated():
             global_generators.seed_all(1, self._device.type == "cuda")
             return probabilities.logits_for(self.task, module, batch.x)
+
+    def _finds_joining_needed(self) -> bool:
+        """Whether the task gets all test samples at once. Raises UsageError."""
+
+        def predict(x: np.ndarray, y: np.ndarray) -> tuple[Any, torch.Tensor]:
+            module = self._build(streams.whole(self._seed, "init common")).to(self._device)
+            batch = self._tensors(x, y)
+            return self.task.predictions(module.eval()(batch.x)), batch.y
+
+        with torch.no_grad(), global_generators.isolated():
+            global_generators.seed_all(1, self._device.type == "cuda")
+            size = self._test_batch_size()
+            return whole_test_set.is_needed(self.task, self.dataset, size, predict)
 
     def _check_task(self) -> None:
         """Try a custom task before the run. Raises UsageError."""
@@ -474,6 +490,9 @@ class SerialLearner(Learner):
     def _test_batch_size(self) -> int:
         return evaluation_batch(self.task, self.dataset)
 
+    def _test_batches(self, count: int) -> list[slice]:
+        return [slice(0, count)] if self.joins_batches and count else super()._test_batches(count)
+
     def _sums(
         self,
         models: Sequence[np.ndarray],
@@ -483,11 +502,26 @@ class SerialLearner(Learner):
         task: Task,
     ) -> list[Sums]:
         with torch.no_grad(), global_generators.isolated():
+            if self.joins_batches:
+                return [self._sums_of_all(model, x, y, task) for model in models]
             samples = self._test_batch(x, y, batch)
             return [
                 self._sums_of(self._outputs_of(model, samples.x, batch), samples.y, task)
                 for model in models
             ]
+
+    def _sums_of_all(
+        self, model: np.ndarray, x: lazy_rows.Samples, y: np.ndarray, task: Task
+    ) -> Sums:
+        """The loss is computed batch by batch, and `measure` is called once."""
+        batches, loss = [], np.float64(0)
+        for batch in super()._test_batches(len(y)):
+            samples = self._test_batch(x, y, batch)
+            outputs = self.task.predictions(self._outputs_of(model, samples.x, batch))
+            loss += in_float64(task.loss(outputs, samples.y)) * len(samples.y)
+            batches.append((outputs, samples.y))
+        found = measured(task, *whole_test_set.joined(batches))
+        return {"loss": loss} | {name: value * len(y) for name, value in found.items()}
 
     def _sums_of(self, outputs: Any, y: torch.Tensor, task: Task) -> Sums:
         if self.task.is_classification:
