@@ -32,6 +32,8 @@ def comparable(runs: Sequence[Run], corrections: bool) -> list[dict[str, Any]]:
     corrections: whether these separate runs.
     """
     runs = [Run(dict(run.options), run.provenance) for run in runs]
+    for alike in _by_options(runs, ("run.algorithm",)):
+        _adopt_used_values(alike)
     varying = _varying(runs)
     for unused in dict.fromkeys(unused_in(run.provenance) & varying for run in runs):
         for alike in _by_options(runs, varying - unused) if unused else ():
@@ -40,6 +42,19 @@ def comparable(runs: Sequence[Run], corrections: bool) -> list[dict[str, Any]]:
     if corrections:
         _mark_corrections(runs, varying)
     return [run.options for run in runs]
+
+
+def _adopt_used_values(runs: Sequence[Run]) -> None:
+    """Give an unused option of the rule the value that all runs which use it have.
+
+    Some matter only under faults. They must not part a run with faults from the one without.
+    """
+    unused = [unused_in(run.provenance) for run in runs]
+    for name in (name for name in _varying(runs) if name.startswith("rule.")):
+        users = [run for run, idle in zip(runs, unused, strict=True) if name not in idle]
+        if len(_by_options(users, (name,))) == 1 and name in users[0].options:
+            for run in runs:
+                run.options[name] = users[0].options[name]
 
 
 def _varying(runs: Sequence[Run]) -> frozenset[str]:
