@@ -12,9 +12,10 @@ from healmpi_analysis import verdicts
 from healmpi_analysis.contest.results import Contest
 from healmpi_analysis.contest.tables import goal
 from healmpi_analysis.formatting import decimals, listed, number, short, size
-from healmpi_analysis.groups import Task
+from healmpi_analysis.groups import Group, Task
 from healmpi_analysis.ratios import TIES, WINS
 from healmpi_analysis.recovery import episodes
+from healmpi_analysis.results.caveats import NO_VERDICT, Side, unlike_faults, unlike_newcomers
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.verdicts import Cell
 
@@ -41,7 +42,14 @@ _VERDICTS = {
 def survival(task: Task, cells: Sequence[Cell], scenario: str) -> str:
     """Say whether the first algorithm survives a scenario. Its verdict must not be FEW."""
     first, *others = verdicts.of_scenario(cells, scenario)
-    failed = [cell.variant for cell in others if cell.verdict == verdicts.FAILS]
+    if first.verdict == NO_VERDICT:
+        return first.withheld
+    ours = _group(task, first).side()
+    failed = [
+        cell.variant
+        for cell in others
+        if cell.verdict == verdicts.FAILS and not _are_unlike(ours, _group(task, cell).side())
+    ]
     unlike = listed(failed) if len(failed) <= MOST_NAMED else f"{len(failed)} other algorithms"
     words = {
         "name": first.variant,
@@ -54,12 +62,18 @@ def survival(task: Task, cells: Sequence[Cell], scenario: str) -> str:
     return _VERDICTS[first.verdict].format(**words) + "."
 
 
+def _are_unlike(ours: Side, theirs: Side) -> bool:
+    return bool(unlike_faults(ours, theirs) or unlike_newcomers(ours, theirs))
+
+
+def _group(task: Task, cell: Cell) -> Group:
+    key = cell.variant, cell.scenario
+    return next(group for group in task.groups if (group.variant, group.scenario) == key)
+
+
 def _fault(task: Task, cell: Cell) -> str:
     """Name the faults of a cell without numbers."""
-    groups = (
-        one for one in task.groups if (one.variant, one.scenario) == (cell.variant, cell.scenario)
-    )
-    runs = next(groups).one_of_each_seed
+    runs = _group(task, cell).one_of_each_seed
     kinds = {episode.kind for run in runs for episode in episodes(run)}
     if kinds == {"crash"} and all(map(verdicts.all_hubs_died, runs)):
         return "the crash of all hubs"
@@ -74,7 +88,7 @@ def cost(task: Task, cells: Sequence[Cell], scenario: str) -> str:
     sends = (
         f"{when}, {first.variant} sends {size(first.bytes) if first.bytes else 'nothing'} in a run"
     )
-    if not known or known == [first]:
+    if not known or known == [first] or first.withheld:
         return f"{sends}."
     best, which = known[0], "" if fault_free else " shown to survive"
     if best is first:
@@ -87,7 +101,9 @@ def cost(task: Task, cells: Sequence[Cell], scenario: str) -> str:
 
 def first(contest: Contest) -> str:
     """Say who wins the race, or the most races."""
-    results = contest.results
+    results = contest.judged
+    if not results:
+        return contest.withheld[0]
     target = goal(results)
     leads = [result.lead for result in results if result.lead]
     if not leads:

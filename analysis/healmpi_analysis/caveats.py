@@ -1,4 +1,4 @@
-"""Says where a report compares runs under unlike conditions: other newcomers, or a handicap.
+"""Says where a report compares runs under unlike conditions: other ids of newcomers, or a handicap.
 
 Files before schema 1.18 do not record these, and get no caveat.
 """
@@ -9,13 +9,11 @@ from collections.abc import Iterator, Sequence
 
 from healmpi_analysis.formatting import listed
 from healmpi_analysis.records import Record, by
-from healmpi_analysis.results.caveats import NEWCOMER_IDS, NEWCOMER_START, handicaps_in
+from healmpi_analysis.results.caveats import NEWCOMER_IDS, handicaps_in
 
 _WHAT_NEWCOMERS_DO = {
     "new": "get new ids",
     "reused": "reuse the ids of those that have left",
-    "ask": "first fetch a model",
-    "train": "train at once",
 }
 
 
@@ -30,11 +28,12 @@ def caveats_on(runs: Sequence[Record]) -> list[str]:
 
 
 def _unlike_churn(runs: Sequence[Record]) -> Iterator[str]:
-    for fact in NEWCOMER_IDS, NEWCOMER_START:
-        clauses = []
-        for value, doing in _WHAT_NEWCOMERS_DO.items():
-            algorithms = {run.algorithm for run in runs if run.facts.provenance.get(fact) == value}
-            if algorithms:
-                clauses.append(f"of {listed(sorted(algorithms))} {doing}")
-        if len(clauses) > 1:
-            yield f"Unlike churn: the newcomers {', but those '.join(clauses)}."
+    clauses = []
+    for value, doing in _WHAT_NEWCOMERS_DO.items():
+        algorithms = {
+            run.algorithm for run in runs if run.facts.provenance.get(NEWCOMER_IDS) == value
+        }
+        if algorithms:
+            clauses.append(f"of {listed(sorted(algorithms))} {doing}")
+    if len(clauses) > 1:
+        yield f"Unlike churn: the newcomers {', but those '.join(clauses)}."

@@ -32,6 +32,7 @@ from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.formatting import number, plural
 from healmpi_analysis.groups import Group, differences, group_records
 from healmpi_analysis.records import Reading, Record, harmonized, read_all
+from healmpi_analysis.results import caveats
 from healmpi_analysis.results.scores import ACCURACY
 
 TIME_TOLERANCE = 0.05
@@ -365,14 +366,35 @@ def _pair(a: Group, b: Group, inner: Sequence[str], rules: Rules) -> Pair:
             scores = "accuracies" if a.runs[0].score == ACCURACY else "scores"
             notes.append(f"{scores} are those of seed {min(shared)}, which both sides have")
     traffic = (("messages", "message"), ("bytes", "B"))
+    score, races = _score(a, b, rules.accuracy_tolerance), _seconds_to(a, b)
+    if score and score.verdict != UNKNOWN and (reason := _why_no_verdict(a, b)):
+        score = replace(score, verdict=UNKNOWN)
+        notes.append(reason)
+    if races and (reason := _why_no_verdict(a, b, caveats.SECONDS)):
+        races = [replace(race, standing="") for race in races]
+        notes += [] if reason in notes else [reason]
     changes = [
-        _score(a, b, rules.accuracy_tolerance),
+        score,
         _time(a, b, rules.time_tolerance),
-        *_seconds_to(a, b),
+        *races,
         *(_traffic(a, b, name, unit) for name, unit in traffic),
     ]
     kept = tuple(change for change in changes if change is not None)
     return Pair(a.label if inner else "all runs", len(a.runs), len(b.runs), kept, tuple(notes))
+
+
+def _why_no_verdict(a: Group, b: Group, unit: str = "") -> str:
+    """If both run the same algorithm, other newcomers or fewer averages of B are what is tested."""
+    sides = a.side("A"), b.side("B")
+    if a.runs[0].algorithm != b.runs[0].algorithm:
+        return caveats.why_no_verdict(*sides, unit)
+    return caveats.hardly_averaged(sides[0]) or caveats.unlike_faults(*sides, unit)
+
+
+def _scored_alike(*sides: Sequence[Record]) -> list[list[Record]]:
+    """If a file is too old to have scores of averaged models, all are scored on held ones."""
+    are_averaged = all(run.is_averaged for side in sides for run in side)
+    return [[run if are_averaged else run.held for run in side] for side in sides]
 
 
 def _score(a: Group, b: Group, tolerance: float) -> Change | None:
@@ -388,8 +410,8 @@ def _score(a: Group, b: Group, tolerance: float) -> Change | None:
         needed = "runs that do not end at their goal"
         return Change(score.name, "1", np.nan, np.nan, np.nan, verdict=UNKNOWN, needed=needed)
     sides = [
-        {run.seed: metrics.final_score(run.held) for run in group.one_of_each_seed}
-        for group in (a, b)
+        {run.seed: metrics.final_score(run) for run in side}
+        for side in _scored_alike(a.one_of_each_seed, b.one_of_each_seed)
     ]
     single = min(map(len, sides)) == 1
     if single and (shared := sides[0].keys() & sides[1].keys()):
@@ -516,9 +538,7 @@ def _traffic(a: Group, b: Group, name: str, unit: str) -> Change:
 
 def _seconds_to(a: Group, b: Group) -> list[Change]:
     """Compare the seconds to the most difficult goal that all runs of one side reached."""
-    both = [list(a.runs), list(b.runs)]
-    if not all(run.is_averaged for side in both for run in side):
-        both = [[run.held for run in side] for side in both]
+    both = _scored_alike(a.runs, b.runs)
     runs = [*both[0], *both[1]]
     if len({run.score for run in runs}) > 1 or not all(len(run.main) for run in runs):
         return []

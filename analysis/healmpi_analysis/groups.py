@@ -24,7 +24,7 @@ from pathlib import Path
 
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import Record, by, options_of
-from healmpi_analysis.results.caveats import as_it_ran
+from healmpi_analysis.results.caveats import Side, as_it_ran
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 from healmpi_analysis.settings import SEED
@@ -77,6 +77,10 @@ class Group:
             if run.seed not in best or len(run.cycles) > len(best[run.seed].cycles):
                 best[run.seed] = run
         return tuple(best[seed] for seed in sorted(best))
+
+    def side(self, name: str = "") -> Side:
+        """The group in a comparison, by default under the name of its variant."""
+        return Side(name or self.variant, [run.conditions for run in self.one_of_each_seed])
 
 
 def of_full_length(groups: Sequence[Group]) -> list[Group]:

@@ -19,12 +19,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple, TypeVar
 
 import numpy as np
 import scipy
 
+from healmpi_analysis.results.caveats import NO_VERDICT
 from healmpi_analysis.statistics import CONFIDENCE, FEWEST_SEEDS
 
 WINS = "wins"
@@ -75,6 +76,7 @@ class Ratio:
     - bound: AT_MOST if only they missed it, AT_LEAST if only we did, else ''
     - pairs: number of seeds that both sides ran
     - ours, theirs: the limit of the ratio, and that of its inverse
+    - withheld: why there is no verdict, in a sentence; '' if there is one
     """
 
     value: float
@@ -82,6 +84,11 @@ class Ratio:
     pairs: int
     ours: Limit
     theirs: Limit
+    withheld: str = ""
+
+    def without_verdict(self, reason: str) -> Ratio:
+        """The ratio without its interval, if there is a reason."""
+        return replace(self, ours=Limit(), theirs=Limit(), withheld=reason) if reason else self
 
     @property
     def low(self) -> float:
@@ -99,6 +106,8 @@ class Ratio:
 
     @property
     def verdict(self) -> str:
+        if self.withheld:
+            return NO_VERDICT
         if TIE[0] <= self.low and self.high <= TIE[1]:
             return TIES
         if self.high < 1:
@@ -112,8 +121,7 @@ class Ratio:
             WINS: self.ours.p_lead,
             LOSES: self.theirs.p_lead,
             TIES: max(self.ours.p_margin, self.theirs.p_margin),
-            UNDECIDED: 1.0,
-        }[self.verdict]
+        }.get(self.verdict, 1.0)
 
 
 def mean_s(times: Iterable[Time]) -> float:

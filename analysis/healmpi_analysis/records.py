@@ -18,6 +18,7 @@ import pandas as pd
 
 from healmpi_analysis import settings, terminal
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
+from healmpi_analysis.results.caveats import Conditions
 from healmpi_analysis.results.peer_log import is_peer_log
 from healmpi_analysis.results.reader import only_a_log
 from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore
@@ -80,6 +81,7 @@ class Record:
         they refer to the models that the nodes held.
     rounds: float64 [cycles], share of the live nodes that ended a round in each cycle. None if
         the times of averages were not recorded.
+    averages, period_s: see results.caveats.Conditions.
     link_spread: how unequal the uplinks are: the 90th percentile of the nodes' busy time per byte,
         divided by the 10th; nan if that is unknown.
     """
@@ -96,6 +98,8 @@ class Record:
     rank_table: pd.DataFrame
     is_averaged: bool = False
     rounds: np.ndarray | None = None
+    averages: float = np.nan
+    period_s: float = np.nan
     link_spread: float = np.nan
 
     @property
@@ -129,6 +133,12 @@ class Record:
     def scenario(self) -> str:
         """The faults in a few words, from the file or, for older files, derived by scenario.py."""
         return self.facts.scenario or scenario_of(self.facts.config.get("faults", {}))
+
+    @property
+    def conditions(self) -> Conditions:
+        """What decides whether the run can be judged against others."""
+        known = self.facts.config, self.facts.provenance, self.scenario
+        return Conditions(*known, int(self.cycles.max(initial=0)), self.period_s, self.averages)
 
     @property
     def incidents(self) -> list[str]:

@@ -154,8 +154,9 @@ def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: b
     labels = {run.path: group.label for group in groups for run in group.runs}
     runs = run_table(reading.records, labels)
     with folder:
-        drawn = _draw_contest(folder, contest) if contest and draws else []
-        differences = _draw_paired(folder, comparisons) if comparisons and draws else []
+        drawn = _draw_contest(folder, contest) if contest and contest.judged and draws else []
+        is_judged = not all(comparison.withheld for comparison in comparisons)
+        differences = _draw_paired(folder, comparisons) if is_judged and draws else []
         hubs, script = _draw(folder, results, wanted, quiet) if wanted.figures else ("", "")
         for table in (paired, *races, answers, *tables, runs):
             for ending, data in table.files().items() if len(table.frame) else ():

@@ -60,6 +60,7 @@ def measure(source: Source) -> dict[str, Any]:
     incarnation = np.zeros((1, facts.nodes), np.int64)
     has_averaged_scores = False
     rounds = _Rounds(facts.nodes)
+    averages = curves.Averages(facts.nodes)
     uplinks = _Uplinks(facts.nodes)
     pieces: list[dict[str, np.ndarray]] = []
     # A run without cycles has one empty block.
@@ -69,7 +70,7 @@ def measure(source: Source) -> dict[str, Any]:
         alive, hub = curves.live_and_hubs(block)
         known = zip(cycles.tolist(), hub, strict=True)
         hubs_before |= {cycle: row for cycle, row in known if cycle in before_faults}
-        counted = alive & ~attacks.byzantine(cycles)
+        counted = attacks.honest(alive, cycles)
         stayed = np.diff(block["incarnation"], axis=0, prepend=incarnation) == 0
         duration = None if times is None else np.diff(times, prepend=0.0)[start:stop]
         pieces.append(
@@ -88,6 +89,7 @@ def measure(source: Source) -> dict[str, Any]:
             | _simulated(block, alive, hub, duration)
         )
         rounds.add(block, alive)
+        averages.add(block)
         if times is not None:
             uplinks.add(block)
         for name in ("averaged_accuracy", "averaged_scores"):
@@ -119,6 +121,8 @@ def measure(source: Source) -> dict[str, Any]:
         "rank_table": ranks,
         "is_averaged": is_averaged,
         "rounds": rounds.shares(),
+        "averages": averages.count,
+        "period_s": np.nan if times is None else curves.period_of(times),
         "link_spread": uplinks.spread() if is_averaged else np.nan,
     }
 

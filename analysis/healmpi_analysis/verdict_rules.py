@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from healmpi_analysis import page, ratios, verdicts
 from healmpi_analysis.formatting import DASH
+from healmpi_analysis.results.caveats import NO_VERDICT
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
 TITLE = "How these verdicts are decided"
@@ -19,6 +20,7 @@ _LARGE_LOSS = "The loss is significant and more than 1 point"
 OF_SURVIVAL = (
     ("was not hit", verdicts.NOT_HIT, "The fault matched no node."),
     ("no verdict", verdicts.ALONE, "No run without the fault has the same seed and options."),
+    ("no verdict", NO_VERDICT, "Without the fault, its nodes have averaged less than once each."),
     (
         "too few runs",
         verdicts.FEW,
@@ -64,6 +66,11 @@ OF_SURVIVAL = (
 """(words of the answers, `Cell.verdict`, rule). The table `answers` shows ALONE as a dash."""
 
 OF_RACES = (
+    (
+        NO_VERDICT,
+        "The faults hit the algorithms at unlike seconds, or their newcomers start in unlike ways, "
+        "or the nodes of one have averaged less than once each.",
+    ),
     (
         ratios.TIES,
         f"The whole interval lies within {ratios.TIE[0]} to {ratios.TIE[1]}, even if it excludes 1.",

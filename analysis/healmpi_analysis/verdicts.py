@@ -10,6 +10,7 @@ times StoredScore.scale of the fault-free runs. The first verdict that applies c
 (verdict_rules.py has the same list for the page):
 
     not hit      the fault matched no node, for example the death of all hubs where there are none
+    no verdict   the fault-free runs have hardly averaged
     too few runs fewer than FEWEST_SEEDS seeds were run with and without the fault
     fails        models diverged with the fault, but not without it
     little       the fault-free runs reach less than LITTLE of the best algorithm's score, or have
@@ -44,6 +45,7 @@ from healmpi_analysis.formatting import capitalized, decimals, number, short, si
 from healmpi_analysis.groups import Group, Task, is_central, of_full_length
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import HIT_NOBODY, NEVER, episodes, fault_free_runs
+from healmpi_analysis.results.caveats import NO_VERDICT, Side, hardly_averaged
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.series import column_of
@@ -99,6 +101,7 @@ class Cell:
     scale: StoredScore.scale of the fault-free runs.
     diverged: number of pairs in which models diverged only with the fault.
     frozen: whether the averaged models stopped changing in all runs, for lack of a server.
+    withheld: why there is no verdict, in a sentence; '' if there is one.
     """
 
     variant: str
@@ -130,6 +133,7 @@ class Cell:
     scale: float = 1.0
     diverged: int = 0
     frozen: bool = False
+    withheld: str = ""
 
     @property
     def seen(self) -> bool:
@@ -142,6 +146,8 @@ class Cell:
             return NOT_HIT
         if not self.pairs:
             return ALONE
+        if self.withheld:
+            return NO_VERDICT
         if self.pairs < FEWEST_SEEDS:
             return FEW
         if self.diverged:
@@ -247,7 +253,9 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         scale=score.scale(final),
     )
     pairs = [(run, fault_free[run.path]) for run in runs if run.path in fault_free]
-    if group.scenario == FAULT_FREE or not pairs:
+    if group.scenario == FAULT_FREE:
+        return dataclasses.replace(cell, withheld=hardly_averaged(group.side()))
+    if not pairs:
         return cell
     scale = score.scale(metrics.mean_final_score([other for _, other in pairs])[0])
     lost = losses_of(pairs, scale)
@@ -278,6 +286,7 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         scale=scale,
         diverged=_losses(pairs).count(np.inf),
         frozen=all(_is_frozen(*pair, start) for pair, start in zip(pairs, starts, strict=True)),
+        withheld=hardly_averaged(Side(group.variant, [other.conditions for _, other in pairs])),
     )
 
 
@@ -348,7 +357,9 @@ def as_frame(task: str, cells: Sequence[Cell]) -> pd.DataFrame:
     The column with the final score has the name of the score.
     """
     names = [field.name for field in dataclasses.fields(Cell)]
-    shown = [name for name in names if name not in ("score", "scale", "diverged", "frozen")]
+    shown = [
+        name for name in names if name not in ("score", "scale", "diverged", "frozen", "withheld")
+    ]
     rows = [
         {"task": task}
         | {
@@ -435,6 +446,7 @@ _WORDS = {
     HAD_LITTLE: ("{} learns little even without the fault", "Learns little even without the fault"),
     OPEN: ("it is undecided whether {} survives", "Undecided, more seeds are needed for a verdict"),
     NOT_HIT: ("{} was not hit", "Not hit"),
+    NO_VERDICT: ("{}", "No verdict, since they have hardly averaged"),
     FEW: ("{}", "Too few runs"),
     ALONE: ("{}", "No fault-free run to compare with"),
 }
@@ -452,6 +464,8 @@ def _about_first(cell: Cell) -> str:
             f"{opening} (n={cell.n}); the loss is unknown, because there is no fault-free run to "
             "compare with."
         )
+    if cell.verdict == NO_VERDICT:
+        return f"{opening}; no verdict, since it has hardly averaged even without the fault."
     if cell.verdict == FEW:
         return f"{opening}; only {cell.pairs} of the {FEWEST_SEEDS} pairs of runs needed for a verdict."
     if cell.diverged:
@@ -533,7 +547,7 @@ def _about_others(cells: Sequence[Cell]) -> str:
 
 def _in_short(cell: Cell) -> str:
     few = f", n={cell.n}" if cell.n < FEWEST_SEEDS else ""
-    if not cell.pairs or cell.verdict in (UNHARMED, LEVEL, NOT_HIT):
+    if not cell.pairs or cell.verdict in (UNHARMED, LEVEL, NOT_HIT, NO_VERDICT):
         return f"{cell.variant} ({ending(cell)}{few})"
     lost = "models diverged" if cell.diverged else "no difference found"
     if cell.seen and not cell.diverged:
@@ -568,7 +582,11 @@ def cost_scenarios(cells: Sequence[Cell]) -> list[str]:
 def cheapest_first(cells: Sequence[Cell], fault_free: bool) -> list[Cell]:
     """Return the algorithms of a scenario that are shown to survive it, sorted by their bytes."""
     return sorted(
-        (cell for cell in cells if fault_free or cell.verdict in SURVIVORS),
+        (
+            cell
+            for cell in cells
+            if (not cell.withheld if fault_free else cell.verdict in SURVIVORS)
+        ),
         key=lambda cell: (cell.bytes, cell.score.worsening(0.0, cell.final)),
     )
 
@@ -576,6 +594,8 @@ def cheapest_first(cells: Sequence[Cell], fault_free: bool) -> list[Cell]:
 def _costs(cells: Sequence[Cell], fault_free: bool) -> str:
     first, known = cells[0], cheapest_first(cells, fault_free)
     costs = f"{first.variant} sends {_sent(first)}"
+    if first.withheld:
+        return f"{costs}. {first.withheld}"
     if not known:
         return f"{costs}. No algorithm is shown to survive."
     which = "" if fault_free else " that survives"

@@ -1,7 +1,4 @@
-"""Which runs a picture or table shows as one, and by which score it compares them.
-
-The score is that of the report: the main one, of the averaged models of the honest nodes.
-"""
+"""Which runs a picture or table shows as one, and by which score it compares them."""
 
 from __future__ import annotations
 
@@ -10,13 +7,11 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-import numpy as np
-
 from healmpi.api import labels
 from healmpi.api.inputs import flat
 from healmpi.files.stored_options import changed
-from healmpi.results.overview import HONEST, Overview
-from healmpi.results.scores import AVERAGED
+from healmpi.results.overview import Overview
+from healmpi.results.scores import AVERAGED, HONEST, leading_name
 from healmpi.settings import UsageError
 
 
@@ -62,26 +57,11 @@ def _setting(run: Overview) -> str:
 
 
 def compared_column(groups: Sequence[Group]) -> str:
-    """The column of the curves by which these runs are compared; '' if nothing was scored.
-
-    If a run is too old to have averaged scores, all are compared by their held models.
-    """
+    """The column of the curves by which these runs are compared; '' if nothing was scored."""
     runs = [run for group in groups for run in group.runs]
-    column = f"{runs[0].score.name}_mean"
-    if column not in runs[0].curve:
-        return ""
-    if all(AVERAGED + column in run.curve for run in runs if column in run.curve):
-        column = AVERAGED + column
-    if any(HONEST + column in run.curve for run in runs):
-        column = HONEST + column
-    return column
-
-
-def values_of(run: Overview, column: str) -> np.ndarray | None:
-    """A column of the curve, if the run has it. Without Byzantine nodes all nodes are honest."""
-    if not any(name.startswith(HONEST) for name in run.curve):
-        column = column.removeprefix(HONEST)
-    return run.curve.get(column)
+    score = runs[0].score.name
+    is_scored = f"{score}_mean" in runs[0].curve
+    return leading_name(score, *(run.curve for run in runs)) if is_scored else ""
 
 
 def described(column: str) -> str:

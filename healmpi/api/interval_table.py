@@ -7,17 +7,18 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pandas
 from healmpi_analysis import formatting
 from healmpi_analysis.seeds import mean_and_bounds
 from healmpi_analysis.statistics import INTERVAL, Bounds
 
-from healmpi.api.groups import Group, compared_column, described, values_of
-from healmpi.results.overview import Overview
+from healmpi.api.groups import Group, compared_column, described
+from healmpi.results import caveats
 from healmpi.settings import UsageError
 
 ENDINGS = (".tex", ".md", ".csv")
+
+NO_VERDICT = "no_verdict"
 
 
 def make(groups: Sequence[Group], figures: Sequence[str], out: Path | None) -> pandas.DataFrame:
@@ -28,6 +29,8 @@ def make(groups: Sequence[Group], figures: Sequence[str], out: Path | None) -> p
     _check(groups, score, figures)
     names = [name for name in dict.fromkeys([score, *figures]) if name]
     frame = pandas.DataFrame([_row(group, score, names) for group in groups])
+    if score and any(reasons := [_why_no_verdict(group, groups) for group in groups]):
+        frame[NO_VERDICT] = reasons
     if out is not None:
         text = _shown(frame, score, names, out.stem).files()[out.suffix.removeprefix(".")]
         try:
@@ -57,21 +60,28 @@ def _row(group: Group, score: str, names: Sequence[str]) -> dict[str, Any]:
     row = {"name": group.label, "seeds": len(runs), "invalid": len(group.runs) - len(runs)}
     main = group.runs[0].score
     for name in names:
-        values = [_final(run, name, score) for run in runs]
+        values = [
+            run.final(name) if name == score else run.figures.get(name, math.nan) for run in runs
+        ]
         is_main = name.endswith(f"{main.name}_mean")
         mean, bounds = mean_and_bounds(values, main if is_main else None)
         row |= {name: mean, f"{name}_low": bounds.low, f"{name}_high": bounds.high}
     return row
 
 
-def _final(run: Overview, name: str, score: str) -> float:
-    """A figure of merit or, for the column of the score, the last value that was measured."""
-    if name != score:
-        return run.figures.get(name, math.nan)
-    values = values_of(run, score)
-    if values is None or np.isnan(values).all():
-        return math.nan
-    return float(values[~np.isnan(values)][-1])
+def _why_no_verdict(group: Group, groups: Sequence[Group]) -> str:
+    """Why a row cannot be judged against the rows that have the same faults; '' if it can."""
+
+    def side(one: Group) -> caveats.Side:
+        return caveats.Side(one.label, [run.conditions for run in one.valid or one.runs])
+
+    ours = side(group)
+    reasons = [caveats.hardly_averaged(ours)]
+    for theirs in map(side, groups):
+        if theirs.runs[0].scenario == ours.runs[0].scenario:
+            pair = sorted((ours, theirs), key=lambda one: one.name)
+            reasons += [caveats.unlike_faults(*pair), caveats.unlike_newcomers(*pair)]
+    return next(filter(None, reasons), "")
 
 
 def _shown(
@@ -86,6 +96,8 @@ def _shown(
     if frame["invalid"].any():
         columns.append(formatting.Column("invalid", lambda row: str(row["invalid"])))
         note += " Runs that are not valid are left out."
+    for reason in dict.fromkeys(filter(None, frame.get(NO_VERDICT, ()))):
+        note += f" {reason}"
     for name in names:
         header = described(name).partition(",")[0] if name == score else name
         columns.append(_with_interval(header, name))

@@ -13,7 +13,7 @@ from matplotlib.font_manager import FontProperties
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from healmpi.api.groups import Group, compared_column, described, values_of
+from healmpi.api.groups import Group, compared_column, described
 from healmpi.results.overview import Overview
 from healmpi.settings import UsageError
 
@@ -77,7 +77,7 @@ def _check(groups: Sequence[Group], x: str, y: str) -> None:
             allowed = f"expected a column that {group.label} has: {', '.join(run.curve)}"
             if x not in run.curve:
                 raise UsageError("x", x, allowed)
-            if values_of(run, y) is None:
+            if run.column(y) is None:
                 raise UsageError("y", y, allowed)
 
 
@@ -105,7 +105,7 @@ def _line(ax: Axes, runs: Sequence[Overview], x: str, y: str, style: Any) -> Lin
 
 
 def _column(run: Overview, name: str) -> np.ndarray:
-    values = values_of(run, name)
+    values = run.column(name)
     assert values is not None, "the columns have been checked"
     return values
 
@@ -124,8 +124,8 @@ def _over_seeds(runs: Sequence[Overview], x: str, y: str) -> MeanCurve:
 
 def _extremes(run: Overview, y: str) -> tuple[np.ndarray, np.ndarray] | None:
     """The least and the largest value of the nodes, if y is a mean for which they are known."""
-    least = values_of(run, y.removesuffix("_mean") + "_min")
-    largest = values_of(run, y.removesuffix("_mean") + "_max")
+    least = run.column(y.removesuffix("_mean") + "_min")
+    largest = run.column(y.removesuffix("_mean") + "_max")
     return None if least is None or largest is None else (least, largest)
 
 

@@ -62,7 +62,9 @@ class Result:
         reasons: Why the run is not valid; empty if it is.
         notes: Remarks that do not affect the verdict, such as that the models end no better than
             a constant prediction.
-        figures: The figures of merit by name, such as `figures["accuracy_mean"]`.
+        score: The final main score, such as the accuracy: the mean over the last averaged models of
+            the honest nodes. NaN if nothing was scored, or no node is left.
+        figures: The figures of merit by name, such as `figures["cycles_to_0.90"]`.
         options: All options of the run by their full names, such as `options["run.nodes"]`.
         path: The results file; `None` if the run had no `out`.
     """
@@ -70,6 +72,7 @@ class Result:
     valid: bool
     reasons: list[str]
     notes: list[str]
+    score: float
     figures: dict[str, float]
     options: dict[str, Any]
     path: Path | None
@@ -85,6 +88,7 @@ class Result:
         self.valid = not run.reasons
         self.reasons = run.reasons
         self.notes = list(run.notes)
+        self.score = run.final_score
         self.figures = run.figures
         self.options = flat(run.config)
         self.path = None if is_temporary else path.absolute()
@@ -114,10 +118,9 @@ class Result:
         `accuracy_min` and `accuracy_max` (or the scores of another task), `loss_mean`, `live` and
         `hubs`. Simulated and real time add `seconds`.
 
-        These score the models that nodes held. Compare algorithms by `averaged_accuracy_mean`
-        and the other columns with that prefix, which score the last averaged models; files
-        before format 1.15 lack them. If a run has Byzantine nodes, each score has a further
-        column without them, such as `honest_averaged_accuracy_mean`.
+        The curve of `score` is `averaged_accuracy_mean` or, in a run with Byzantine nodes,
+        `honest_averaged_accuracy_mean`. Columns without `averaged_` score the models that nodes
+        held; files before format 1.15 have no others.
         """
         require("pandas", "Result.curve")
         import pandas
@@ -192,8 +195,8 @@ class Result:
     def __repr__(self) -> str:
         run = self._overview
         facts = [plural(self.options["run.nodes"], "node"), plural(run.last_cycle, "cycle")]
-        if (name := f"{run.score.name}_mean") in self.figures:
-            facts.append(f"{name} {self.figures[name]:.4g}")
+        if not np.isnan(self.score):
+            facts.append(f"{run.score.name} {self.score:.4g}")
         if baseline := baselines.matched_baseline(self.figures):
             facts.append(f"no better than {baseline}")
         verdict = "VALID" if self.valid else f"INVALID: {'; '.join(self.reasons)}"
@@ -220,9 +223,8 @@ def plot(
             suite, or else its algorithm, and with the options that tell it from the others. In a
             dictionary, each key labels a run, or a list of runs with different seeds.
         x: The column of `Result.curve` to draw against: "cycle" or "seconds".
-        y: The column to draw. By default it is the score of the report: the main score of the
-            averaged models, such as "averaged_accuracy_mean", without Byzantine nodes. If a file
-            is too old to have it, all lines show held models. The axis says which they are.
+        y: The column to draw. By default it is that of `Result.score`. If a file is too old to
+            have it, all lines show held models, and the axis says so.
         ax: Axes to draw into, instead of a new figure.
     """
     require("matplotlib", "plot")
@@ -250,7 +252,8 @@ def intervals(
         A row for each line, indexed by its label. `seeds` counts its valid runs, and `invalid` the
         others, which are left out. The score and each figure have three columns, such as
         `averaged_accuracy_mean`, `averaged_accuracy_mean_low` and `averaged_accuracy_mean_high`.
-        The interval is Student's t, and NaN for one seed.
+        The interval is Student's t, and NaN for one seed. If some rows cannot be judged against
+        the others, the column `no_verdict` says why.
     """
     require("pandas", "intervals")
     require("scipy", "intervals")

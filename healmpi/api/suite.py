@@ -202,7 +202,7 @@ class Suite:
             except ResultsError as error:
                 reasons = str(error)
                 outcome.failure = reasons
-        measured = result.figures if result else {}
+        measured = {"score": result.score} | result.figures if result else {}
         # An axis keeps its column if a figure has the same name, such as `hubs`.
         figures = {
             f"{figure}_figure" if figure in axes else figure: value

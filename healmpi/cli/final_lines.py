@@ -5,6 +5,7 @@ For a suite it is a table with one row per set of runs that differ only in the s
 
 from __future__ import annotations
 
+import math
 import statistics
 import sys
 import textwrap
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 
 from healmpi import settings
 from healmpi.job.process import FAULT, INVALID, USAGE, VALID, say
-from healmpi.results import baselines, info, printable
+from healmpi.results import baselines, info, overview, printable
 from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
 from healmpi.suites.run_suite import OPEN, Outcome, result_path, states
@@ -100,9 +101,9 @@ class Row(NamedTuple):
     """Runs that differ only in the seed.
 
     - elsewhere: number of runs that other processes are running
-    - figures: for each figure of merit, its values in the runs that have it
+    - figures: what `_shown` returns, each with its values in the runs that have it
     - score: name of the main score
-    - goals: target values of the main score; the files record when each was reached
+    - goals: target values of the main score
     - timed: the runs end after a time, so that seconds are compared instead of cycles
     - of_runs: the name of each run that has results, with its figures
     """
@@ -133,6 +134,10 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
     for name, members in groups.items():
         figures: dict[str, list[float]] = {}
         invalid, of_runs = 0, []
+        config = members[0].experiment.config
+        main = config.chosen.task.scores[0]
+        goals = all_goals(main, config.task.goals)
+        is_timed = bool(config.run.seconds)
         for one in members:
             # The other process may have completed it in the meantime.
             one.elsewhere = one.elsewhere and not result_path(one.experiment, folder).exists()
@@ -140,25 +145,30 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
                 continue
             path = result_path(one.experiment, folder)
             try:
-                reasons, found = info.conclusion(path, verify=verify, new=one.is_checked)
+                run = overview.read(path, one.is_checked, verify)
             except ResultsError as error:
                 one.failure = str(error)
                 continue
-            invalid += bool(reasons)
-            of_runs.append((one.experiment.name, {figure.name: figure.value for figure in found}))
-            for figure in found:
-                figures.setdefault(figure.name, []).append(figure.value)
+            invalid += bool(run.reasons)
+            of_runs.append((one.experiment.name, run.figures))
+            for column, value in _shown(run, goals, is_timed).items():
+                figures.setdefault(column, []).append(value)
         failed, elsewhere = (
             sum(one.failure is not None for one in members),
             sum(one.elsewhere for one in members),
         )
-        config = members[0].experiment.config
-        main = config.chosen.task.scores[0]
-        goals = all_goals(main, config.task.goals)
         counts = len(members), invalid, failed, elsewhere
-        is_timed = bool(config.run.seconds)
         rows.append(Row(name, *counts, figures, main.name, goals, is_timed, of_runs))
     return rows
+
+
+def _shown(run: overview.Overview, goals: Sequence[str], timed: bool) -> dict[str, float]:
+    """What a run has for the table: its SCORE, the time until each goal, and the COLUMNS."""
+    unit = "seconds" if timed else "cycle"
+    found = {SCORE: run.final_score}
+    found |= {goal: run.reaching(float(goal)).get(unit, math.nan) for goal in goals}
+    found |= {name: run.figures.get(name, math.nan) for name in COLUMNS}
+    return {name: value for name, value in found.items() if not math.isnan(value)}
 
 
 def _without_seed(experiment: Experiment) -> str:
@@ -171,6 +181,8 @@ def _without_seed(experiment: Experiment) -> str:
         else experiment.name
     )
 
+
+SCORE = "score"
 
 COLUMNS = {
     "model_messages_per_cycle": "models",
@@ -186,11 +198,10 @@ def _legend(score: str, goals: Sequence[str], timed: bool) -> str:
     values = ", ".join(goals[:-1]) + " and " * (len(goals) > 1) + "".join(goals[-1:])
     reached = f"an accuracy of {values}" if score == ACCURACY.name else f"{score} is {values}"
     reached = f"{'seconds of the clock' if timed else 'cycles'} until {reached}, " if goals else ""
-    models = "of the last averaged models" if timed else "over live nodes in the last cycle"
     medians = f"medians: {reached}models sent per cycle, final live nodes and hubs, seconds"
     return "\n".join(
         (
-            f"{score}: mean {models}",
+            f"{score}: mean over the last averaged models of the honest nodes",
             "sd: its standard deviation over the seeds",
             textwrap.fill(medians, settings.COLUMNS, break_on_hyphens=False),
         )
@@ -235,16 +246,13 @@ def _troubles(row: Row) -> Sequence[tuple[int, str]]:
 
 
 def _cells(row: Row) -> list[str]:
-    score, until = (
-        (f"averaged_{row.score}", "seconds_to") if row.timed else (row.score, "cycles_to")
-    )
-    found = [str(row.runs), _spread(row.figures.get(f"{score}_mean", []))]
-    for name in (*(f"{until}_{goal}" for goal in row.goals), *COLUMNS):
+    found = [str(row.runs), _spread(row.figures.get(SCORE, []))]
+    for name in (*row.goals, *COLUMNS):
         values = row.figures.get(name, [])
         # Add the number of runs if some did not reach the goal.
         short = (
             f"({len(values)})"
-            if 0 < len(values) < row.runs - row.failed - row.elsewhere and name.startswith(until)
+            if 0 < len(values) < row.runs - row.failed - row.elsewhere and name in row.goals
             else ""
         )
         found.append(f"{statistics.median(values):.4g}{short}" if values else "-")

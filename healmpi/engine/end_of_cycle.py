@@ -51,8 +51,8 @@ LARGEST_COMPLAINT_COUNT = 20
 class Progress:
     """The state of the whole run after a cycle, for progress displays.
 
-    - score: mean of the main score over the evaluated live nodes; NaN without evaluation
-    - averaged_score: the same for their last averaged models
+    - score: that of the run, see results/scores.py:leading_name; NaN without evaluation
+    - held_score, averaged_score: of the held and the averaged models, with Byzantine nodes
     - evaluation_s, wall_s: this rank's time for evaluations and for all, in the cycles so far
     """
 
@@ -60,6 +60,7 @@ class Progress:
     live: int
     hubs: int
     score: float
+    held_score: float = float("nan")
     averaged_score: float = float("nan")
     evaluation_s: float = 0.0
     wall_s: float = 0.0
@@ -263,7 +264,8 @@ class EndOfCycle(ABC):
         for node, (held, average) in both.items():
             found = learner.on_own_tests(node, held)
             averaged = found if average is held else learner.on_own_tests(node, average)
-            assert found is not None and averaged is not None, "each node has test samples"
+            if found is None or averaged is None:  # samples of one class have no AUC
+                continue
             index = [self._recorder.index(node)]
             evaluations.add_averaged(index, [averaged])
             found = found._replace(scores=(*found.scores, *found.scores[:1]))

@@ -94,28 +94,44 @@ class JointEndOfCycle(EndOfCycle):
         hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
         evaluations = self._recorder.evaluations
         is_scored = ~np.isnan(evaluations.main)
-        sums = [evaluations.main[is_scored].sum(), evaluations.averaged_main[is_scored].sum()]
+        is_honest = is_scored & ~self._is_byzantine()
+        scored = (
+            evaluations.averaged_main[is_honest],
+            evaluations.main[is_scored],
+            evaluations.averaged_main[is_scored],
+        )
         nothing: dict[int, Any] = {}
         records = self._guard.value(lambda: self._records(cycle), nothing)
         objections = self._objections(cycle)
-        mine = [len(standing), hubs, *sums, is_scored.sum(), bool(records or objections)]
+        mine = [
+            len(standing),
+            hubs,
+            bool(records or objections),
+            *map(np.sum, scored),
+            *map(len, scored),
+        ]
         if self._counts_common:
             present = self._transport.ids.present
             views = self._guard.value(
                 lambda: {node.id: present(node.view) for node in standing}, nothing
             )
             mine += count_candidates(views, self._config.run.nodes, self._transport)
-        live, hubs, total, averaged_total, evaluated, reporting, *named = self._transport.totals(
-            np.array(mine, np.float64)
-        ).tolist()
+        totals = self._transport.totals(np.array(mine, np.float64))
+        (live, hubs, reporting), sums, counts, named = (
+            part.tolist() for part in np.split(totals, (3, 6, 9))
+        )
         self._common_hubs = named.count(live) if self._counts_common else -1
         if self._transport.rank == 0:
-            score = total / evaluated if evaluated else float("nan")
-            averaged_score = averaged_total / evaluated if evaluated else float("nan")
+            pairs = zip(sums, counts, strict=True)
+            scores = [total / count if count else float("nan") for total, count in pairs]
             times = self._evaluation_s, self._wall_s
-            self._watch(Progress(cycle, int(live), int(hubs), score, averaged_score, *times))
+            self._watch(Progress(cycle, int(live), int(hubs), *scores, *times))
         if reporting:
             self._gather(cycle, records, objections)
+
+    def _is_byzantine(self) -> np.ndarray:
+        """Whether each node of this rank is: bool [nodes]."""
+        return np.isin(self._population.hosted, self._transport.attackers.nodes)
 
     def _gather(self, cycle: int, records: dict[int, Any], objections: list[str]) -> None:
         """Audit the records and keep the objections of all ranks, on rank 0.

@@ -76,6 +76,11 @@ class Attackers:
         self._behaviours.pop(node, None)
         self._traces.pop(node, None)
 
+    @property
+    def nodes(self) -> list[int]:
+        """The nodes of this rank that are Byzantine now."""
+        return [*self._behaviours]
+
     def decide(self) -> None:
         """Let each node decide whether it attacks in this cycle."""
         for one in chain.from_iterable(self._behaviours.values()):

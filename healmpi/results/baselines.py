@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from healmpi.results.scores import leading_name
+
 MAJORITY = "majority_accuracy"
 """The name of a fact in `provenance`, and of a figure of merit."""
 
@@ -18,17 +20,16 @@ def matched_baseline(figures: Mapping[str, float]) -> str:
     """The constant prediction that the final models do not beat, as a phrase; '' if they do."""
     if HEADLINE in figures:
         return ""
-    if MAJORITY in figures and _best(figures, "accuracy") <= figures[MAJORITY] + ROUNDING:
+    if MAJORITY in figures and _final(figures, "accuracy") <= figures[MAJORITY] + ROUNDING:
         return "always choosing the most frequent class"
-    if _best(figures, "r2") <= 0:
+    if _final(figures, "r2") <= 0:
         return "always predicting the mean"
     return ""
 
 
-def _best(figures: Mapping[str, float], score: str) -> float:
-    """The better of the held and the averaged models; NaN if the run lacks that score."""
-    names = f"{score}_mean", f"averaged_{score}_mean"
-    return max((figures[name] for name in names if name in figures), default=float("nan"))
+def _final(figures: Mapping[str, float], score: str) -> float:
+    """NaN if the run lacks that score."""
+    return figures.get(leading_name(score, figures), float("nan"))
 
 
 def notes(figures: Mapping[str, float]) -> list[str]:

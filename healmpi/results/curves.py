@@ -1,7 +1,6 @@
 """Reduces what the nodes have recorded in each cycle to one number for the cycle.
 
-The figures of merit, `healmpi info`, `Result.curve` and the report all get their scores here. They
-differ in the nodes that they count: the report leaves out Byzantine ones.
+The figures of merit, `healmpi info`, `Result.curve` and the report all get their scores here.
 
 A *block* holds some cycles of tables of /cycles, by name. Sets of nodes are bool [cycles, nodes].
 """
@@ -20,9 +19,8 @@ from .scores import AVERAGED, StoredScore
 
 Block = Mapping[str, np.ndarray]
 
-HELD_TABLES = ("accuracy", "scores")
-SCORE_TABLES = (*HELD_TABLES, "averaged_accuracy", "averaged_scores")
-"""What `scores_in` needs in a block: for held models, and for all."""
+SCORE_TABLES = ("accuracy", "scores", "averaged_accuracy", "averaged_scores")
+"""What `scores_in` needs in a block."""
 
 
 def block_of(cycles: Mapping[str, Any], names: Iterable[str], rows: Any) -> Block:
@@ -93,7 +91,7 @@ def _tables_of_scores(block: Block, models: str) -> list[np.ndarray]:
 def fair_score(block: Block, nodes: np.ndarray) -> OverNodes:
     """The main score of the last averaged models, or of the held ones where only they have one.
 
-    It decides when a goal is reached.
+    Over the nodes of `Attacks.honest`, it is the score of the run: see `scores.leading_name`.
     """
     held, averaged = (_tables_of_scores(block, models)[0] for models in ("", AVERAGED))
     return measured(np.where(np.isnan(averaged), held, averaged), nodes)
@@ -137,6 +135,30 @@ def kept_share(steps: Any, config: Mapping[str, Any]) -> float:
     return float(np.nansum(kept) / due) if due > 0 and not is_unknown else np.nan
 
 
+class Averages:
+    """Counts, block by block, the cycles in which a node has averaged.
+
+    count: the mean over the live nodes
+    """
+
+    def __init__(self, nodes: int):
+        self.count = 0.0
+        self._staleness = np.full((1, nodes), -1)
+
+    def add(self, block: Block) -> None:
+        # Staleness rises by one in a cycle without an average. It need not be 0 after one, since a
+        # round can outlast its cycle.
+        staleness = np.concatenate([self._staleness, block["staleness"]])
+        before, now, self._staleness = staleness[:-1], staleness[1:], staleness[-1:]
+        has_averaged = (now >= 0) & ((before < 0) | (now <= before))
+        self.count += float(np.nansum(OverNodes(has_averaged, block["alive"] != 0).mean))
+
+
+def period_of(times: np.ndarray) -> float:
+    """The usual length of a cycle; NaN in lockstep. times: the end of each cycle in seconds."""
+    return float(np.median(np.diff(times, prepend=0.0))) if len(times) else np.nan
+
+
 class Attacks:
     """Which nodes of a run are Byzantine when. A node that replaces another one is not.
 
@@ -159,6 +181,10 @@ class Attacks:
 
     def __bool__(self) -> bool:
         return self.first_cycle < np.inf
+
+    def honest(self, alive: np.ndarray, cycles: Any) -> np.ndarray:
+        """The live nodes that are not Byzantine in these cycles."""
+        return (alive != 0) & ~self.byzantine(cycles)
 
     def byzantine(self, cycles: Any) -> np.ndarray:
         """The nodes that are Byzantine at the end of each of these cycles."""

@@ -7,7 +7,7 @@ import numpy as np
 from healmpi.faults.kinds import RESTART
 from healmpi.results import baselines, curves, headline
 from healmpi.results.schema import GROUP_OUTCOMES, PHASES, ROBUST, FigureOfMerit, figures_of
-from healmpi.results.scores import AVERAGED, goals_of, scores_of
+from healmpi.results.scores import AVERAGED, HONEST, goals_of, scores_of
 from healmpi.results.survey import Survey, of_each_rank
 from healmpi.results.upgrade import Upgraded
 
@@ -34,6 +34,7 @@ def compute(file: Upgraded, survey: Survey, of_privacy: dict[str, float]) -> lis
     if "accuracy_mean" in values and baselines.MAJORITY in file["provenance"].attrs:
         values[baselines.MAJORITY] = file["provenance"].attrs[baselines.MAJORITY]
     if survey.attacks:
+        values |= _honest_averaged_score(file, survey) if "averaged_loss_mean" in values else {}
         values |= _honest_scores(file, survey) | _honest_hubs(file, survey)
     return [
         FigureOfMerit(name, float(values[name]), one.unit)
@@ -229,7 +230,14 @@ def _groups(file: Upgraded) -> dict[str, float]:
 
 def _honest(file: Upgraded, survey: Survey, row: int) -> np.ndarray:
     """Whether each node is alive and not Byzantine in a row of /cycles: bool [nodes]."""
-    return (file["cycles/alive"][row] != 0) & ~survey.attacks.byzantine([survey.cycles[row]])[0]
+    return survey.attacks.honest(file["cycles/alive"][row], [survey.cycles[row]])[0]
+
+
+def _honest_averaged_score(file: Upgraded, survey: Survey) -> dict[str, float]:
+    """That of the last cycle in which an honest node was among the evaluated ones."""
+    name = f"{HONEST}{AVERAGED}{scores_of(file['cycles'])[0].name}_mean"
+    measured = [value for value in survey.curve["honest_score"] if not np.isnan(value)]
+    return {name: measured[-1]} if measured else {}
 
 
 def _honest_scores(file: Upgraded, survey: Survey) -> dict[str, float]:

@@ -82,11 +82,11 @@ def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list
 
 
 def with_conclusion(
-    path: Path, work: Callable[[Any], Value], *, new: bool = False
+    path: Path, work: Callable[[Any], Value], *, verify: bool = True, new: bool = False
 ) -> tuple[Value, tuple[list[str], list[FigureOfMerit]]]:
     """Like `ending`, with what `work` reads from the open file in place of the summary."""
     opening = _open_new if new else open_run
-    return _read(path, lambda file: (work(file), _conclusion(file)), opening=opening)
+    return _read(path, lambda file: (work(file), _conclusion(file)), verify, opening)
 
 
 def _open_new(path: Path, verify: bool) -> h5py.File:
@@ -344,12 +344,13 @@ def _figure_lines(file: Upgraded) -> list[str]:
 
 
 def _score_lines(file: Upgraded) -> list[str]:
-    """Main score of live nodes, and numbers of live nodes and hubs.
+    """The score of the run, and numbers of live nodes and hubs.
 
     Shows evenly spaced cycles, chosen from the evaluated ones if there are any.
     """
     group = file["cycles"]
-    evaluated = np.concatenate([_main_score(group, rows).count for rows in row_blocks(group)])
+    attacks = curves.Attacks(file["faults"], int(file.attrs["nodes"]))
+    evaluated = np.concatenate([_score(group, rows, attacks).count for rows in row_blocks(group)])
     rows = np.flatnonzero(evaluated) if evaluated.any() else np.arange(len(evaluated))
     shown = np.unique(
         rows[np.linspace(0, len(rows) - 1, min(SHOWN_CYCLES, len(rows))).round().astype(int)]
@@ -363,7 +364,7 @@ def _score_lines(file: Upgraded) -> list[str]:
     lines = [f"  {'cycle':>8}{seconds}{middle}{'live':>8}{'hubs*':>7}"]
     for row in shown:
         one = slice(row, row + 1)
-        main = _main_score(group, one)
+        main = _score(group, one, attacks)
         live, hubs = curves.live_and_hubs(curves.block_of(group, ("alive", "is_hub"), one))
         middle = f"{main.mean[0]:>{width}.4f}{main.std[0]:>9.4f}" if evaluated[row] else ""
         seconds = f"{times[row]:>10.2f}" if simulated else ""
@@ -372,9 +373,9 @@ def _score_lines(file: Upgraded) -> list[str]:
     return ["", *lines, "  * nodes that consider themselves hubs", *clock]
 
 
-def _main_score(group: Any, rows: slice) -> curves.OverNodes:
-    block = curves.block_of(group, curves.HELD_TABLES, rows)
-    return curves.scores_in(block, group["alive"][rows] != 0)[0]
+def _score(group: Any, rows: slice, attacks: curves.Attacks) -> curves.OverNodes:
+    block = curves.block_of(group, (*curves.SCORE_TABLES, "alive", "cycle"), rows)
+    return curves.fair_score(block, attacks.honest(block["alive"], block["cycle"]))
 
 
 def row_blocks(cycles: Any) -> list[slice]:

@@ -10,11 +10,9 @@ import numpy as np
 
 from healmpi.files import stored_options
 from healmpi.results import curves, info, printable
-from healmpi.results.scores import AVERAGED, StoredScore, scores_of
+from healmpi.results.caveats import Conditions
+from healmpi.results.scores import AVERAGED, HONEST, StoredScore, leading_name, scores_of
 from healmpi.results.upgrade import Upgraded
-
-HONEST = "honest_"
-"""Name prefix of the columns about nodes that are not Byzantine."""
 
 
 class Overview(NamedTuple):
@@ -25,6 +23,7 @@ class Overview(NamedTuple):
     - score: the main score
     - curve: columns by name, with a row for each evaluated cycle, or for each cycle if none is
     - crashes: cycle -> number of nodes that crashed in it
+    - conditions: what decides whether it can be judged against other runs
     - notes: remarks that do not affect the verdict
     """
 
@@ -37,19 +36,45 @@ class Overview(NamedTuple):
     curve: dict[str, np.ndarray]
     last_cycle: int
     crashes: dict[int, int]
+    conditions: Conditions
     notes: tuple[str, ...] = ()
 
     @property
     def seed(self) -> int:
         return int(self.config["run"]["seed"])
 
+    @property
+    def final_score(self) -> float:
+        """The score of the run at its end, see `scores.leading_name`."""
+        return self.final(leading_name(self.score.name, self.curve))
 
-def read(path: Path, new: bool = False) -> Overview:
+    def column(self, name: str) -> np.ndarray | None:
+        """A column of the curve, if the run has it. Without Byzantine nodes all nodes are honest."""
+        if not any(known.startswith(HONEST) for known in self.curve):
+            name = name.removeprefix(HONEST)
+        return self.curve.get(name)
+
+    def final(self, name: str) -> float:
+        """The last value that was measured in a column; NaN if there is none, or no live node."""
+        values = self.column(name)
+        if values is None or np.isnan(values).all() or not self.curve["live"][-1]:
+            return np.nan
+        return float(values[~np.isnan(values)][-1])
+
+    def reaching(self, goal: float) -> dict[str, float]:
+        """The first row of the curve in which the score reaches a goal; empty if there is none."""
+        scores = self.curve.get(leading_name(self.score.name, self.curve), np.zeros(0))
+        rows = np.flatnonzero(self.score.reached(scores, goal))
+        return {name: float(values[row]) for row in rows[:1] for name, values in self.curve.items()}
+
+
+def read(path: Path, new: bool = False, verify: bool = True) -> Overview:
     """Read a results file. Raises ResultsError.
 
     - new: whether the file has just been written or checked
+    - verify: whether to check the SHA-256 of all data
     """
-    found, (reasons, figures) = info.with_conclusion(path, _course, new=new)
+    found, (reasons, figures) = info.with_conclusion(path, _course, verify=verify, new=new)
     return found._replace(reasons=reasons, figures={one.name: one.value for one in figures})
 
 
@@ -73,7 +98,23 @@ def _course(file: Upgraded) -> Overview:
         _curve(file),
         int(cycles["cycle"][:].max(initial=0)),
         Counter(int(cycle) for cycle, node, kind in faults if kind == b"crash" and node >= 0),
+        _conditions(file, config),
         tuple(printable(text, None) for text in file["summary"].attrs.get("notes", ())),
+    )
+
+
+def _conditions(file: Upgraded, config: dict[str, Any]) -> Conditions:
+    cycles = file["cycles"]
+    averages = curves.Averages(cycles["alive"].shape[1])
+    for rows in info.row_blocks(cycles):
+        averages.add(curves.block_of(cycles, ("alive", "staleness"), rows))
+    return Conditions(
+        config,
+        dict(file["provenance"].attrs),
+        printable(file["faults"].attrs["scenario"], None),
+        int(cycles["cycle"][:].max(initial=0)),
+        curves.period_of(cycles["time_s"][:]),
+        averages.count,
     )
 
 
@@ -101,7 +142,7 @@ def _rows(cycles: Any, rows: slice, attacks: curves.Attacks) -> dict[str, np.nda
     columns |= {"live": alive.sum(axis=1), "hubs": hubs.sum(axis=1), "seconds": block["time_s"]}
     columns |= _scores(block, scores, alive, AVERAGED)
     if attacks:
-        honest = alive & ~attacks.byzantine(block["cycle"])
+        honest = attacks.honest(alive, block["cycle"])
         of_honest = _scores(block, scores, honest) | _scores(block, scores, honest, AVERAGED)
         columns |= {HONEST + name: values for name, values in of_honest.items()}
     return columns

@@ -538,7 +538,9 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
     goal += "least" if main.higher_is_better else "most"
     only = "only if the run has Byzantine nodes"
     declared = {
-        mean: (main.unit, f"mean {main.name} of the live nodes in the last evaluated cycle"),
+        f"honest_averaged_{mean}": (main.unit, f"`averaged_{mean}` over the nodes that are not Byzantine; {only}"),
+        f"averaged_{mean}": (main.unit, f"mean {main.name} of the live nodes' last averaged models, in the last evaluated cycle"),
+        mean: (main.unit, f"mean {main.name} of the models that live nodes hold in the last evaluated cycle"),
         f"{main.name}_std": (main.unit, f"standard deviation of the {main.name} over the nodes of `{mean}`"),
         f"{main.name}_{last}": (main.unit, f"{worst} {main.name} of the nodes of `{mean}`"),
         **{f"{one.name}_mean": (one.unit, f"mean {one.name} of the nodes of `{mean}`") for one in others},
@@ -548,8 +550,8 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
         "own_accuracy_min": ("1", "lowest `own_accuracy` of these nodes; only if the data are partitioned by owner"),
         "loss_mean": (main.loss_unit, f"mean test loss of the nodes of `{mean}`"),
         **{f"averaged_{one.name}_mean": (one.unit, f"mean {one.name} of the last averaged models of the nodes of `{mean}`")
-           for one in scores if not one.name.startswith(OWN)},
-        "averaged_loss_mean": (main.loss_unit, "mean test loss of these averaged models"),
+           for one in others if not one.name.startswith(OWN)},
+        "averaged_loss_mean": (main.loss_unit, f"mean test loss of the models of `averaged_{mean}`"),
         **{f"cycles_to_{one}": ("cycle", f"first evaluated cycle with a {goal} {one}") for one in goals},
         **{f"seconds_to_{one}": ("s", f"time until the end of the first evaluated cycle with a {goal} {one}") for one in goals},
         **{f"bytes_to_{one}": ("B", f"`link_bytes` of all nodes until the end of the cycle `cycles_to_{one}`") for one in goals},

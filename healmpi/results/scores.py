@@ -7,7 +7,7 @@ Classification has one score, accuracy, in the table `accuracy`. Other tasks hav
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -60,6 +60,9 @@ ACCURACY = StoredScore("accuracy", "1", True)
 AVERAGED = "averaged_"
 """Name prefix of the scores of the last averaged models."""
 
+HONEST = "honest_"
+"""Name prefix of the scores of the nodes that are not Byzantine. Only runs with attacks have them."""
+
 OWN = "own_"
 """Name prefix of the main score measured on the test samples of the owners that a node holds."""
 
@@ -67,6 +70,21 @@ TESTED_ON, OWN_SAMPLES = "tested_on", "each node's own test samples"
 """Attribute of `provenance` with `data.local`, and its value if there is no common test set."""
 
 ACCURACY_TARGETS = ("0.85", "0.90", "0.95")
+
+
+def leading_name(score: str, *names_of_runs: Container[str]) -> str:
+    """The name of *the score* of runs, which every output leads with and every comparison uses.
+
+    It is the mean of the main score over the last averaged models of the honest nodes. If a file is
+    too old to have those models' scores, it is that of the held models for all runs.
+
+    - score: name of the main score
+    - names_of_runs: for each run, the names of its figures of merit or of its curves
+    """
+    name = f"{score}_mean"
+    if all(AVERAGED + name in names for names in names_of_runs if name in names):
+        name = AVERAGED + name
+    return HONEST * any(HONEST + name in names for names in names_of_runs) + name
 
 
 def scores_of(cycles: Mapping[str, Any]) -> tuple[StoredScore, ...]:

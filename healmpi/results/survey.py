@@ -24,7 +24,7 @@ class Survey:
     - totals: sum of `bytes_out`, and of each table in schema.ROBUST
     - seconds: sum of each phase
     - curve: lists with a value for each cycle. `live`, `hubs` and `evaluated` count live nodes,
-      `score` and `fair_score` are means of the main score; for the others see curves.py
+      those with `score` are means of the main score; for the others see curves.py
     - busy_s, present_s: for `work_s` of live nodes and `uplink_s` of hubs, their sum over the
       learning cycles, and the time for which these nodes were there; 0 in lockstep
     - diverged: number of losses that are NaN or infinity
@@ -64,12 +64,14 @@ class Survey:
         block = curves.block_of(cycles, (*curves.SCORE_TABLES, "alive", "is_hub"), rows)
         alive, hubs = curves.live_and_hubs(block)
         main = curves.scores_in(block, alive)[0]
+        honest = self.attacks.honest(alive, self.cycles[rows])
         columns = curves.steps_in(curves.block_of(cycles, (*STEPS, "alive"), rows)) | {
             "live": alive.sum(axis=1),
             "hubs": hubs.sum(axis=1),
             "evaluated": main.count,
             "score": main.mean,
             "fair_score": curves.fair_score(block, main.nodes).mean,
+            "honest_score": curves.fair_score(block, honest).mean,
         }
         for name, values in columns.items():
             self.curve[name] += values.tolist()

@@ -94,7 +94,7 @@ def following(config: Config, parts: PartsFolder, run_id: str, watch: Watch) -> 
 
     def inform(state: Progress) -> None:
         watch(state)
-        values = {"live": state.live, "hubs": state.hubs, score: state.score}
+        values = {"live": state.live, "hubs": state.hubs, score: state.held_score}
         values[f"averaged_{score}"] = state.averaged_score
         if state.cycle >= 1:
             known = {name: value for name, value in values.items() if value == value}

@@ -17,10 +17,9 @@ from healmpi.engine.stop_conditions import STOP_FILE, Limits
 from healmpi.files.atomic import replacing
 from healmpi.job.process import FAULT, VALID, note, say
 from healmpi.job.ranks import Ranks
-from healmpi.results import info
+from healmpi.results import info, overview
 from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
-from healmpi.results.scores import StoredScore, all_goals
 from healmpi.results.upgrade import Upgraded
 from healmpi.settings import UsageError, toml_value, wrapped
 from healmpi.suites import run_suite, tuning_file
@@ -139,27 +138,22 @@ def _standing(outcome: Outcome, folder: Path, verify: bool, rank_by: str) -> Sta
         return FAILED
     path = result_path(outcome.experiment, folder)
     try:
-        reasons, found = info.conclusion(path, verify=verify, new=outcome.is_checked)
+        run = overview.read(path, outcome.is_checked, verify)
     except ResultsError as error:
         raise UsageError("-o", str(folder), f"{error}; --force replaces it") from None
-    config, figures = outcome.experiment.config, {one.name: one.value for one in found}
-    score = StoredScore(*config.chosen.task.scores[0])
-    final = figures.get(f"averaged_{score.name}_mean", math.nan)
-    if reasons or math.isnan(final):
+    if run.reasons or math.isnan(run.final_score):
         return FAILED
-    sign = -1 if score.higher_is_better else 1
-    if not config.task.goals:
-        return math.inf, sign * final
-    hardest = hardest_goal(config)
-    goal = next(name for name in all_goals(score, [hardest]) if float(name) == hardest)
-    cycle = figures.get(f"cycles_to_{goal}", math.inf)
-    if config.clock.kind == LOCKSTEP or cycle == math.inf:
-        time = cycle
+    config = outcome.experiment.config
+    reached = run.reaching(hardest_goal(config)) if config.task.goals else {}
+    if not reached:
+        time = math.inf
+    elif config.clock.kind == LOCKSTEP:
+        time = reached["cycle"]
     elif rank_by == tuning_file.READY:
-        time = seconds_until_ready(path, int(cycle))
+        time = seconds_until_ready(path, int(reached["cycle"]))
     else:
-        time = figures.get(f"seconds_to_{goal}", math.inf)
-    return time, sign * final
+        time = reached["seconds"]
+    return time, run.score.worsening(0.0, run.final_score)
 
 
 def seconds_until_ready(path: Path, cycle: int) -> float:

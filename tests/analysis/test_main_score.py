@@ -203,7 +203,7 @@ def test_exported_columns_have_the_names_of_the_scores(tmp_path):
 
 
 def test_the_table_of_a_suite_shows_the_score_and_the_goals_of_its_task():
-    figures = {"perplexity_mean": [8.0, 9.0], "cycles_to_12": [3.0], "accuracy_mean": [0.5]}
+    figures = {"score": [8.0, 9.0], "12": [3.0]}
     text = table(
         [
             Row("text", 2, 0, 0, 0, figures, "perplexity", ("12",)),

@@ -244,7 +244,7 @@ def test_the_note_names_algorithms_that_a_fault_does_not_hit(runs):
     spared = [replace(run, faults=nobody) for run in runs("gossip", 1, (2,), **crash)]
     found = contest(runs("heal", 10, (3,), **crash), spared)
     note = tables.race_table(found).note
-    assert "'all hubs crash' hit no node of gossip." in note and "placed in cycles" in note
+    assert "'all hubs crash' hit no node of gossip." in note
 
 
 def test_a_contest_needs_several_algorithms_in_simulated_time(runs):

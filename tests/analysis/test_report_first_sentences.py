@@ -107,7 +107,7 @@ def test_a_contest_with_hubs_has_its_answer_above_them(tmp_path):
         "run.nodes=8", "run.cycles=8", "data.dataset=synthetic", "data.samples=240", "model.name=logistic", "clock.kind=virtual",
         "task.goals=[0.01]", "faults.crash_hubs=all", "faults.crash_cycle=4",
     ]  # fmt: skip
-    for algorithm, period_s in (("federated", 1), ("gossip", 50)):
+    for algorithm, period_s in (("federated", 1), ("gossip", 1)):
         own = [f"run.algorithm={algorithm}", f"clock.period_s={period_s}"]
         execute([*common, *own], tmp_path / f"{algorithm}.h5")
     made = make_report([tmp_path], tmp_path / "report", questions=("hubs", "first"))

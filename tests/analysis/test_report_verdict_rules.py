@@ -33,11 +33,12 @@ def test_the_rules_of_survival_are_listed_in_the_order_in_which_they_decide():
     """The first cell meets all rules that can hold together. Each change escapes one more."""
     cell = Cell("a", "b", 3, 0.5, 0.4, 0.6, loss=0.02, loss_high=0.009, gain=-0.1, p=0.01)
     cell = replace(cell, gain_low=-0.049, gain_high=-0.051, learnt=0.49)
-    cell = replace(cell, not_hit=True, diverged=1, frozen=True)
+    cell = replace(cell, not_hit=True, diverged=1, frozen=True, withheld="why")
     steps = [
         ({}, "matched no node"),
         ({"not_hit": False}, "No run without the fault"),
-        ({"pairs": 2}, "Fewer than 3 seeds"),
+        ({"pairs": 2}, "averaged less than once"),
+        ({"withheld": ""}, "Fewer than 3 seeds"),
         ({"pairs": 3}, "diverged"),
         ({"diverged": 0}, "less than 50%"),
         ({"learnt": 0.51}, "loss is below 1 point"),
@@ -60,7 +61,9 @@ def test_the_rules_of_races_are_listed_in_the_order_in_which_they_decide():
         (1.01, 1.11, "above 1"),
         (0.99, 1.11, "No other rule"),
     ]
-    for (low, high, words), (name, rule) in zip(steps, verdict_rules.OF_RACES, strict=True):
+    (first, _), *others = verdict_rules.OF_RACES
+    assert Ratio(1.0, "", 6, Limit(0.99), Limit(1.05)).without_verdict("why").verdict == first
+    for (low, high, words), (name, rule) in zip(steps, others, strict=True):
         assert Ratio(1.0, "", 6, Limit(high), Limit(1 / low)).verdict == name and words in rule
 
 

@@ -52,7 +52,7 @@ def test_a_run_has_the_bits_and_the_figures_of_the_command_line(here, capsys):
     for name in ("accuracy_mean", "accuracy_min", "loss_mean", "hubs"):
         assert result.curve[name].iloc[-1] == result.figures[name]
     assert healmpi.Result.open("cli.h5").curve.equals(result.curve)
-    assert repr(result).startswith("<Result of heal: 6 nodes, 3 cycles, accuracy_mean 0.")
+    assert repr(result).startswith("<Result of heal: 6 nodes, 3 cycles, accuracy 0.")
     assert capsys.readouterr().out == ""
     written = Path("cli.h5").read_bytes()
     assert run(SMALL, out="cli.h5", resume=True).valid and Path("cli.h5").read_bytes() == written

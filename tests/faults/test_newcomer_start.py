@@ -123,7 +123,8 @@ def test_a_report_says_where_newcomers_were_unlike(start, tmp_path):
     report = make_report([*tmp_path.glob("*.h5")], tmp_path / "report", figures=False)
     page = report.page.read_text()
     assert "of heal and heal+ get new ids, but those of federated-standby reuse the ids" in page
-    assert ("first fetch a model, but those of heal train at once" in page) == (start == "auto")
+    unlike = "no verdict between heal and heal+, since only the newcomers of heal+ first fetch"
+    assert (unlike in page) == (start == "auto")
     assert "federated-standby, 25% churn 3-8 (reused ids" in page
     assert "federated-standby, 25% churn 3-8 (new ids" not in page
     assert "heal+ ends better than federated-standby" in " ".join(report.answer.split())

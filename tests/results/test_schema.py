@@ -184,6 +184,7 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         for name in ("epsilon", "epsilon_global", "models_averaged_min", "privacy_noise")
     }
     of_liars = (
+        "honest_averaged_accuracy_mean",
         "honest_accuracy_mean",
         "honest_accuracy_min",
         "backdoor_success_mean",

@@ -155,7 +155,7 @@ def test_a_stopped_run_exits_with_75_and_resumes_with_the_same_bits(here, capsys
     (here / "a.h5.stop").unlink()
     assert main([*command, *sets("run.seed=2")]) == 2
     assert main(command) == 0
-    assert "\nVALID\nFOM accuracy_mean " in capsys.readouterr().out
+    assert "\nVALID\nFOM averaged_accuracy_mean " in capsys.readouterr().out
     uninterrupted = simulate(*RING).column("model_crc32")
     assert np.array_equal(read("a.h5", "cycles/model_crc32"), uninterrupted)
 

@@ -66,7 +66,7 @@ def follow(folder, cycles: int = 3) -> list[int]:
         config, PartsFolder(folder / "a.h5"), "0123456789", lambda state: heard.append(state.cycle)
     ) as watch:
         for cycle in range(cycles + 1):  # cycle 0 is one of warm-up
-            watch(Progress(cycle, 8, 2, 0.5 if cycle != 2 else float("nan")))
+            watch(Progress(cycle, 8, 2, 0.7, held_score=0.5 if cycle != 2 else float("nan")))
     return heard
 
 
@@ -206,7 +206,7 @@ def follow_start(folder, names: list[str], cycles: range, *overrides: str) -> No
         config, PartsFolder(folder / "a.h5"), "0123456789", lambda state: None
     ) as watch:
         for cycle in cycles:
-            watch(Progress(cycle, 8, 2, cycle / 1000))
+            watch(Progress(cycle, 8, 2, 0.7, held_score=cycle / 1000))
 
 
 def tensorboard_scores(folder) -> list:

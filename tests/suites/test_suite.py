@@ -395,16 +395,14 @@ def test_a_results_file_that_cannot_be_read_at_the_end_counts_as_failed(tmp_path
 
 
 def test_the_median_of_some_runs_is_shown_with_their_number():
-    rows = [
-        Row("heal", 3, 0, 0, 0, {"accuracy_mean": [0.8, 0.9, 0.95], "cycles_to_0.85": [7.0, 9.0]})
-    ]
+    rows = [Row("heal", 3, 0, 0, 0, {"score": [0.8, 0.9, 0.95], "0.85": [7.0, 9.0]})]
     last = table(rows).splitlines()[-1]
     assert (
         "8(2)" in table(rows)
         and "medians" in table(rows)
         and last == "in brackets: number of runs that reached the target"
     )
-    rows[0].figures["cycles_to_0.85"].append(9.0)
+    rows[0].figures["0.85"].append(9.0)
     assert "brackets" not in table(rows)
 
 

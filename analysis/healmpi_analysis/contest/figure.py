@@ -25,7 +25,7 @@ from healmpi_analysis.figures.picture import COLUMNS, Picture
 from healmpi_analysis.figures.style import Palette, new_figure, palette_of
 from healmpi_analysis.formatting import extent, short
 from healmpi_analysis.metrics import of_held_models
-from healmpi_analysis.ratios import TIES, UNDECIDED, WINS, holm
+from healmpi_analysis.ratios import TIES, WINS, holm
 from healmpi_analysis.records import by
 from healmpi_analysis.scenario import FAULT_FREE
 
@@ -68,7 +68,7 @@ def map_picture(contest: Contest) -> Picture:
     column_in = max(COLUMN_IN, (WIDTH_IN - LEFT_IN - GAP_IN) / len(grid.columns))
     width_in = LEFT_IN + column_in * len(grid.columns) + GAP_IN
     confirmed = _confirmed(contest)
-    notes = _notes(confirmed, grid)
+    notes = _notes(confirmed, grid) + contest.withheld[: tables.MOST_NAMED]
     foot_y = TOP_IN + ROW_IN * len(grid.networks)
     height_in = foot_y + FOOT_IN + LINE_IN * (len(notes) - 1)
     figure = new_figure(height_in, width_in=width_in)
@@ -109,8 +109,8 @@ def map_picture(contest: Contest) -> Picture:
 
 def _confirmed(contest: Contest) -> list[Result]:
     """Return the races whose win or tie survives Holm's correction."""
-    finished = [result for result in contest.results if result.lead]
-    ratios = [result.lead.ratio for result in contest.results if result.lead]
+    finished = [result for result in contest.judged if result.lead]
+    ratios = [result.lead.ratio for result in contest.judged if result.lead]
     return list(itertools.compress(finished, holm(ratios)))
 
 
@@ -230,7 +230,7 @@ def _draw_cell(
 
 def _fill(result: Result, is_confirmed: bool, looks: Palette) -> dict[str, Any]:
     lead = result.lead
-    if lead and lead.ratio.verdict != UNDECIDED and not is_confirmed:
+    if lead and lead.ratio.verdict in (WINS, TIES) and not is_confirmed:
         return {"facecolor": "white", "edgecolor": "#e3e6e9"}
     if lead and lead.ratio.verdict == WINS:
         depth = min(1.0, math.log(1 / lead.ratio.value, _DEEPEST_LEAD))
@@ -245,6 +245,8 @@ def _words(result: Result) -> tuple[str, str, str]:
     lead = result.lead
     if lead is None:
         return "nobody", f"reaches {result.target}", ""
+    if result.withheld:
+        return result.unclear, "", ""
     first = lead.entry.name
     second = lead.opponent.name
     if lead.ratio.verdict == WINS:
@@ -260,6 +262,8 @@ def _words(result: Result) -> tuple[str, str, str]:
 def _behind(entry: Entry, result: Result) -> str:
     """Compare the time of an entry with that of the first."""
     ratio = duel_of(entry, result.entries[:1]).ratio
+    if ratio.withheld:
+        return f"{entry.name}: {ratio.verdict}"
     if entry.has_misses and not ratio.value > 1:
         return f"{entry.name}: {entry.reached} of {len(entry.finishes)} seeds arrive"
     mark = "?" if ratio.low <= 1 and ratio.verdict != TIES else ""

@@ -24,7 +24,7 @@ _MARGIN = 1.25
 def slowdowns(contest: Contest) -> dict[str, list[float]]:
     """Return the time of each algorithm in each of its races, divided by the fastest there."""
     factors: dict[str, list[float]] = {}
-    for result in contest.results:
+    for result in contest.judged:
         times = {entry.name: entry.mean_s for entry in result.entries if not entry.has_misses}
         for entry in result.entries:
             factor = math.inf if entry.has_misses else entry.mean_s / min(times.values())
@@ -36,7 +36,7 @@ def profile_picture(contest: Contest) -> Picture:
     """Draw a line for each algorithm. The legend begins with the best."""
     factors = {name: np.sort(values) for name, values in slowdowns(contest).items()}
     end = _MARGIN * max(values[values < math.inf].max(initial=2) for values in factors.values())
-    races = len(contest.results)
+    races = len(contest.judged)
     looks = looks_of_entries(contest)
     figure = new_figure(max(3.6, 0.22 * len(factors)), width_in=8)
     axes = figure.subplots()

@@ -17,6 +17,7 @@ from healmpi_analysis import metrics, ratios, statistics
 from healmpi_analysis.contest.races import Race, races_of
 from healmpi_analysis.groups import Group, Task, known_algorithms
 from healmpi_analysis.records import Record
+from healmpi_analysis.results import caveats
 from healmpi_analysis.results.scores import StoredScore
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
@@ -142,7 +143,15 @@ class Duel(NamedTuple):
 
 def duel_of(entry: Entry, opponents: Sequence[Entry]) -> Duel:
     against_each = [ratios.paired(entry.by_seed, opponent.by_seed) for opponent in opponents]
-    return Duel(entry, opponents[ratios.hardest(against_each)], ratios.against_best(against_each))
+    best = opponents[ratios.hardest(against_each)]
+    ours = entry.group.side()
+    # A slower opponent that has hardly averaged does not stand in the way of a verdict.
+    reasons = [caveats.why_no_verdict(ours, best.group.side(), caveats.SECONDS)]
+    for theirs in (opponent.group.side() for opponent in opponents):
+        reasons.append(caveats.unlike_faults(ours, theirs, caveats.SECONDS))
+        reasons.append(caveats.unlike_newcomers(ours, theirs))
+    ratio = ratios.against_best(against_each).without_verdict(next(filter(None, reasons), ""))
+    return Duel(entry, best, ratio)
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,11 +172,18 @@ class Result:
     heal: Entry | None = None
 
     @property
+    def withheld(self) -> str:
+        """Why there is no verdict on who is first, in a sentence; '' if there is one."""
+        return self.lead.ratio.withheld if self.lead else ""
+
+    @property
     def unclear(self) -> str:
         """Why the first has not won; '' if it has."""
         if self.lead is None:
             return NOBODY
         ratio = self.lead.ratio
+        if ratio.withheld:
+            return caveats.NO_VERDICT
         if ratio.verdict == ratios.WINS:
             return ""
         if ratio.verdict == ratios.TIES:
@@ -207,6 +223,17 @@ class Contest:
     @property
     def entries(self) -> list[Entry]:
         return [entry for result in self.results for entry in result.entries]
+
+    @property
+    def judged(self) -> list[Result]:
+        """The races whose verdict is not withheld."""
+        return [result for result in self.results if not result.withheld]
+
+    @property
+    def withheld(self) -> list[str]:
+        """Each reason for which a race, or HEAL in it, has no verdict."""
+        duels = [duel for result in self.results for duel in (result.lead, result.duel) if duel]
+        return list(dict.fromkeys(duel.ratio.withheld for duel in duels if duel.ratio.withheld))
 
 
 def contest_of(tasks: Sequence[Task]) -> Contest | None:

@@ -61,8 +61,12 @@ def goal(results: Sequence[Result]) -> str:
 
 
 def summary(contest: Contest) -> str:
-    """Return who is first how often, and where HEAL stands."""
-    results = contest.results
+    """Return who is first how often, and where HEAL stands, and why some races have no verdict."""
+    judged = [_standings(contest.judged)] if contest.judged else []
+    return " ".join([*judged, *contest.withheld[:MOST_NAMED]])
+
+
+def _standings(results: Sequence[Result]) -> str:
     firsts = Counter(one.entries[0].name for one in results if one.lead).most_common()
     races = f"Of {len(results)} races" if len(results) > 1 else "In the race"
     if not firsts:
@@ -88,7 +92,9 @@ def _verdicts(results: Sequence[Result]) -> str:
     if not duels:
         duels = [result.lead for result in results if result.lead]
         subject = "the first"
-    ratios = [duel.ratio for duel in duels]
+    ratios = [duel.ratio for duel in duels if not duel.ratio.withheld]
+    if not ratios:
+        return ""
     undecided = sum(ratio.verdict == UNDECIDED for ratio in ratios)
     text = f" Against the best opponent, {subject} {_tally(ratios)}, with {undecided} undecided."
     if len(ratios) > 1 and undecided < len(ratios):
@@ -158,14 +164,15 @@ def _best_final(result: Result) -> Entry | None:
     """Return the entry with the best final score, if nobody arrives and those can be compared."""
     if result.lead or any(math.isnan(entry.final) for entry in result.entries):
         return None
-    return result.entries[0]
+    first, *others = result.entries
+    return None if duel_of(first, others).ratio.withheld else first
 
 
 def _next(result: Result) -> str:
     """Return the factor and the runner-up; if nobody arrives, the best final score."""
     if best := _best_final(result):
         return f"best: {best.name}, {score_number(result.score, best.final, 3)}"
-    if result.lead is None or math.isnan(result.lead.ratio.value):
+    if result.lead is None or result.withheld or math.isnan(result.lead.ratio.value):
         return DASH
     return f"{factor(result.lead.ratio)} {result.lead.opponent.name}"
 
@@ -292,10 +299,10 @@ def race_table(contest: Contest) -> Table:
     rows = []
     texts = []
     duels = [result.duel for result in contest.results]
-    survivals = iter(holm([duel.ratio for duel in duels if duel]))
+    survivals = iter(holm([duel.ratio for duel in duels if duel and not duel.ratio.withheld]))
     for result, duel in zip(contest.results, duels, strict=True):
         first = result.entries[0]
-        survives = int(next(survivals)) if duel else ""
+        survives = int(next(survivals)) if duel and not duel.ratio.withheld else ""
         rows.append(_of_race(result) | _pace(first) | _of_ratio(duel) | {"survives_holm": survives})
         texts.append(
             _names(result, contest)
@@ -307,10 +314,14 @@ def race_table(contest: Contest) -> Table:
                 "faster than the next": _next(result),
                 "unclear": result.unclear if result.lead and result.unclear else DASH,
                 "best opponent": duel.opponent.name if duel else DASH,
-                "HEAL": f"{duel.ratio.verdict}: {_with_interval(duel.ratio)}" if duel else DASH,
+                "HEAL": _standing(duel.ratio) if duel else DASH,
             }
         )
     return _table("contest", TITLE, _rules(contest), rows, texts)
+
+
+def _standing(ratio: Ratio) -> str:
+    return ratio.verdict if ratio.withheld else f"{ratio.verdict}: {_with_interval(ratio)}"
 
 
 def _of_race(result: Result) -> dict:
@@ -353,11 +364,6 @@ def _rules(contest: Contest) -> str:
     older = not all(entry.group.runs[0].is_averaged for entry in contest.entries)
     if any(entry.group.config.get("network.model_mb") for entry in contest.entries):
         note += " Models count with their simulated size" + ", except in older files" * older + "."
-    if any(map(_hit_at_different_times, contest.results)):
-        note += (
-            " Some faults are placed in cycles, so they hit algorithms with shorter periods "
-            "earlier; faults.plan can place them in seconds."
-        )
     runs = [entry.group.runs[0] for entry in contest.entries]
     note += f" {metrics.scored_models(runs)}"
     note += _not_hit(contest)
@@ -388,14 +394,6 @@ def for_terminal(contest: Contest, races: Table) -> str:
     return "\n\n".join(
         (textwrap.fill(summary(contest), 100), races.text(), textwrap.fill(races.note, 100))
     )
-
-
-def _hit_at_different_times(result: Result) -> bool:
-    """Whether the first fault comes in the same cycle for entries whose cycles differ in length."""
-    runs = [entry.group.runs[0] for entry in result.entries]
-    cycles = {run.faults["cycle"].min() for run in runs if len(run.faults)}
-    periods = [run.series["seconds"].iloc[0] for run in runs]
-    return len(cycles) == 1 and cycles.pop() > 1 and max(periods) > 2 * min(periods)
 
 
 def entry_table(contest: Contest) -> Table:
@@ -434,6 +432,7 @@ def duel_table(contest: Contest) -> Table:
     """Return one row for each variant of HEAL and each opponent; without HEAL, for the first."""
     rows = []
     texts = []
+    reasons = []
     for result in contest.results:
         pairings = list(itertools.product(result.variants, result.opponents))
         first, *others = result.entries
@@ -441,7 +440,9 @@ def duel_table(contest: Contest) -> Table:
             duel = duel_of(entry, [opponent])
             names = {"algorithm": entry.name, "opponent": opponent.name}
             finding = {"ratio of times": _with_interval(duel.ratio), "verdict": duel.ratio.verdict}
+            reasons.append(duel.ratio.withheld)
             rows.append(_about(result) | names | _of_ratio(duel))
             texts.append(_names(result, contest) | names | finding)
-    note = f"The time of the algorithm divided by that of the opponent. {_RULE}"
+    sentences = "The time of the algorithm divided by that of the opponent.", _RULE, *reasons
+    note = " ".join(filter(None, dict.fromkeys(sentences)))
     return _table("contest_duels", "Against each opponent", note, rows, texts)

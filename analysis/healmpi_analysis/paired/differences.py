@@ -29,6 +29,7 @@ from healmpi_analysis.groups import (
     of_full_length,
 )
 from healmpi_analysis.records import Record, by, options_of
+from healmpi_analysis.results.caveats import NO_VERDICT, why_no_verdict
 from healmpi_analysis.results.scores import StoredScore
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.verdicts import POINT
@@ -50,6 +51,7 @@ class Comparison:
     - mean, low, high: the mean over `seeds` pairs and its 95 % interval; nan if a model diverged
     - bytes_sent, opponent_bytes_sent: by all nodes in a run, mean over the pairs
     - caveat: what was unlike for the two, see caveats.py
+    - withheld: why there is no verdict, in a sentence; '' if there is one
     """
 
     task: str
@@ -65,6 +67,12 @@ class Comparison:
     bytes_sent: float
     opponent_bytes_sent: float
     caveat: str = ""
+    withheld: str = ""
+
+    @property
+    def is_shown(self) -> bool:
+        """Whether the difference says something about the algorithms."""
+        return self.verdict not in (DIVERGED, NO_VERDICT)
 
     @property
     def lead(self) -> float:
@@ -73,6 +81,8 @@ class Comparison:
 
     @property
     def verdict(self) -> str:
+        if self.withheld:
+            return NO_VERDICT
         if np.isnan(self.mean):
             return DIVERGED
         if self.seeds < statistics.FEWEST_SEEDS:
@@ -125,11 +135,12 @@ def _in_setting(task: str, setting: str, groups: Sequence[Group]) -> Iterator[Co
         gaps = (finals[:, 0] - finals[:, 1]).tolist() if np.isfinite(finals).all() else []
         difference = statistics.difference(gaps)
         score = first.runs[0].score
+        ours, theirs = (group.side(name_of[group.runs[0].path]) for group in (first, other))
         yield Comparison(
             task=task,
             setting=setting,
-            algorithm=name_of[first.runs[0].path],
-            opponent=name_of[other.runs[0].path],
+            algorithm=ours.name,
+            opponent=theirs.name,
             score=score,
             scale=score.scale(statistics.mean(finals[:, 0])),
             seeds=len(pairs),
@@ -139,6 +150,7 @@ def _in_setting(task: str, setting: str, groups: Sequence[Group]) -> Iterator[Co
             bytes_sent=float(sent[:, 0].mean()),
             opponent_bytes_sent=float(sent[:, 1].mean()),
             caveat=" ".join(caveats_on(pairs[0])),
+            withheld=why_no_verdict(ours, theirs),
         )
 
 

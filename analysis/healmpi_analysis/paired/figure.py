@@ -12,7 +12,6 @@ from healmpi_analysis.formatting import with_unit
 from healmpi_analysis.paired import texts
 from healmpi_analysis.paired.differences import (
     BETTER,
-    DIVERGED,
     LEVEL,
     UNDECIDED,
     WORSE,
@@ -100,12 +99,12 @@ def _draw_panel(axes: Axes, duels: Sequence[Comparison], rows: Sequence[Row]) ->
     axes.axvline(0, color="black", linewidth=0.8, zorder=1)
     for duel in duels:
         row = rows.index((duel.task, duel.setting))
-        text = DIVERGED if duel.verdict == DIVERGED else texts.with_interval(duel)
+        text = texts.with_interval(duel) if duel.is_shown else duel.verdict
         if duel.caveat:
             text = f"* {text}"
         label = axes.text(1, row - 0.24, text, transform=axes.get_yaxis_transform())
         label.set(ha="right", fontsize=8, bbox={"color": "white", "pad": 0})
-        if duel.verdict != DIVERGED:
+        if duel.is_shown:
             mean, low, high = texts.in_shown_unit(duel)
             colour, marker = MARKS[duel.verdict]
             axes.plot([low, high], [row, row], color=colour)

@@ -19,6 +19,7 @@ from healmpi_analysis.paired.differences import (
     Comparison,
     by_opponent,
 )
+from healmpi_analysis.records import by
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
@@ -48,9 +49,10 @@ class Answer(NamedTuple):
 
 def answers(comparisons: Sequence[Comparison]) -> list[Answer]:
     names_task = len({comparison.task for comparison in comparisons}) > 1
-    return [
+    found = [
         Answer(_sentence(duels), _details(duels, names_task)) for duels in by_opponent(comparisons)
     ]
+    return list(dict.fromkeys(found))  # one reason can withhold the verdicts on all opponents
 
 
 def for_terminal(comparisons: Sequence[Comparison]) -> str:
@@ -64,6 +66,8 @@ def _sentence(duels: Sequence[Comparison]) -> str:
     """Count the verdicts of two algorithms, with at most three numbers."""
     algorithm, opponent = duels[0].algorithm, duels[0].opponent
     counts = Counter(duel.verdict for duel in duels if duel.verdict in _RELATIONS)
+    if all(duel.withheld for duel in duels):
+        return duels[0].withheld
     if not counts:
         return f"These runs do not tell whether {algorithm} ends better than {opponent}."
     (verdict, count), *others = counts.most_common()
@@ -85,7 +89,7 @@ def _details(duels: Sequence[Comparison], names_task: bool) -> str:
         task = f"; {duel.task}" if names_task else ""
         return f"{with_interval(duel)}{unit} ({duel.setting}{task})"
 
-    measured = [duel for duel in duels if duel.verdict != DIVERGED]
+    measured = [duel for duel in duels if duel.is_shown]
     measured.sort(key=lambda duel: duel.lead)
     sentences = []
     if len(measured) == 1:
@@ -98,6 +102,11 @@ def _details(duels: Sequence[Comparison], names_task: bool) -> str:
         sentences.append(f"More seeds are needed in {counts[UNDECIDED]} of {len(duels)}.")
     if counts[DIVERGED]:
         sentences.append(f"Models diverged in {counts[DIVERGED]} of {len(duels)}.")
+    withheld = [duel for duel in duels if duel.withheld]
+    if len(withheld) == len(duels):
+        return ""
+    for reason, alike in by(withheld, lambda duel: duel.withheld).items():
+        sentences.append(f"In {len(alike)} of {len(duels)}, t{reason.removeprefix('T')}")
     if unlike := sum(bool(duel.caveat) for duel in duels):
         sentences.append(f"The conditions are unlike in {unlike} of {len(duels)}.")
     if opponent_bytes := sum(duel.opponent_bytes_sent for duel in duels):
@@ -114,7 +123,7 @@ def in_shown_unit(comparison: Comparison) -> tuple[float, float, float]:
 
 def with_interval(comparison: Comparison) -> str:
     """Format a difference: '+1.5 [+0.9, +2.1]'."""
-    if comparison.verdict == DIVERGED:
+    if not comparison.is_shown:
         return DASH
     digits = 1 if comparison.score == ACCURACY else decimals(comparison.scale, 3)
     mean, low, high = (f"{value:+z.{digits}f}" for value in in_shown_unit(comparison))
@@ -136,7 +145,7 @@ def table(comparisons: Sequence[Comparison]) -> Table:
             "high": comparison.high,
             "difference": with_interval(comparison),
             "verdict": comparison.verdict,
-            "caveat": comparison.caveat,
+            "caveat": comparison.withheld or comparison.caveat,
         }
         for comparison in comparisons
     ]
@@ -146,6 +155,6 @@ def table(comparisons: Sequence[Comparison]) -> Table:
 
     shown = "task", "setting", "algorithm", "opponent", "score", "seeds", "difference", "verdict"
     columns = tuple(map(column, shown))
-    if any(comparison.caveat for comparison in comparisons):
+    if any(row["caveat"] for row in rows):
         columns += (column("caveat"),)
     return Table("paired", "Paired differences", METHOD, pd.DataFrame(rows), columns)
