@@ -94,7 +94,7 @@ class Chosen(ChosenProtocol):
 
     def imported_sources(self) -> dict[str, str]:
         """Like `sources`, for the user's files that these import."""
-        found = {}
+        found: dict[str, str] = {}
         for name, (file, sha256) in self.imported.items():
             found |= {f"{IMPORTED}{name}_file": file, f"{IMPORTED}{name}{DIGEST}": sha256}
         return found

@@ -24,7 +24,7 @@ USUAL_RATE, ADAMW_DECAY = 0.001, 0.01
 """The defaults of torch's optimizers. Those other than AdamW have no weight decay."""
 
 FINE_TUNING_RATE = 5e-5
-"""The default of transformers' Trainer. At the usual rate, Adam undoes the pretraining."""
+"""The default of transformers' Trainer. At the usual rate, Adam can undo the pretraining."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -171,7 +171,8 @@ def _make() -> dict:
     jobs = [overrides(101), *(pair(100 + number) for number in (2, 4, 6, 9, 11, 15))]
     jobs += [
         of_algorithm(7, "gaia"),
-        ["run.algorithm=elevator", "run.nodes=40", "topology.view_size=20", "run.cycles=10", "faults.crash_fraction=0.5", "faults.crash_cycle=5"],
+        ["run.algorithm=elevator", "run.nodes=40", "topology.view_size=20", "run.cycles=10",
+         "faults.crash_fraction=0.5", "faults.crash_cycle=5"],
         ["data.dataset=synthetic", "data.partition=shards", "run.nodes=12", "run.cycles=6", "learner.local_steps=3", "evaluation.nodes=4"],
     ]  # fmt: skip
     stored = {"runs": [{"set": job} for job in jobs], "learnt": {probe(): [{} for _ in jobs]}}
