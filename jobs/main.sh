@@ -16,8 +16,17 @@ if [ -e jobs/setup.sh ]; then bash jobs/setup.sh; else . jobs/site.sh; fi
 mkdir -p out
 results="out/main-$(date +%Y%m%d-%H%M%S)"
 
-code=0
-bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py jobs/main.py -o "$results.h5" "$@" || code=$?
+command=(bash jobs/launch.sh "$mpirun" -n 8 "$python" -m mpi4py jobs/main.py -o "$results.h5" "$@")
+(trap - INT; exec "${command[@]}") &
+child=$! code=0
+trap 'kill -INT "$child" 2> /dev/null || true' INT
+trap 'kill -TERM "$child" 2> /dev/null || true' TERM
+while kill -0 "$child" 2> /dev/null; do wait "$child" || true; done  # each signal interrupts `wait`
+wait "$child" || code=$?
+trap - INT TERM
+if compgen -G "$results*.parts/checkpoint.json" > /dev/null && [ "$code" != 0 ]; then
+    echo "to continue, in $PWD: . jobs/mpi-env.sh && $(printf '%q ' "${command[@]}")--resume" >&2
+fi
 
 files=() logs=()
 for name in "$results" "$results-plus"; do

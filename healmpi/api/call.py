@@ -19,6 +19,7 @@ from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.job import process
 from healmpi.job.ranks import Ranks, Refused
+from healmpi.machine import signals
 from healmpi.option_tables import File
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
@@ -62,7 +63,7 @@ def together(world_name: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
     - world_name: the argument `world`
     - arguments: values that must be the same on all ranks
     """
-    with alone():
+    with alone(), _interrupt_for_stop(), signals.passed_on():
         ranks = world.ranks_of(world_name)
         try:
             ranks.check_same(process.comparable(arguments))
@@ -73,6 +74,18 @@ def together(world_name: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
             if ranks.size > 1:
                 world.give_up(error)
             raise
+
+
+@contextlib.contextmanager
+def _interrupt_for_stop() -> Iterator[None]:
+    """Context manager: a KeyboardInterrupt that follows Stopped takes its place and its words."""
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        if isinstance(stop := interrupt.__context__, Stopped):
+            interrupt.add_note(". ".join([f"healmpi: stopped {stop}", *stop.__notes__]))
+            interrupt.__suppress_context__ = True
+        raise
 
 
 def path_or_none(name: str, given: File | None) -> Path | None:

@@ -110,7 +110,9 @@ class Experiment:
         of threads and `no_grad`. Afterwards these are as before, and so are signal handlers and the
         environment. Since they belong to the process, run one experiment at a time in it.
 
-        Ctrl-C raises `KeyboardInterrupt`; with `out`, `healmpi merge` saves the completed cycles.
+        With `out`, a long run saves its state at intervals. So it does on Ctrl-C and SIGTERM, which
+        then take their usual course: Ctrl-C raises `KeyboardInterrupt`.
+
         Under MPI, all ranks raise the errors below, and an uncaught exception on one ends the job.
 
         Args:
@@ -118,7 +120,7 @@ class Experiment:
             force: Replace an existing file, and what an unfinished run has left.
             resume: Continue from a checkpoint. If `out` is complete, only read it.
             progress: Show a progress bar.
-            checkpoint_every: Save the state every so many cycles, for `resume`.
+            checkpoint_every: Also save the state every so many cycles.
             time_limit: Save the state and raise `Stopped` within this time: seconds, "30m", "2h".
             keep_state: Keep the last state, so that `resume` can add cycles.
             world: "auto" uses MPI if a launcher has started the script. With "local", each

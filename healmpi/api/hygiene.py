@@ -12,12 +12,10 @@ import threading
 import traceback
 from collections.abc import Iterator, Mapping
 from types import FrameType
-from typing import Any
 
 import numpy as np
 
-from healmpi.job.process import SIGNALS
-from healmpi.machine import allocator
+from healmpi.machine import allocator, signals
 from healmpi.plugins import global_generators
 from healmpi.plugins.finding import search_here
 
@@ -26,7 +24,6 @@ from healmpi.plugins.finding import search_here
 def borrowed_process() -> Iterator[None]:
     """Context manager: set up this process for healmpi, and afterwards leave it as it was."""
     with contextlib.ExitStack() as undo:
-        undo.callback(_set_handlers, {number: signal.getsignal(number) for number in SIGNALS})
         undo.callback(_set_environment, dict(os.environ))
         undo.callback(sys.path.__setitem__, slice(None), list(sys.path))
         undo.callback(gc.set_threshold, *gc.get_threshold())
@@ -45,12 +42,6 @@ def _one_blas_thread() -> contextlib.AbstractContextManager:
 
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # for an OpenBLAS that is loaded later
     return ThreadpoolController().select(internal_api="openblas").limit(limits=1)
-
-
-def _set_handlers(handlers: Mapping[signal.Signals, Any]) -> None:
-    for number, handler in handlers.items():
-        if handler is not None and signal.getsignal(number) is not handler:
-            signal.signal(number, handler)
 
 
 def _set_environment(variables: Mapping[str, str]) -> None:
@@ -99,8 +90,8 @@ AGAIN_S = 0.01
 @contextlib.contextmanager
 def _careful_interrupts() -> Iterator[None]:
     """Context manager: Ctrl-C raises KeyboardInterrupt, but not inside the DELICATE modules."""
-    is_main = threading.current_thread() is threading.main_thread()
-    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+    is_usual = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if not is_usual or not signals.is_main_thread():
         yield
         return
     timers: list[threading.Timer] = []

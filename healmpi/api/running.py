@@ -33,14 +33,13 @@ def limits(time_limit: str | None, every: int, keep: bool = False, used_s: float
     """
     environment = dict(os.environ)
     if type(every) is not int or every < 0:
-        raise UsageError(
-            "--checkpoint-every", every, "at least 0 (0 saves the state only when the run stops)"
-        )
+        raise UsageError("--checkpoint-every", every, "at least 0 (0 leaves it to the run)")
     left = stop_conditions.slurm_left(environment)
     if left is not None and left <= 0:
         end = f"{stop_conditions.SLURM_END}={environment[stop_conditions.SLURM_END]}"
         process.note(f"{end} is in the past and is ignored")
-    return Limits(stop_conditions.deadline(time_limit, environment, used_s), every, keep=keep)
+    deadline = stop_conditions.deadline(time_limit, environment, used_s)
+    return Limits(deadline, every, keep=keep, is_resumable=True)
 
 
 def resolved(given: Config, ranks: Ranks, out: OutputPath | None, run_options: Options) -> Config:

@@ -13,7 +13,7 @@ from healmpi.api import call, inputs, running
 from healmpi.api.call import File
 from healmpi.api.inputs import Offering, Table
 from healmpi.api.result import Result, require
-from healmpi.engine.stop_conditions import Limits
+from healmpi.engine.stop_conditions import Limits, Stopped
 from healmpi.job.process import note
 from healmpi.job.ranks import Refused, refresh
 from healmpi.results import ResultsError, baselines
@@ -133,7 +133,11 @@ class Suite:
                 limits = Limits() if path is None else call.limits(time_limit, checkpoint_every)
             folder = path or stack.enter_context(call.temporary_folder(ranks))
             show = Show.BAR if progress else Show.NOTHING
-            outcomes = run_suite.run(suite, ranks, folder, force, limits, show=show)
+            try:
+                outcomes = run_suite.run(suite, ranks, folder, force, limits, show=show)
+            except Stopped as stop:
+                stop.add_note("The same call continues the suite")
+                raise
             if all(outcome.refused for outcome in outcomes):
                 raise Refused(outcomes[0].failure)
             with ranks.fail_together():

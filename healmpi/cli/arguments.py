@@ -95,10 +95,10 @@ def add_limits(parser: argparse.ArgumentParser, file: str) -> None:
     text = (
         "save the state and stop (exit code 75) within this time: seconds, 30m, 2h or HH:MM:SS. "
         "The run also stops before its Slurm job ends (SLURM_JOB_END_TIME). To stop after "
-        f"the current cycle, create the file {file}"
+        f"the current cycle, press Ctrl-C, send SIGTERM or create the file {file}"
     )
     parser.add_argument("--time-limit", metavar="TIME", help=text)
-    text = "also save the state every CYCLES cycles, in case the run is killed"
+    text = "save the state every CYCLES cycles, and not only every few minutes"
     parser.add_argument("--checkpoint-every", type=int, default=0, metavar="CYCLES", help=text)
 
 

@@ -24,6 +24,7 @@ from healmpi.job import process
 from healmpi.job.process import STOPPED, USAGE, VALID, complain
 from healmpi.job.ranks import Refused
 from healmpi.job.standard_streams import guard_output
+from healmpi.machine import signals
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
 from healmpi.settings import UsageError
@@ -63,7 +64,9 @@ def main(given: Sequence[str] | None = None) -> int:
     """
     if given is None:
         _own_process()
-    return _in_turn([given])
+        return _in_turn([None])
+    with signals.passed_on():
+        return _in_turn([given])
 
 
 def main_of_several(commands: Iterable[Sequence[str]]) -> int:

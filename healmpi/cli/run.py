@@ -52,7 +52,7 @@ faults from the command line:
 
 exit codes: 0 valid, 1 healmpi or the machine failed, 2 wrong usage, 3 the run
 is complete but not valid, 75 stopped with its state saved: the same command
-with --resume continues it
+with --resume continues it, as it does after Ctrl-C (130) and SIGTERM (143)
 """
 
 
@@ -155,7 +155,7 @@ def execute(options: argparse.Namespace) -> int:
         if ranks.leads:
             again = "the same command with --resume continues the run"
             process.say(f"stopped {stop}. The state is saved; {again}")
-        return STOPPED
+        return process.exit_code_of(ranks, STOPPED)
     return process.exit_code_of(ranks, None if results is None else conclude(results, new=is_new))
 
 

@@ -42,7 +42,8 @@ classes, and all if the square of their number is less than the ranks.
   healmpi suite claim --seeds 7 8 9 -o out/claim
 
 exit codes: 0 all valid, 1 an experiment failed, 2 wrong usage, 3 an experiment
-is complete but not valid, 75 stopped: the same command continues the suite
+is complete but not valid, 75 stopped: the same command continues the suite,
+as it does after Ctrl-C (130) and SIGTERM (143)
 """
 
 
@@ -95,7 +96,7 @@ def execute(options: argparse.Namespace) -> int:
     except Stopped as stop:
         if ranks.leads:
             process.say(f"stopped {stop}. The same command continues the suite")
-        return STOPPED
+        return process.exit_code_of(ranks, STOPPED)
 
 
 def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:

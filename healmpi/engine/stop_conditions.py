@@ -1,29 +1,37 @@
 """When a run saves its state, and when it stops early.
 
-A run stops early because of a time limit or a STOP file. The first rank decides at the end of a
-cycle, and its decision reaches the others in the allreduce that ends every cycle. A run stops while
-there is still twice the time needed for another cycle and for saving its state. The longest cycle
-and the longest save so far serve as estimates.
+A run stops early because of a time limit, a STOP file or a signal. The first rank decides at the end
+of a cycle, as does any rank that has had a signal. The decision reaches the others in the allreduce
+that ends every cycle. A run stops while there is still twice the time needed for another cycle and
+for saving its state. The longest cycle and the longest save so far serve as estimates.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
 from healmpi.engine.guard import Guard, RunFailed
+from healmpi.machine import signals
 from healmpi.settings import UsageError
 from healmpi.transport.interface import Transport, nothing
 
-GO_ON, SAVE, REJOIN, STOP = range(4)
+GO_ON, SAVE_IF_POSSIBLE, SAVE, REJOIN, STOP = range(5)
 """The decisions at the end of a cycle. If ranks decide differently, the largest value wins.
 
+SAVE_IF_POSSIBLE: nobody has asked for this save, so the run goes on if it fails.
 REJOIN: save and stop, then resume at once together with dead ranks that were started again.
 """
+
+INTERVAL_S = 300.0
+"""A run saves its state by itself when it has worked this long since its start or last save."""
+
+SAVING_SHARE = 0.02
+"""If a save takes more than this share of the interval, the interval grows."""
 
 MARGIN_S = 5.0
 """Safety margin before a time limit, in addition to the time for a cycle and for saving."""
@@ -51,16 +59,18 @@ class Limits:
     """When to stop and when to save.
 
     - deadline: a value of time.monotonic(), which changes of the system clock do not affect
-    - every: number of cycles between checkpoints; 0 saves only when the run stops
+    - every: number of cycles between checkpoints that the user asks for; 0: none
     - files: STOP files; the run stops if one of them exists
     - keep: also save before the last cycle and keep that checkpoint beside the results, so that the
       run can be extended. Nothing in that checkpoint depends on which cycle is the last.
+    - is_resumable: the files outlive the call, so the run saves at intervals and after a signal
     """
 
     deadline: float | None = None
     every: int = 0
     files: tuple[Path, ...] = ()
     keep: bool = False
+    is_resumable: bool = False
 
     def with_files(self, *files: Path) -> Limits:
         """The same limits with further STOP files."""
@@ -80,9 +90,11 @@ class Rejoining(Exception):
 
 @dataclass(slots=True)
 class Stopper:
-    """Decides on the first rank whether to continue, save or stop.
+    """Decides whether to continue, save or stop.
 
     - cycles: number of cycles of the whole run
+    - saves_at_intervals: whether the run saves by itself
+    - outlives_ranks: a signal that asks only some ranks to end does not stop the others
     - saving_s: longest time so far for saving the state
     - owed_s: time for work that must be done before the run can stop, such as deferred evaluation
     - are_back: whether dead ranks were started again, and can join
@@ -90,15 +102,20 @@ class Stopper:
 
     limits: Limits
     cycles: int
+    saves_at_intervals: bool = False
+    outlives_ranks: bool = False
     reason: str = ""
     saving_s: float = 0.0
     owed_s: float = 0.0
     are_back: Callable[[], bool] = nothing
     _longest_s: float = 0.0
     _before: float = field(default_factory=time.monotonic)
+    _due: float = field(default_factory=lambda: time.monotonic() + INTERVAL_S)
 
-    def decide(self, cycle: int) -> int:
-        """Decide what to do at the end of this cycle: GO_ON, SAVE, REJOIN or STOP."""
+    def decide(self, cycle: int, leads: bool = True) -> int:
+        """Decide what to do at the end of this cycle. leads: whether this is the first rank."""
+        if not leads and signals.received() is None:
+            return GO_ON
         now = time.monotonic()
         self._longest_s, self._before = max(self._longest_s, now - self._before), now
         if cycle >= self.cycles:
@@ -109,12 +126,15 @@ class Stopper:
         if self.are_back():
             return REJOIN
         kept = self.limits.keep and cycle == self.cycles - 1
-        return SAVE if kept or (self.limits.every and cycle % self.limits.every == 0) else GO_ON
+        if kept or (self.limits.every and cycle % self.limits.every == 0):
+            return SAVE
+        return SAVE_IF_POSSIBLE if self.saves_at_intervals and now >= self._due else GO_ON
 
     def saved(self, seconds: float) -> None:
         """Note how long saving took, so that it does not count as part of a cycle."""
         self.saving_s = max(self.saving_s, seconds)
         self._before = time.monotonic()
+        self._due = self._before + max(INTERVAL_S, seconds / SAVING_SHARE)
 
     def _why_stop(self) -> str:
         return why_stop(self.limits, 2 * self._longest_s + 2 * self.saving_s + self.owed_s)
@@ -123,17 +143,19 @@ class Stopper:
 class Saver(Protocol):
     """Saves the state of the run.
 
-    - stopper: decides, on the first rank, when to save and when to stop
+    - stopper: decides when to save and when to stop
     - save: called on all ranks together; raises RunFailed
     """
 
     stopper: Stopper
 
-    def save(self, step: int, cycle: int, state: Callable[[], dict[str, Any]]) -> None: ...
+    def save(
+        self, step: int, cycle: int, state: Callable[[], dict[str, Any]], is_optional: bool
+    ) -> None: ...
 
 
 class Checkpointing:
-    """Saves and stops the run on one rank, as the first rank decides.
+    """Saves and stops the run on one rank, as the ranks decide.
 
     first_cycle: first cycle of the run, from which steps are counted
     """
@@ -145,7 +167,7 @@ class Checkpointing:
     def end_cycle(
         self, cycle: int, state: Callable[[], dict[str, Any]], decided: int | None = None
     ) -> float:
-        """Wait for all ranks, then save the state and stop if the first rank has decided so.
+        """Wait for all ranks, then save the state and stop if one has decided so.
 
         decided: the decision, if it has already been made
 
@@ -155,27 +177,31 @@ class Checkpointing:
         saver, transport = self._saver, self._transport
         # Ranks with less work wait here, so that this does not count as the algorithm's time.
         if decided is None:
-            decided = saver.stopper.decide(cycle) if saver and transport.rank == 0 else GO_ON
+            decided = saver.stopper.decide(cycle, transport.rank == 0) if saver else GO_ON
         decision = transport.allreduce(decided)
         if decision != GO_ON:
             assert saver is not None
             # The state of a failed rank must not be saved.
             self._guard.fail_together()
-            self._save(saver, cycle, state)
-            if decision != SAVE:
-                reason = transport.allgather(saver.stopper.reason)[0]
+            try:
+                saver.save(
+                    cycle - self._first_cycle + 1, cycle, state, decision == SAVE_IF_POSSIBLE
+                )
+            except RunFailed:
+                transport.finish()
+                raise
+            if decision > SAVE:
+                reason = first_reason(transport.allgather(saver.stopper.reason))
                 transport.finish()
                 if decision == REJOIN:
                     raise Rejoining(f"after cycle {cycle}")
                 raise Stopped(f"after cycle {cycle}: {reason}")
         return time.perf_counter() - started
 
-    def _save(self, saver: Saver, cycle: int, state: Callable[[], dict[str, Any]]) -> None:
-        try:
-            saver.save(cycle - self._first_cycle + 1, cycle, state)
-        except RunFailed:
-            self._transport.finish()
-            raise
+
+def first_reason(reasons: Iterable[str | None]) -> str:
+    """The first of the ranks' reasons to stop; empty if none has one."""
+    return next(filter(None, reasons), "")
 
 
 def why_stop(limits: Limits, needed_s: float = 0.0) -> str:
@@ -183,6 +209,8 @@ def why_stop(limits: Limits, needed_s: float = 0.0) -> str:
 
     needed_s: time needed until the next opportunity to stop
     """
+    if number := signals.received():
+        return f"{number.name} has arrived"
     for path in limits.files:
         if path.exists():
             return f"{path} exists; remove it to continue"

@@ -15,7 +15,6 @@ import os
 import platform
 import signal
 import sys
-import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -24,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from healmpi.job.ranks import Ranks
+from healmpi.machine import signals
 from healmpi.machine.launchers import given_rank, in_notebook, launched_size
 from healmpi.settings import UsageError, installing, read_toml
 from healmpi.transport.interface import Job, StepTimeout, WireFault, is_of_mpi
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 
 VALID, FAULT, USAGE, INVALID, STOPPED = 0, 1, 2, 3, 75
 """Exit codes."""
-
-SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
 START_S = 600.0
 """Timeout for the first contact with all ranks. After that the process ends with a traceback."""
@@ -171,10 +169,15 @@ def mpi_ranks() -> Ranks:
 
 
 def exit_code_of(ranks: Ranks, code: int | None) -> int:
-    """Return the exit code of the rank that has printed the verdict; the others pass None."""
-    found = ranks.lowest(code)
+    """Return the exit code of the rank that has printed the verdict; the others pass None.
+
+    After a signal that asks a rank to end, it is the code of that signal.
+    """
+    found, number = ranks.lowest(code), ranks.lowest(signals.ending())
     if found is None and ranks.leads:
         say("there is no verdict, because the rank that was to write the results has died")
+    if number is not None:
+        return 128 + number
     return FAULT if found is None else found
 
 
@@ -190,7 +193,7 @@ def leave(code: int, exit_file: Path | None = None) -> int:
     if _job is not None:
         # If another rank has ended with an error, the launcher sends signals to the rest. This rank
         # has nothing more to print, so it exits with its own code.
-        for number in SIGNALS if code else ():
+        for number in signals.ENDING if code else ():
             signal.signal(number, lambda signum, frame: os._exit(code))
         _job.leave(code)
     _job = _seat = None
@@ -393,16 +396,16 @@ def comparable(arguments: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _quit_on_signals(hint: Callable[[], str] | None, is_called: bool = False) -> None:
-    """End on SIGHUP, SIGINT and SIGTERM without a traceback.
+    """End on SIGHUP, SIGINT and SIGTERM without a traceback, unless a run defers that.
 
     - hint: returns a description of the files left behind; None on ranks that print nothing
     - is_called: a program has called the command, and gets KeyboardInterrupt for SIGINT
     """
-    if threading.current_thread() is not threading.main_thread():
-        return  # only the main thread handles signals
+    if not signals.is_main_thread():
+        return
 
     def end(signum: int, frame: Any) -> None:
-        for number in SIGNALS:
+        for number in signals.ENDING:
             signal.signal(number, signal.SIG_IGN)
         if hint is not None:
             with contextlib.suppress(Exception):
@@ -412,7 +415,9 @@ def _quit_on_signals(hint: Callable[[], str] | None, is_called: bool = False) ->
             raise KeyboardInterrupt
         os._exit(128 + signum)
 
-    for number in SIGNALS:
+    for number in signals.ENDING:
         # Do not override signals that are ignored, as by nohup.
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, end)
+    # jobs/launch.sh blocks them for the launcher, and MPICH's ranks inherit that.
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, signals.ENDING)

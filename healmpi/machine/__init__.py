@@ -1,1 +1,1 @@
-"""The real machine of a process: its cores, its memory, and their limits."""
+"""The real machine of a process: its cores, its memory, their limits, and its signals."""

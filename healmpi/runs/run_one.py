@@ -37,7 +37,7 @@ from healmpi.engine.recorder import Sink
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks
 from healmpi.ledger import optional_packages
-from healmpi.machine import memory
+from healmpi.machine import memory, signals
 from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
 from healmpi.results.writer import PartWriter
@@ -102,6 +102,8 @@ def run(
             if options.trace is not None:
                 note("no trace is written, since no cycle is left to run")
             return Finished(out.path if ranks.rank == 0 else None, False)
+    elif options.force and ranks.rank == 0 and out.folder.index.exists():
+        note(f"--force discards the checkpoint in {out.folder.path}; --resume would continue it")
     if (trace := options.trace) is not None:
         ranks.of_first(lambda: trace.check_place(out.path, options.force, options.resume))
     options = replace(options, limits=options.limits.with_files(out.stop_file))
@@ -165,6 +167,9 @@ def _execute(
     config, folder = prepared.config, out.folder
     plan, saved = out.plan(prepared, ranks, options)
     ledger = _ledger(prepared, ranks, folder, options) if config.chosen.has_ledger else None
+    # A run whose ranks are killed on purpose cannot be saved.
+    if options.limits.is_resumable and not config.faults.real:
+        signals.defer()
     with out.locked(prepared, ranks, options, plan), contextlib.ExitStack() as stack:
         if plan.only_merges:
             started(prepared.known_cycles or 0)

@@ -7,18 +7,22 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
+import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from healmpi.config.sections import REALTIME
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopper
+from healmpi.job.process import note
 from healmpi.job.ranks import Ranks
 from healmpi.results.writer import PartWriter
 from healmpi.runs import computation
-from healmpi.runs.output_path.owner import OutputPath
+from healmpi.runs.output_path.owner import OutputPath, needed_bytes
 from healmpi.runs.preparation import Prepared
 from healmpi.version import __version__
 
@@ -59,10 +63,14 @@ class StateSaver:
         # Each rank removes its own last state. Only dead ranks and killed jobs leave others.
         self._is_mortal = ranks.job is not None and ranks.job.tolerates_deaths()
         self._clears = self._is_mortal or saved is not None
-        self.stopper = Stopper(limits, prepared.last_cycle)
+        self._has_failed = False
+        config = prepared.config
+        outlives_ranks = config.clock.kind == REALTIME and (self._is_mortal or config.faults.real)
+        # A save pauses all ranks, and fails if one misses the pause. Such runs are to survive that.
+        saves_at_intervals = limits.is_resumable and not outlives_ranks
+        self.stopper = Stopper(limits, prepared.last_cycle, saves_at_intervals, outlives_ranks)
         if ranks.job is not None:
             # Only its own rank has a node's samples with data.local, and its key for the ledger.
-            config = prepared.config
             needs_all = config.data.local or config.chosen.has_ledger
             self.stopper.are_back = functools.partial(ranks.job.are_back, needs_all)
         self.of_dead: Callable[[State, list[int]], dict[int, State]] = lambda state, dead: {}
@@ -75,14 +83,51 @@ class StateSaver:
             "checkpoint_s": self._saving_s,
         }
 
-    def save(self, step: int, cycle: int, state: Callable[[], dict[str, Any]]) -> None:
-        """Write the state of all ranks, then the index that makes it valid. Raises RunFailed."""
+    def save(
+        self, step: int, cycle: int, state: Callable[[], dict[str, Any]], is_optional: bool
+    ) -> None:
+        """Write the state of all ranks, then the index that makes it valid. Raises RunFailed.
+
+        - is_optional: the run goes on if the state cannot be saved, or would crowd out the results
+        """
         started = time.perf_counter()
+        # Flush the rows first: a state must not refer to rows that are not on disk.
+        with self._ranks.fail_together(), self._telling(self._folder.part(self._ranks.rank)):
+            rows = self._writer.progress()
+            room_bytes = self._room_bytes() if is_optional else math.inf
+        try:
+            # A custom state() can raise any exception.
+            with self._ranks.fail_together((Exception,)):
+                whole = self._whole(cycle, state(), rows)
+                digest = self._write(step, self._ranks.rank, whole, room_bytes)
+        except RunFailed as error:
+            if not is_optional:
+                raise
+            self._go_on_without(step, error)
+        else:
+            self._make_valid(step, cycle, whole, digest)
+        took_s = time.perf_counter() - started
+        self._saving_s += took_s
+        self.stopper.saved(took_s)
+
+    def _room_bytes(self) -> float:
+        """This rank's share of the disk space that the results will not need. Raises OSError."""
         ranks = self._ranks
-        # A custom state() can raise any exception.
-        with ranks.fail_together((Exception,)):
-            whole = self._whole(cycle, state())
-            digest = self._write(step, ranks.rank, whole)
+        written = self._folder.part(ranks.rank).stat().st_size
+        to_come = max(0, needed_bytes(self._prepared, ranks) / ranks.size - written)
+        return shutil.disk_usage(self._folder.path).free / ranks.size - to_come
+
+    def _go_on_without(self, step: int, error: RunFailed) -> None:
+        """Remove what a failed save has written, and say once that it has failed."""
+        with contextlib.suppress(OSError):
+            self._folder.state(step, self._ranks.rank).unlink()
+        if not self._has_failed:
+            note(f"the run goes on without a new checkpoint: {error}")
+        self._has_failed = True
+
+    def _make_valid(self, step: int, cycle: int, whole: State, digest: str) -> None:
+        """Write the index of the states that the ranks have written. Raises RunFailed."""
+        ranks = self._ranks
         collect = ranks.allgather if self._disks.apart else ranks.gather
         digests = dict(collect((ranks.rank, digest)))
         with ranks.fail_together():
@@ -105,23 +150,17 @@ class StateSaver:
                 self._own_state.unlink()
         self._own_state, self._clears = written, self._is_mortal
         self._kept = cycle
-        took_s = time.perf_counter() - started
-        self._saving_s += took_s
-        self.stopper.saved(took_s)
 
-    def _whole(self, cycle: int, host: State) -> State:
-        """Add what this rank has written so far to the state of its host. Raises OSError."""
-        # Flush the rows first: a state must not refer to rows that are not on disk.
-        with self._telling(self._folder.part(self._ranks.rank)):
-            rows = self._writer.progress()
+    def _whole(self, cycle: int, host: State, rows: dict[str, int]) -> State:
+        """Add what this rank has written so far to the state of its host."""
         known = self.seconds()
         times = {"wall_s": known["wall_s"], "saving_s": known["checkpoint_s"]}
         return {"cycle": cycle, "host": host, "rows": rows} | times
 
-    def _write(self, step: int, rank: int, whole: State) -> str:
+    def _write(self, step: int, rank: int, whole: State, room_bytes: float = math.inf) -> str:
         """Write the state of a rank and return its digest. Raises OSError, Misuse."""
         with self._telling(self._folder.state(step, rank)):
-            return checkpoint.write_state(self._folder, step, rank, whole)
+            return checkpoint.write_state(self._folder, step, rank, whole, room_bytes)
 
     def _commit(self, step: int, cycle: int, states: Sequence[str]) -> None:
         prepared = self._prepared

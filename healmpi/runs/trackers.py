@@ -276,7 +276,8 @@ def _earlier_lines(history: int) -> list[str]:
 
 def main() -> None:
     """Read a line of JSON about the run, then one for each cycle, and write to the trackers."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # it ends when the run closes the pipe
+    for ignored in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1):
+        signal.signal(ignored, signal.SIG_IGN)  # it ends when the run closes the pipe
     # Only failures are shown, not what the packages print.
     output, nowhere = os.fdopen(os.dup(2), "w"), os.open(os.devnull, os.O_WRONLY)
     for number in (1, 2):

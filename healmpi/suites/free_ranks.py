@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from healmpi.transport.interface import Channel, StepTimeout
+from healmpi.transport.interface import Channel, StepTimeout, nothing
 
 REPORT_EVERY_S = 0.5
 """Shortest time between two reports of a rank that the next one would replace."""
@@ -123,22 +123,28 @@ class Reports:
             self._send(0, report)
             self._sent_at = time.monotonic()
 
-    def wait_for_all(self) -> None:
-        """Wait until all live ranks have called this, and close the channel. Raises StepTimeout."""
+    def wait_for_all(self, meanwhile: Callable[[], object] = nothing) -> None:
+        """Wait until all live ranks have called this, and close the channel. Raises StepTimeout.
+
+        - meanwhile: called again and again while other ranks are busy
+        """
         channel = self._channel
         self._heard_at = time.monotonic()
         if channel.rank == 0:
-            self._wait_until(self._are_all_idle)
+            self._wait_until(self._are_all_idle, meanwhile)
             for rank in range(1, channel.size):
                 self._send(rank, _ALL_IDLE)
         else:
             self._send(0, _IDLE)
-            self._wait_until(self._is_released)
+            self._wait_until(self._is_released, meanwhile)
         self._wait_until(lambda: not channel.is_sending())
         channel.close()
 
-    def _wait_until(self, holds: Callable[[], bool]) -> None:
+    def _wait_until(
+        self, holds: Callable[[], bool], meanwhile: Callable[[], object] = nothing
+    ) -> None:
         while not holds():
+            meanwhile()
             if time.monotonic() - self._heard_at > self._timeout_s:
                 raise StepTimeout(
                     f"rank {self._channel.rank} has heard nothing from the other ranks for "

@@ -18,10 +18,11 @@ from typing import Any
 from healmpi.config.sections import REALTIME
 from healmpi.engine.end_of_cycle import Progress
 from healmpi.engine.guard import RunFailed
-from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, why_stop
+from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, first_reason, why_stop
 from healmpi.job import process
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused, refresh
+from healmpi.machine import signals
 from healmpi.runs import run_one
 from healmpi.runs.memory_need import NeedsMoreRanks
 from healmpi.runs.options import Options
@@ -232,6 +233,8 @@ def _on_free_ranks(runner: _Runner, todo: Sequence[Experiment], takers: int) -> 
     if reason := _why_incomplete(ranks):
         raise Stopped(f"before {todo[0].name}: {reason}")
     assert ranks.job is not None
+    if runner.limits.is_resumable:
+        signals.defer()  # a rank that ended between two runs would take the others with it
     claims = Claims(runner.folder, ranks.broadcast(secrets.token_hex(8)))
     # In a step of a whole run, one rank does the work of all.
     step_s = ranks.size * max(one.config.limits.step_timeout_s for one in todo)
@@ -257,7 +260,13 @@ def _on_free_ranks(runner: _Runner, todo: Sequence[Experiment], takers: int) -> 
     except Refused as error:
         refused = str(error)
         claims.stop()
-    reports.wait_for_all()
+
+    def stop_others_after_signal() -> None:
+        nonlocal stopped
+        if signals.received() and not claims.stop_file.exists() and claims.stop():
+            stopped = f"early: {why_stop(runner.limits)}"
+
+    reports.wait_for_all(stop_others_after_signal)
     of_ranks = ranks.allgather((ended, stopped))
     if ranks.leads:
         claims.remove()
@@ -265,8 +274,8 @@ def _on_free_ranks(runner: _Runner, todo: Sequence[Experiment], takers: int) -> 
         raise Refused(refusal)
     if reason := _why_incomplete(ranks):
         raise Stopped(f"early: {reason}")
-    if reasons := [text for _, text in of_ranks if text]:
-        raise Stopped(reasons[0])
+    if reason := first_reason(text for _, text in of_ranks):
+        raise Stopped(reason)
     return {
         todo[index].name: Outcome(todo[index], **facts)
         for of_rank, _ in of_ranks
@@ -301,7 +310,7 @@ class _Runner:
         name, ranks = experiment.name, self.ranks
         limits = self.limits.with_files(self.folder / STOP_FILE, self.paths[name].stop_file)
         reasons = ranks.allgather(why_stop(limits))
-        if reason := _why_incomplete(ranks) or reasons[0]:
+        if reason := _why_incomplete(ranks) or first_reason(reasons):
             raise Stopped(f"before {name}: {reason}")
         outcome, taken = Outcome(experiment), self._taken(experiment)
         if not taken:

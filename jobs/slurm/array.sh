@@ -41,4 +41,4 @@ name="${names[$task]}"
 echo "task $task: $name"
 mkdir -p "$dir"
 stoppable "$dir/$name.h5.stop" launch "$ranks" "$python" -m mpi4py -m healmpi suite "$suite" -o "$dir" --only "$name" \
-    --checkpoint-every "$every" --set learner.threads="$cpus" "$@"
+    --set learner.threads="$cpus" "$@"

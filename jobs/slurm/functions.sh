@@ -9,8 +9,6 @@ export LC_ALL=C
 
 cpus="${SLURM_CPUS_PER_TASK:-1}"
 job="${SLURM_JOB_NAME:-local}-${SLURM_ARRAY_JOB_ID:-${SLURM_JOB_ID:-$$}}"  # the same after a requeue
-# Cycles between checkpoints, in case a machine fails. Before a time limit there is always one.
-every="${CHECKPOINT_EVERY:-100}"
 launch_script=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../launch.sh")
 wrap=()  # precedes the command of each rank
 export OMP_NUM_THREADS="$cpus"
@@ -85,6 +83,7 @@ launch() {
     esac
     # Return healmpi's own exit code instead of the launcher's.
     if [[ "$* " =~ healmpi\ (run|suite|bench|pattern)\  ]]; then start=(bash "$launch_script" "${start[@]}"); fi
+    if [ -n "${is_stoppable:-}" ]; then exec "${start[@]}" "${wrap[@]}" "$@"; fi  # it must get the signals
     "${start[@]}" "${wrap[@]}" "$@"
 }
 
@@ -92,7 +91,7 @@ launch() {
 experiment() {
     local out=$1 ranks=$2; shift 2
     mkdir -p "$(dirname "$out")"
-    stoppable "$out.stop" launch "$ranks" "$python" -m mpi4py -m healmpi run --resume --checkpoint-every "$every" \
+    stoppable "$out.stop" launch "$ranks" "$python" -m mpi4py -m healmpi run --resume \
         --set learner.threads="$cpus" -o "$out" "$@"
 }
 
@@ -126,28 +125,22 @@ figures() {
         END {count = split(names, name, " "); for (i = 1; i <= count; i++) printf "%s ", name[i] in value ? value[name[i]] : "-"}'
 }
 
-# stoppable STOP-FILE COMMAND...   run healmpi so that it stops on the signal USR1, which Slurm
-# sends before the time limit (#SBATCH --signal). healmpi stops when the file exists.
+# stoppable STOP-FILE COMMAND...   run healmpi, pass signals on to it, and wait until it has saved its
+# state. After USR1, which Slurm sends before the time limit (#SBATCH --signal), the job is requeued.
 stoppable() {
-    local stop=$1 code signalled="" child; shift
-    remove_ours "$stop"  # a killed job may have left it
-    trap 'signalled=1; [ -e "$stop" ] || echo "job $this_job" > "$stop"' USR1
-    "$@" &
+    local stop=$1 code=0 child; shift
+    is_stoppable=1 "$@" &
     child=$!
-    while true; do
-        code=0
-        wait "$child" || code=$?
-        if [ -z "$signalled" ] || [ "$code" -le 128 ]; then break; fi
-        signalled=""  # the signal interrupted `wait`, and the run continues
-    done
+    trap 'kill -USR1 "$child" 2> /dev/null || true' USR1
+    trap 'kill -TERM "$child" 2> /dev/null || true' INT TERM
+    while kill -0 "$child" 2> /dev/null; do wait "$child" || true; done  # each signal interrupts `wait`
+    wait "$child" || code=$?
     trap : USR1  # a late signal must not end this script; the next run knows when the job ends
-    remove_ours "$stop"
-    if [ "$code" = 75 ]; then again "$stop"; fi
+    trap - INT TERM
+    # 138: USR1 has come before the run began.
+    if [ "$code" = 75 ] || [ "$code" = 138 ]; then again "$stop"; fi
     return "$code"
 }
-
-# Remove a stop file of these scripts, which is not empty. A user's file is empty and remains.
-remove_ours() { if [ -s "$1" ]; then rm "$1"; fi; }
 
 # Requeue the job after exit code 75 (stopped, state saved), unless the user has created a stop file
 # for the run or its suite.

@@ -108,7 +108,7 @@ SchedulerParameters=bf_interval=1,sched_interval=1,sched_min_interval=100000
 ReturnToService=2
 EnforcePartLimits=ALL
 MpiDefault=none
-KillWait=5
+KillWait=30
 # Tests also look at jobs that ended long ago.
 MinJobAge=86400
 MessageTimeout=20

@@ -24,4 +24,4 @@ suite="${SUITE:-claim}"
 dir="${DIR:-out/suite-$(basename "$suite" .toml)}"
 mkdir -p "$dir"
 stoppable "$dir/STOP" launch "$ranks" "$python" -m mpi4py -m healmpi suite "$suite" -o "$dir" \
-    --checkpoint-every "$every" --set learner.threads="$cpus" "$@"
+    --set learner.threads="$cpus" "$@"

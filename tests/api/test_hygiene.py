@@ -21,6 +21,7 @@ import healmpi
 from healmpi.algorithms.epidemic import Epidemic
 from healmpi.cli import dispatch
 from healmpi.learning import torch_switches
+from healmpi.machine import signals
 from healmpi.plugins.objects import offered
 from healmpi.results.writer import PartWriter
 
@@ -57,6 +58,12 @@ def unusual(monkeypatch):
         torch.set_num_threads(3)
         gc.set_threshold(1234)
         yield
+
+
+@pytest.fixture
+def as_second(monkeypatch):
+    """A signal takes its usual course, as a second one does."""
+    monkeypatch.setattr(signals, "defer", lambda: None)
 
 
 def interrupted_in_cycle(cycle: int, error: type[BaseException] | None = None) -> type:
@@ -129,7 +136,8 @@ def test_the_settings_of_the_caller_do_not_reach_the_run():
     assert set(seen) <= {1}
 
 
-def test_after_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
+@pytest.mark.usefixtures("as_second")
+def test_after_a_second_ctrl_c_the_cycles_can_be_merged_and_the_run_repeated(here):
     options = SMALL | {"run.algorithm": "epidemic", "run.cycles": 9}
     with pytest.raises(KeyboardInterrupt, match=r"healmpi merge a\.h5"):
         healmpi.Experiment(options, rule=interrupted_in_cycle(3)).run("a.h5")
@@ -160,6 +168,7 @@ def merged_cycles() -> list[int]:
     return list(healmpi.Result.open("a.h5").curve.index)
 
 
+@pytest.mark.usefixtures("as_second")
 @pytest.mark.parametrize("step", ["_reserve", "_put_flush", "_commit"])
 def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch, step):
     signal_in_second_flush(monkeypatch, step, signal.SIGINT)
@@ -169,6 +178,7 @@ def test_ctrl_c_while_a_part_is_written_is_raised_afterwards(here, monkeypatch, 
     assert len(cycles) >= 4 and cycles == list(range(1, len(cycles) + 1))
 
 
+@pytest.mark.usefixtures("as_second")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize(("step", "kept"), [("_reserve", 2), ("_put_flush", 2), ("_commit", 4)])
 def test_a_handler_of_the_program_that_raises_in_a_flush_leaves_the_committed_cycles(
@@ -181,6 +191,7 @@ def test_a_handler_of_the_program_that_raises_in_a_flush_leaves_the_committed_cy
     assert merged_cycles() == list(range(1, kept + 1))
 
 
+@pytest.mark.usefixtures("as_second")
 def test_ctrl_c_in_a_flush_of_a_called_command_leaves_the_committed_cycles(here, monkeypatch):
     signal_in_second_flush(monkeypatch, "_commit", signal.SIGINT)
     given = [f"--set={name}={value}" for name, value in ENDLESS.items()]

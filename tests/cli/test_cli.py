@@ -234,7 +234,7 @@ def test_a_custom_model_is_loaded_from_the_current_folder(tmp_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_terminated_run_says_how_to_merge_its_parts(number, tmp_path):
+def test_the_parts_of_a_terminated_run_can_be_merged(number, tmp_path):
     process = start_forked([python(), "-m", "healmpi", "run", *ENDLESS, "-o", "out.h5"], tmp_path)
     try:
         wait_until_parts_grow(tmp_path / "out.h5", 1)
@@ -242,7 +242,7 @@ def test_a_terminated_run_says_how_to_merge_its_parts(number, tmp_path):
     finally:
         done = finish(process, 280)
     assert done.code == 128 + number, (done.code, done.err)
-    assert "healmpi merge out.h5" in done.err and "Traceback" not in done.err
+    assert "The state is saved" in done.err and "Traceback" not in done.err
     assert_rescued(tmp_path)
 
 

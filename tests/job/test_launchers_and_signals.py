@@ -15,15 +15,12 @@ from support.launch import (
     run_command,
     sets,
     start,
-    start_forked,
     wait_until,
 )
 
 from healmpi.cli import dispatch
 from healmpi.cli.run import _left
 from healmpi.engine import stop_conditions
-from healmpi.engine.checkpoints import checkpoint
-from healmpi.results.folder import PartsFolder
 
 OVERLAY = sets("run.algorithm=elevator", "run.nodes=4", "run.cycles=2")
 """A run of the overlay alone, which does not load torch."""
@@ -92,38 +89,6 @@ def test_a_jump_of_the_system_clock_does_not_end_a_run(monkeypatch):
 
 
 # Signals.
-
-
-@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
-def test_after_a_signal_the_message_says_what_was_saved(number, tmp_path):
-    """The message mentions a checkpoint only if there is one."""
-    saving = {signal.SIGINT: ["--checkpoint-every", "1"]}.get(number, [])
-    long = [
-        *sets(
-            "run.algorithm=elevator", "run.nodes=50", "run.cycles=1000000", "results.flush_every=1"
-        ),
-        *saving,
-    ]
-    process = start_forked([python(), "-m", "healmpi", "run", *long, "-o", "a.h5"], tmp_path)
-    parts = tmp_path / "a.h5.parts"
-    wait_until(
-        lambda: (
-            checkpoint.find(PartsFolder(tmp_path / "a.h5"))
-            if saving
-            else any(parts.glob("rank-*.h5"))
-        ),
-        60,
-        "something is written",
-    )
-    wait_until(
-        lambda: process.poll() is None and (parts / "rank-00000.h5").stat().st_size > 20_000,
-        60,
-        "cycles are written",
-    )
-    process.send_signal(number)
-    done = finish(process, 280)
-    assert done.code == 128 + number and f"ended by {number.name}" in done.err, done
-    assert ("--resume continues the run" if saving else "no checkpoint was saved") in done.err
 
 
 def test_ignored_signals_remain_ignored(tmp_path):

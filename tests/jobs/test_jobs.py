@@ -92,6 +92,32 @@ def test_a_signal_after_the_end_of_a_run_does_not_end_the_script(tmp_path):
     assert (done.returncode, done.stdout) == (0, "alive\n"), done.stderr
 
 
+@pytest.mark.parametrize(
+    ("name", "lines", "code"),
+    [
+        ("USR1", "echo 75 > $file", 75),
+        ("USR1", "exit 1", 75),
+        ("USR1", "echo 0 > $file", 0),
+        ("TERM", "sleep 1; echo 75 > $file", 143),
+    ],
+    ids=["stopped", "before the run", "in the last cycle", "cancelled"],
+)
+def test_a_job_script_waits_for_its_run_and_goes_on_later_only_after_usr1(
+    tmp_path, name, lines, code
+):
+    ready = tmp_path / "ready"
+    waits = f"trap '{lines}; exit 0' USR1; touch {ready}; while sleep 0.1; do :; done"
+    own = {"HEALMPI_MPIRUN": str(launcher(tmp_path, waits)), "OUT": str(tmp_path / "a.h5")}
+    process = start(["bash", "jobs/slurm/single-node.sh"], ROOT, **own)
+    try:
+        wait_until(ready.exists, 280, "the launcher has started")
+        process.send_signal(signal.Signals[f"SIG{name}"])
+    finally:
+        done = finish(process, 280)
+    assert (done.code, "submit again" in done.out) == (code, code == 75), done
+    assert not exit_files(tmp_path)
+
+
 def test_mpi_variables_set_by_others_are_reported():
     done = shell(
         ". jobs/mpi-env.sh; . jobs/mpi-env.sh", OMPI_MCA_pml="ucx", UCX_TLS="tcp", HOME="/root"
@@ -205,14 +231,14 @@ def test_only_the_exit_file_can_report_a_verdict_or_a_saved_state(tmp_path, line
 
 
 def test_a_launcher_that_hangs_after_the_job_is_ended(tmp_path):
-    lines = "trap 'echo TERM' TERM; echo 75 > $file; while true; do sleep 0.1; done"
+    lines = "trap 'echo HUP' HUP; echo 75 > $file; while true; do sleep 0.1; done"
     done = finish(start([*LAUNCH, launcher(tmp_path, lines)], tmp_path, HEALMPI_GRACE_S="1"), 280)
-    assert (done.code, re.findall(r"gets the signal (\w+)", done.err)) == (75, ["TERM", "KILL"])
+    assert (done.code, re.findall(r"gets the signal (\w+)", done.err)) == (75, ["HUP", "KILL"])
 
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
-def test_a_signal_reaches_the_launcher(tmp_path, number):
-    lines = f"trap 'echo received; exit 0' {number.name}; touch ready; while sleep 0.1; do :; done"
+def test_a_signal_reaches_the_launcher_as_usr1(tmp_path, number):
+    lines = "trap 'echo received; exit 0' USR1; touch ready; while sleep 0.1; do :; done"
     process = start([*LAUNCH, launcher(tmp_path, lines)], tmp_path)
     try:
         wait_until((tmp_path / "ready").exists, 280, "the launcher has started")

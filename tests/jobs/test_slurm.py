@@ -221,8 +221,8 @@ def failed_array(slurm, tmp_path_factory):
     model = 'name = "custom"\nfactory = "waiting.py:make"'
     (folder / "two.toml").write_text(SUITE.format(model=model))
     options = ("--array=0-1", "--ntasks=1", "--exclusive")
-    variables = {"SUITE": "two.toml", "DIR": "out/S", "CHECKPOINT_EVERY": "2"}
-    number = slurm.submit(folder, "array.sh", options=options, **variables)
+    variables = {"SUITE": "two.toml", "DIR": "out/S"}
+    number = slurm.submit(folder, "array.sh", "--checkpoint-every=2", options=options, **variables)
     slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.pid"))) == 2, 280)
     (node,) = (job.facts["NodeList"] for job in slurm.jobs(f"{number}_0"))
     slurm.tool("scontrol", "update", f"nodename={node}", "state=down", "reason=test")
@@ -242,17 +242,19 @@ def signalled(slurm, tmp_path_factory):
     """Submit a job, and send it the signal USR1 after its first checkpoint."""
     folder = checkout(tmp_path_factory.mktemp("signalled"), "openmpi")
     (folder / "waiting.py").write_text(WAITING)
-    variables = {"OUT": "out/a.h5", "PAUSED": "out/a.h5", "UNTIL": "out/a.h5.stop"}
+    variables = {"OUT": "out/a.h5", "PAUSED": "out/a.h5", "UNTIL": "go"}
     number = slurm.submit(
         folder,
         "single-node.sh",
         *RESUMED,
+        "--checkpoint-every=2",
         options=("--ntasks=2",),
-        CHECKPOINT_EVERY="2",
         **variables,
     )
     slurm.until("the run waits", (folder / "out/a.h5.pid").exists, 280)
     slurm.tool("scancel", "--batch", "--signal=USR1", number)
+    slurm.until("the signal has arrived", lambda: "SIGUSR1: stopping" in log(folder), 280)
+    (folder / "go").touch()
     return folder, number
 
 
@@ -647,6 +649,25 @@ def test_in_a_suite_job_each_rank_takes_whole_runs(slurm, tmp_path, site):
 
 
 @on_slurm
+@pytest.mark.parametrize("site", ["openmpi", "pmix"])
+def test_a_cancelled_job_saves_its_state(slurm, tmp_path, site):
+    folder = checkout(tmp_path, site)
+    shutil.copy(SUPPORT / "extensions/held.py", folder)
+    (folder / "hold").write_text("a.h5.parts/checkpoint.json")
+    words = *sets(*QUICK, "model.name=custom", "model.factory=held.py:make"), "--checkpoint-every=2"
+    options = ("--nodes=2", "--ntasks=2")
+    number = slurm.submit(folder, "single-node.sh", *words, options=options, OUT="a.h5")
+    slurm.until("both ranks wait", lambda: len(list(folder.glob("held-*"))) == 2, 280)
+    slurm.tool("scancel", number)
+    slurm.until("both have the signal", lambda: len(list(folder.glob("asked-*"))) == 2, 280)
+    time.sleep(1)  # Open MPI would have killed them
+    (folder / "hold").unlink()
+    (job,) = slurm.ended(number)
+    assert (job.state, job.restarts) == ("CANCELLED", 0), log(folder)
+    assert "stopped after cycle 3: SIG" in log(folder)
+
+
+@on_slurm
 def test_an_array_task_beyond_the_suite_ends_with_a_message(slurm, tmp_path):
     folder = checkout(tmp_path, "openmpi")
     number = slurm.submit(folder, "array.sh", options=("--array=500", "--ntasks=1"), SUITE="S")
@@ -931,10 +952,9 @@ def test_slurms_time_limit_stops_a_run_cleanly(slurm, limited):
     folder, number = limited
     (job,) = slurm.ended(number)
     assert (job.state, job.code) == ("FAILED", 75), log(folder)
-    assert "long.h5.stop exists" in log(folder), "Slurm's signal has not stopped the run"
+    assert "SIGUSR1 has arrived" in log(folder), "Slurm's signal has not stopped the run"
     assert "submit again with the same OUT to resume" in log(folder)
     assert (folder / "out" / "long.h5.parts" / "checkpoint.json").exists()
-    assert not (folder / "out" / "long.h5.stop").exists()
 
 
 @on_slurm

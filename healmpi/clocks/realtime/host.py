@@ -32,9 +32,10 @@ from healmpi.engine.end_of_cycle import Watch
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.host import Host
 from healmpi.engine.recorder import Sink
-from healmpi.engine.stop_conditions import GO_ON, REJOIN, SAVE, Saver
+from healmpi.engine.stop_conditions import GO_ON, REJOIN, SAVE, STOP, Saver
 from healmpi.faults.kinds import Byzantine, Churn
 from healmpi.learning.learners.learner import Learner
+from healmpi.machine import signals
 from healmpi.transport.interface import nothing
 
 
@@ -131,9 +132,9 @@ class RealTimeHost(Host):
 
     def _wants_pause(self, cycle: int) -> bool:
         saver = self._saver
-        if saver is not None and self._leads():
+        if saver is not None:
             saver.stopper.owed_s = self.end_of_cycle.owed_s
-            self._decision = saver.stopper.decide(cycle)
+            self._decision = saver.stopper.decide(cycle, self._leads())
             # Only a run that stops can save a state in place of dead ranks.
             if (self._decision == SAVE and self._inner.ranks.dead) or (
                 self._decision in (SAVE, REJOIN) and self._cannot_save
@@ -165,6 +166,10 @@ class RealTimeHost(Host):
         self.end_of_cycle.share_kept()
         self._guard(lambda: self._settle(self.end_of_cycle))
         decision, self._decision = self._decision, GO_ON
+        if self._saver is not None and self._saver.stopper.outlives_ranks:
+            number = signals.ending()
+            if not all(self._inner.allgather(number)) and number and decision == STOP:
+                signals.take_course(number)  # the others go on without this rank
         found = self._inner.allgather((decision, self._cannot_save, bool(self._inner.ranks.dead)))
         decision, cannot_save, has_dead = map(max, zip(*found, strict=True))
         if decision == SAVE and has_dead:

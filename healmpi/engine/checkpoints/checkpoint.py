@@ -129,13 +129,15 @@ class TooOld(Unusable):
     """A checkpoint in a format before OLDEST."""
 
 
-def write_state(folder: PartsFolder, step: int, rank: int, state: dict[str, Any]) -> str:
-    """Write the state of a rank. Returns its digest.
+def write_state(
+    folder: PartsFolder, step: int, rank: int, state: dict[str, Any], room_bytes: float = math.inf
+) -> str:
+    """Write the state of a rank, unless it is larger than `room_bytes`. Returns its digest.
 
     Raises OSError, or Misuse if the state is not plain data.
     """
     try:
-        return state_file.write(folder.state(step, rank), state)
+        return state_file.write(folder.state(step, rank), state, room_bytes)
     except (NotPlain, RecursionError) as error:  # custom classes can hold anything
         what = str(error) if isinstance(error, NotPlain) else "it is nested too deeply"
         plain = (

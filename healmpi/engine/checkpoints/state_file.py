@@ -13,6 +13,7 @@ file.
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import json
 import math
@@ -40,14 +41,19 @@ class Damaged(ValueError):
     """The file is not what was written. The text says what is wrong."""
 
 
-def write(path: Path, value: Any) -> str:
+def write(path: Path, value: Any, room_bytes: float = math.inf) -> str:
     """Write the file completely or not at all. Returns its digest as hexadecimal digits.
+
+    - room_bytes: a larger file is not begun
 
     Raises OSError, and NotPlain or RecursionError as state.encode does.
     """
     tree, arrays = state.encode(value)
     text = json.dumps(tree, separators=(",", ":"), allow_nan=False).encode("ascii")
-    head = HEAD.pack(MAGIC, len(text), sum(array.nbytes for array in arrays))
+    array_bytes = sum(array.nbytes for array in arrays)
+    if len(text) + array_bytes > room_bytes:
+        raise OSError(errno.ENOSPC, "The disk has too little space")
+    head = HEAD.pack(MAGIC, len(text), array_bytes)
     digest = hashlib.sha256()
 
     def pieces() -> Iterator[bytes | memoryview]:

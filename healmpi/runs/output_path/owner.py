@@ -201,7 +201,7 @@ class OutputPath:
             with ranks.refuse_together():
                 if self._has_lock:
                     with self.folder.alone():
-                        self._clear(plan, _needed_bytes(prepared, ranks))
+                        self._clear(plan, needed_bytes(prepared, ranks))
                         self._lock.enter_context(self.folder.hold(options.force))
                 elif self.disks.keeps_other(ranks.rank):
                     self._lock_other(prepared, ranks, options, plan)
@@ -223,7 +223,7 @@ class OutputPath:
                 if options.resume:  # what lies here may belong to another run
                     plan = replace(self._to_resume(prepared, ranks.size, options), index=None)
                 with self.folder.alone():
-                    self._clear(plan, _needed_bytes(prepared, ranks))
+                    self._clear(plan, needed_bytes(prepared, ranks))
             self._lock.enter_context(self.folder.hold(options.force))
         except UsageError as error:
             raise refusal(self.path, f"on {socket.gethostname()}: {error.args[-1]}") from None
@@ -287,7 +287,8 @@ class OutputPath:
             self.folder.remove()
 
 
-def _needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
+def needed_bytes(prepared: Prepared, ranks: Ranks) -> int:
+    """Estimate what the parts and the results file of a run take on the disk."""
     config, chosen = prepared.config, prepared.config.chosen
     return preflight.estimate_bytes(
         nodes=config.run.nodes,

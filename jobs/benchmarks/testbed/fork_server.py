@@ -43,7 +43,7 @@ def client() -> None:
         except ProcessLookupError:
             pass  # it has just ended, and its exit code is on the way
 
-    for number in (_signal.SIGHUP, _signal.SIGINT, _signal.SIGTERM):
+    for number in (_signal.SIGHUP, _signal.SIGINT, _signal.SIGTERM, _signal.SIGUSR1):
         _signal.signal(number, forward)
     answer = server.recv(4)
     if not answer:

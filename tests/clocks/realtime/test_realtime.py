@@ -181,9 +181,9 @@ sys.exit(main())
 def test_a_single_rank_stops_at_once_even_if_it_is_far_behind(tmp_path, monkeypatch):
     decide = Stopper.decide
 
-    def decide_late(stopper, cycle):
+    def decide_late(stopper, cycle, leads):
         time.sleep(0.2)
-        return decide(stopper, cycle)
+        return decide(stopper, cycle, leads)
 
     monkeypatch.setattr(Stopper, "decide", decide_late)
     out = until([*SHORT, "clock.period_s=0.05", "run.cycles=3"], tmp_path / "x.h5", 1)

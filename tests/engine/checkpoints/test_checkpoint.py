@@ -748,4 +748,5 @@ def test_a_run_stops_early_enough_to_save_its_state():
 
 def test_checkpoints_are_saved_at_the_configured_interval():
     stopper = stop_conditions.Stopper(stop_conditions.Limits(every=3), cycles=9)
-    assert [stopper.decide(cycle) for cycle in range(1, 10)] == [0, 0, 1, 0, 0, 1, 0, 0, 0]
+    decided = {cycle: one for cycle in range(1, 10) if (one := stopper.decide(cycle))}
+    assert decided == {3: stop_conditions.SAVE, 6: stop_conditions.SAVE}

@@ -228,10 +228,13 @@ class Interruption:
         self.saved: tuple[int, Any] | None = None
         self.stopper = SimpleNamespace(
             reason="a test",
-            decide=lambda cycle: stop_conditions.STOP if cycle == last else stop_conditions.GO_ON,
+            outlives_ranks=False,
+            decide=lambda cycle, leads: (
+                stop_conditions.STOP if cycle == last else stop_conditions.GO_ON
+            ),
         )
 
-    def save(self, step: int, cycle: int, value: Any) -> None:
+    def save(self, step: int, cycle: int, value: Any, is_optional: bool) -> None:
         tree, arrays = state.encode(value())
         left = iter(arrays)
         tree = json.loads(json.dumps(tree))
