@@ -28,6 +28,7 @@ class Pace(NamedTuple):
     - asynchronous: there are no common cycles; a message can arrive in a later cycle than it was
       sent in
     - handover: time allowed for fetching a whole model, if the rule sends less; otherwise 0
+    - hubs_change: the overlay elects hubs, so nobody waits for one that it has replaced
     """
 
     hop: int = 1
@@ -39,6 +40,7 @@ class Pace(NamedTuple):
     asynchronous: bool = False
     start_lag: int = 0
     handover: int = 0
+    hubs_change: bool = False
 
     @property
     def in_step(self) -> bool:

@@ -34,7 +34,7 @@ cycle.
 
 If messages take longer than a tick, each tick above is a *hop*, the time that `Pace` allows for a
 message; the last two allow for a model. A hub also waits longer for a proposal, because other hubs
-may be behind. A late message counts as lost.
+may be behind. A late message counts as lost. Nobody waits for a hub that the overlay has replaced.
 
 A hub continues with its own average if it finds no other hub, or after `group_attempts` attempts.
 """
@@ -150,6 +150,9 @@ class Agreement(HubAveraging):
     - checked: all members must confirm the same member list before the reduction begins
     """
 
+    _awaited: frozenset[int] = frozenset()
+    """The hubs that got a proposal, and have not declined it."""
+
     def __init__(
         self,
         node: int,
@@ -234,9 +237,18 @@ class Agreement(HubAveraging):
         self._member_lists = {}
         self._contradictory = set()
         actions = self._next_attempt(tick)
-        offers = self._offers
+        offers = [offer for offer in self._offers.values() if not self._has_expired(offer, tick)]
         self._offers = {}
-        return [*actions, *self.receive(tick, list(offers.values()))]
+        return [*actions, *self.receive(tick, offers)]
+
+    def _has_expired(self, offer: Message, tick: int) -> bool:
+        """Whether the sender of a proposal no longer waits for a promise.
+
+        A hub that promised all the same would miss the next group. It would then propose its own too
+        late, and so make others miss theirs.
+        """
+        is_old = offer.tick + 2 * self._pace.hop + self._behind(tick) < tick
+        return self._pace.hubs_change and is_old
 
     def release(self) -> None:
         super().release()
@@ -321,6 +333,7 @@ class Agreement(HubAveraging):
         actions = [] if has_proposed else self._refuse(tick, messages)
         if self.phase is AttemptPhase.PROPOSED:
             self._asked -= len(refused)
+            self._awaited -= set(refused)
             if len(self._promises) >= self._asked:
                 actions += self._commit(tick)
         elif self.phase is AttemptPhase.ELECTING and self._coordinator in refused:
@@ -328,6 +341,18 @@ class Agreement(HubAveraging):
         return actions
 
     # Deadlines.
+
+    def waits_in_vain(self) -> bool:
+        is_replaced = self._are_replaced([self._node])
+        if self.phase is AttemptPhase.PROPOSED:
+            return is_replaced or self._are_replaced(self._awaited.difference(self._promises))
+        if self.phase is AttemptPhase.ELECTING:
+            return is_replaced or self._are_replaced([self._coordinator])
+        if self.phase is AttemptPhase.PROMISED:
+            return self._are_replaced([self._coordinator])
+        if self.phase is AttemptPhase.BROKEN and self._group is not None:
+            return any(self._are_replaced([hub]) for hub in self._group.members)
+        return False
 
     def alarm(self, tick: int) -> list[Action]:
         """Handle a deadline."""
@@ -349,7 +374,7 @@ class Agreement(HubAveraging):
         return []
 
     def _next_attempt(self, tick: int) -> list[Action]:
-        if self._attempt >= self._attempts:
+        if self._attempt >= self._attempts or self._are_replaced([self._node]):
             return self._without_others("alone")
         pace = self._pace._replace(lag=self._behind(tick))
         self._end_of_attempt = tick + attempt_time(pace) + self._confirmation_time
@@ -368,6 +393,7 @@ class Agreement(HubAveraging):
             return self._without_others("solo")
         self._promises = {}
         self._asked = len(others)
+        self._awaited = frozenset(others)
         self.phase = AttemptPhase.PROPOSED
         self.wake = tick + 2 * pace.hop + pace.lag
         return to_each(others, GROUP_PROPOSE, self._node, self._cycle, tick, number=self._attempt)
@@ -537,7 +563,8 @@ class Agreement(HubAveraging):
     def _without_others(self, outcome: str) -> list[Action]:
         """Continue with this hub's own average.
 
-        outcome: 'solo' if no other hub has promised, 'alone' if no attempt is left.
+        outcome: 'solo' if no other hub has promised, 'alone' if no attempt is left or
+        the node is no longer a hub.
         """
         self._group = None
         alone = (self._node,)

@@ -14,7 +14,7 @@ agree, that is the same as their average.
 
 In simulated and real time an answer can be late or lost. The client then does this:
 
-- by default: it waits idle for up to two more cycles.
+- by default: it waits idle for up to two more rounds, or until the overlay has replaced its hubs.
 - `trains_on`: it trains again. If the answer still arrives, it continues from that plus what it has
   learnt meanwhile. It ignores an answer that arrives after it has sent its next model.
 - `keeps_answers` too: it keeps even that answer, and uses it if no newer one comes in time.
@@ -167,11 +167,16 @@ class Client(Part):
         # It arrived during a training whose end the node missed, or which it continues as a hub.
         self._overdue = None
 
-    # Servers that have crashed.
+    # Hubs and servers that have crashed.
 
     def waits_in_vain(self) -> bool:
-        """Whether another server has taken the place of the one that the client waits for."""
-        return self._rule.phase is Phase.AWAITING and self._rule.overlay.has_replaced(self._asked)
+        """Whether others have taken the places of the hubs or the server that it waits for."""
+        overlay = self._rule.overlay
+        awaited = self._asked.difference(self._answers)
+        if self._rule.pace.hubs_change:
+            # If the node has become a hub, the others wait for it before they answer.
+            return awaited.isdisjoint(overlay.hubs()) or overlay.is_hub()
+        return overlay.has_replaced(awaited)
 
     def _send_again(self, tick: int) -> list[Action]:
         """Repeat the message that a server has lost in its crash."""

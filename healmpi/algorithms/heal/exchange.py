@@ -110,8 +110,14 @@ class HubExchange(HubAveraging):
         A late average of the previous round also counts, unless there is a newer one, but does not
         end the wait.
         """
+        return self.alarm(tick) if not self.ended and not self._awaited() else []
+
+    def _awaited(self) -> frozenset[int]:
         heard = {hub for hub, (_, _, cycle) in self._received.items() if cycle >= self._cycle}
-        return self.alarm(tick) if not self.ended and self._others <= heard else []
+        return self._others - heard
+
+    def waits_in_vain(self) -> bool:
+        return self._are_replaced(self._awaited()) or self._are_replaced([self._node])
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
         """Store averages that arrive before this hub has finished collecting models."""

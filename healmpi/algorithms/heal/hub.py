@@ -87,8 +87,12 @@ class Hub(Part):
         pace = self._rule.pace
         # An overlay takes its steps early only if messages take longer than a tick.
         ahead = rule.overlay.head_start * pace.hop if pace.hop > 1 else 0
-        behind = pace.start_lag if self._trains_on else 0
+        behind = pace.start_lag if self._trains_on or self._begins_with_all() else 0
         return self.collecting(rule.settings, pace) + max(ahead, behind)
+
+    def _begins_with_all(self) -> bool:
+        """Whether the hub is an elected one, and a round fits into a cycle that all begin together."""
+        return self._rule.pace.hubs_change and self._rule.pace.start_lag > 0
 
     def has_quorum(self) -> bool:
         """Whether the usual number of models has arrived. In lockstep always False."""
@@ -96,6 +100,9 @@ class Hub(Part):
         if rule.pace.in_step:
             return False
         quorum = rule.settings.quorum
+        if quorum == 1.0 and rule.pace.hubs_change:
+            # Clients choose hubs at random. Those beyond the usual number would miss the round.
+            return False
         own = 1 if rule.node in self._models else 0  # the hub does not wait for its own model
         heard = len(self._models) - own
         if not 0.0 < quorum * self._usual <= heard:
@@ -104,6 +111,13 @@ class Hub(Part):
         models = sum(message.payload is not None for message in self._models.values()) - own
         requests = heard - models
         return quorum * (self._usual - requests) <= models
+
+    def waits_in_vain(self) -> bool:
+        """Whether the overlay has replaced this hub, or those that it waits for."""
+        rule = self._rule
+        if rule.phase is Phase.COLLECTING:
+            return rule.pace.hubs_change and not rule.overlay.is_hub()
+        return rule.phase is Phase.AGREEING and self.agreement.waits_in_vain()
 
     # The round.
 
@@ -175,7 +189,7 @@ class Hub(Part):
                 self._models[model.source] = model._replace(payload=SPENT)
 
         rule.phase = Phase.AGREEING
-        if self._trains_on:
+        if self._trains_on or self._begins_with_all():
             behind = rule.pace.start_lag or rule.pace.lag
             hubs.latest = self._begun + behind + self.collecting_time()
         return self._agree(tick, hubs.begin(tick, self._cycle, average, weight, self._vector_size))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import ClassVar
 
 import numpy as np
@@ -66,6 +66,10 @@ class HubAveraging(Stateful):
         """Return how many more ticks other hubs may need until they are ready."""
         return min(self._pace.lag, max(0, self.latest - tick))
 
+    def _are_replaced(self, hubs: Collection[int]) -> bool:
+        """Whether the overlay has replaced all of these hubs."""
+        return self._pace.hubs_change and set(hubs).isdisjoint(self._overlay.hubs())
+
     @property
     def largest_weight(self) -> int:
         """The largest weight of a hub's average."""
@@ -111,6 +115,10 @@ class HubAveraging(Stateful):
 
     def alarm(self, tick: int) -> list[Action]:
         """Handle the deadline `wake`."""
+        raise NotImplementedError
+
+    def waits_in_vain(self) -> bool:
+        """Whether to handle the deadline now, because the overlay has replaced the awaited hubs."""
         raise NotImplementedError
 
     def averaged(self, event: GroupAveraged) -> list[Action]:

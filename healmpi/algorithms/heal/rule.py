@@ -62,7 +62,6 @@ class Heal(RuleWithHubs):
     averaged until the overlay has new ones.
     """
 
-    # Not "heal": results, checkpoints and hashes of configurations contain this name.
     name: ClassVar[str] = "heal"
     peak_models: ClassVar[float] = 1.2
     Settings: ClassVar[type[Section]] = HealSettings
@@ -203,7 +202,8 @@ class Heal(RuleWithHubs):
         self._as_hub.agreement.set_pace(pace)
 
     def waits_in_vain(self) -> bool:
-        return self._as_client.waits_in_vain()
+        role = self._as_client if self.phase is Phase.AWAITING else self._as_hub
+        return role.waits_in_vain()
 
     @classmethod
     def round_ticks(cls, settings: HealSettings) -> int:

@@ -113,8 +113,8 @@ class HealSettings(Section):
     quorum: float = option(
         1.0,
         "Simulated and real time: a hub stops collecting before delta once it has models from "
-        "this share of its clients (with Elevator: the clients of its last round). 0: it always "
-        "waits until delta.",
+        "this share of the clients of its last round. With 0 it waits until delta, and so it does "
+        "with 1 on Elevator, where clients choose their hub anew in each round.",
         low=0.0,
         high=1.0,
     )

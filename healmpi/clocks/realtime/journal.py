@@ -202,7 +202,7 @@ def entries(path: Path, length: tuple[int, int] | None = None) -> Iterator[Entry
 def pace_of(values: Sequence[Any]) -> Pace:
     """The pace in a PACED entry or in head.json. Fields that an earlier version lacked get defaults."""
     pace = Pace(*values)
-    return pace._replace(asynchronous=bool(pace.asynchronous))
+    return pace._replace(asynchronous=bool(pace.asynchronous), hubs_change=bool(pace.hubs_change))
 
 
 def length_of(path: Path) -> tuple[int, int]:
