@@ -25,6 +25,7 @@ import numpy as np
 from healmpi.algorithms.averaging import mean_of_buffers, with_buffers
 from healmpi.messages import Kind, Message, kind
 from healmpi.node import NEVER, PEERS, Action, Rule, Setup, Train, Trained
+from healmpi.node.pace import Pace
 
 PAIR_MODEL = kind("pair_model", carries_model=True)
 """The model of an active node, which asks for an average."""
@@ -44,6 +45,7 @@ class AdPsgd(Rule):
     peak_models: ClassVar[float] = 2.6
     needs: ClassVar[str] = PEERS
     kinds: ClassVar[tuple[Kind, ...]] = (PAIR_MODEL, PAIR_ANSWER)
+    most_receivers: ClassVar[int] = 1
     ticks: ClassVar[int] = 2
     asynchronous: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
@@ -53,6 +55,11 @@ class AdPsgd(Rule):
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
         return {}
+
+    @classmethod
+    def least_period(cls, pace: Pace, peers: int) -> int:
+        """Return how long an active node waits for its answer."""
+        return 2 * pace.model_hop
 
     def __init__(self, setup: Setup):
         super().__init__(setup)

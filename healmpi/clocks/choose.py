@@ -31,7 +31,7 @@ from healmpi.clocks.realtime.transport import RealTimeTransport
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.host import SimulatedHost
 from healmpi.clocks.simulated.transport import SimulatedTransport
-from healmpi.clocks.timeouts import Needs
+from healmpi.clocks.timeouts import AS_DECLARED, Begun, Needs, Rehearsed
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP, REALTIME
 from healmpi.engine import budget
@@ -60,7 +60,8 @@ def clock_of(
     needs: Sequence[Needs] = (Needs(),),
     buffers: int = 0,
     local: int = 0,
-    rehearsed: int = 0,
+    rehearsed: Rehearsed = AS_DECLARED,
+    begun: Begun | None = None,
 ) -> Clock:
     """The clock of the run.
 
@@ -69,7 +70,8 @@ def clock_of(
     - needs: measured times of each rank; used only in real time
     - buffers: how many of a model's floats belong to buffers
     - local: number of further floats that stay on their node; `network.model_mb` includes them
-    - rehearsed: floats that a custom rule sends, see simulated/rehearsal.py; 0: as it declares
+    - rehearsed: what a custom rule sends
+    - begun: the timing of a stopped run in simulated time
 
     Raises UsageError.
     """
@@ -82,15 +84,16 @@ def clock_of(
     hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None
     pace, period, phases, timeless = timeouts.durations_of(
-        config, load, links, machines, slowest, max(map(len, hosted))
+        config, load, links, machines, slowest, max(map(len, hosted)), begun
     )
     timing = pace, period, phases, links, machines.work, _absences(config, period)
     if slowest is None:
         lookahead = 1 if links is None else links.shortest(hosted) or period
-        for_floats = functools.partial(
+        again = functools.partial(
             clock_of, config, model_size, sizes, placement, needs, buffers, local
         )
-        return SimulatedClock(*timing, lookahead, timeless, rehearsed, for_floats)
+        is_former = begun is not None and begun.is_former
+        return SimulatedClock(*timing, is_former, lookahead, timeless, rehearsed.most, again)
     return RealTimeClock(
         *timing,
         precision=pace.hop,

@@ -5,11 +5,12 @@ Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:H
     what                            is                                              function
     hop                             the longest way through the network             _network_pace
     model_hop, gather, scatter      a hop, plus the models that share a link        _network_pace
+    the same, for hubs              allows for their slowest link                   _for_slow_hubs
     handover                        two hops and a whole model                      _network_pace
     work                            the training of all but the slowest nodes       durations_of
     lag, start_lag                  the latest phase and a round; an overlay step   _with_lag
     a cycle in lockstep             an overlay step and a round                     lockstep_cycle
-    the period of other cycles      an overlay step, then a training or a model     _period
+    the period of other cycles      an overlay step and a round, or its traffic     _period
     a member waits for its group    two model hops                                  group_patience
     a hub group is kept             four times as long                              transport/hub_groups.py
 
@@ -42,8 +43,10 @@ from healmpi.config.waits import group_patience as group_patience
 from healmpi.engine import budget
 from healmpi.network.links import Links
 from healmpi.network.machines import Machines
-from healmpi.node import HUBS
+from healmpi.node import HUBS, SLICES
 from healmpi.node.pace import Pace
+from healmpi.overlay.standby import Standby
+from healmpi.overlay.static import Graph
 from healmpi.state import record
 from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
 
@@ -66,6 +69,9 @@ A virtual or shared machine can stop a process for a tenth of the usual time.
 SHORTEST_SILENCE = TICKS_IN_S
 """The shortest gap between the messages of a rank, in ticks, that can count as a silence."""
 
+UNEVEN = 1.5
+"""How many times the average number of models a node may get from peers that choose at random."""
+
 AHEAD_S = 0.3
 """Minimum time between the arrival of the announcement of a pause and the pause."""
 
@@ -77,6 +83,7 @@ class Load(NamedTuple):
     - usual, largest: the same with the codec of the run
     - samples: samples of an average node in one training
     - handover: floats to wait for when fetching a model, if the rule sends fewer; otherwise 0
+    - traffic: floats that the busiest node sends or receives in an average round among peers
     """
 
     whole: int
@@ -84,6 +91,32 @@ class Load(NamedTuple):
     largest: int
     samples: int
     handover: int = 0
+    traffic: int = 0
+
+
+@record
+class Rehearsed(NamedTuple):
+    """The floats that a node of a custom rule sends or receives in a round, see rehearsal.py.
+
+    - most: in any round, if that is less than a model; otherwise 0
+    - traffic: see Load; 0: unknown
+    """
+
+    most: int = 0
+    traffic: int = 0
+
+
+AS_DECLARED = Rehearsed()
+
+
+class Begun(NamedTuple):
+    """The timing with which a stopped run has begun.
+
+    - is_former: it is that of 0.6.0 or before, which did not depend on the traffic
+    """
+
+    period: int
+    is_former: bool
 
 
 @record
@@ -125,7 +158,11 @@ def lockstep_cycle(chosen: Chosen, learns: bool) -> int:
 
 
 def load_of(
-    config: Config, model_size: int, buffers: int, sizes: Sequence[int], rehearsed: int = 0
+    config: Config,
+    model_size: int,
+    buffers: int,
+    sizes: Sequence[int],
+    rehearsed: Rehearsed = AS_DECLARED,
 ) -> Load:
     """The load of a run. For the arguments see choose.py:clock_of."""
     chosen = config.chosen
@@ -136,13 +173,14 @@ def load_of(
         config.rule, each, exact, chosen.rule.packs_itself, chosen.rule.common_model
     )
     samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
-    if rehearsed:
-        return Load(whole, rehearsed, rehearsed, samples, handover=model_size)
+    traffic = rehearsed.traffic or _receivers(chosen) * vectors * largest
+    if rehearsed.most:
+        return Load(whole, rehearsed.most, rehearsed.most, samples, model_size, traffic)
     handover = model_size if whole < model_size else 0
     if largest < each and chosen.rule.needs != HUBS:  # with hubs, a model hop allows for float32
         # A model is handed over without the codec, behind the packed ones of a round.
         handover = model_size + chosen.topology.view_size * vectors * largest
-    return Load(whole, vectors * usual, vectors * largest, samples, handover)
+    return Load(whole, vectors * usual, vectors * largest, samples, handover, traffic)
 
 
 def durations_of(
@@ -152,30 +190,37 @@ def durations_of(
     machines: Machines,
     needs: Needs | None,
     hosted: int,
+    begun: Begun | None = None,
 ) -> Durations:
     """The durations of a run in simulated or real time. Raises UsageError.
 
     - needs: the longest times of all ranks in real time; None in simulated time
     - hosted: largest number of nodes on a rank
+    - begun: None for a new run
     """
     chosen, patience = config.chosen, config.clock.patience
+    is_former = begun is not None and begun.is_former
     pace = _network_pace(config, links, load)
+    if links is not None and has_clients(chosen) and not (config.clock.period_s or is_former):
+        pace = _for_slow_hubs(config, links, load, pace)
+    pace = pace._replace(hubs_change=_elects_hubs(chosen) and not is_former)
     pace = pace._replace(work=machines.waited_for(patience, load.samples))
     training, way = machines.waited_for(1.0 - patience, load.samples), 0
     if needs is not None:
         pace = _in_real_time(config, pace, needs, hosted)
         training = max(training, needs.work)
-        way = way_of(needs.round_trip) + hosted * needs.transfer
+        is_among_peers = chosen.rule.needs not in (HUBS, SLICES)
+        models = load.traffic / load.whole if load.whole and is_among_peers else 1
+        way = way_of(needs.round_trip) + math.ceil(hosted * models * needs.transfer)
     else:
         pace = pace.longer(given_slack(config.clock))
     if links is not None:
-        way += pace.hop + links.usual(load.usual)
+        way += pace.hop + _on_links(chosen, links, load)
     waits = pace.work > 0 or given_slack(config.clock) > 0
     takes_time = links is not None or needs is not None or waits
     in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
-    period = round(TICKS_IN_S * config.clock.period_s) or (
-        _period(chosen, pace, training, way) if takes_time else in_lockstep
-    )
+    period = begun.period if begun else round(TICKS_IN_S * config.clock.period_s)
+    period = period or (_period(config, pace, training, way) if takes_time else in_lockstep)
     _check_period(config, period, chosen.overlay_ticks * pace.hop)
     phases = _phases(config, period)
     if takes_time or any(phases):
@@ -198,6 +243,24 @@ def _network_pace(config: Config, links: Links | None, load: Load) -> Pace:
     scatter = hop + links.transfer(load.largest, at_once, 1)
     handover = 2 * hop + links.transfer(load.handover) if load.handover else 0
     return Pace(hop, model_hop, gather, scatter, asynchronous=True, handover=handover)
+
+
+def _for_slow_hubs(config: Config, links: Links, load: Load, pace: Pace) -> Pace:
+    """Allow for the links of the fixed servers, or for the slowest one if any node may serve.
+
+    Otherwise clients would send again while their answers still wait in the hub's uplink.
+    """
+    topology = config.chosen.topology
+    if config.network.server_mbit and config.chosen.has_servers:
+        return pace
+    up, down = links.slowest(load.largest, topology.servers if isinstance(topology, Graph) else ())
+    clients = config.run.nodes * _fanout(config.chosen) / max(1, topology.hubs_wanted)
+    if _elects_hubs(config.chosen) and _has_round_in_cycle(config):
+        # Clients choose at random, so allow for three standard deviations.
+        clients = min(config.run.nodes, clients + 3 * math.sqrt(clients))
+    more = math.ceil(clients) - 1
+    gather = pace.model_hop + more * down if _has_round_in_cycle(config) else pace.gather
+    return pace._replace(gather=gather, scatter=pace.model_hop + more * up)
 
 
 def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace:
@@ -229,13 +292,62 @@ def _fanout(chosen: Chosen) -> int:
     return getattr(chosen.rule_settings, "fanout", 1) or 1
 
 
-def _period(chosen: Chosen, pace: Pace, training: int, way: int) -> int:
-    """A period lasts until the fastest nodes have trained, or until a model has arrived.
+def _receivers(chosen: Chosen) -> int:
+    """Number of peers that get a node's model in a round. Without a fanout, all may."""
+    if chosen.rule.most_receivers:
+        return chosen.rule.most_receivers
+    return getattr(chosen.rule_settings, "fanout", 0) or chosen.topology.view_size
 
-    The later of the two counts. Slower nodes miss some rounds. Rules can ask for a longer period.
+
+def has_clients(chosen: Chosen) -> bool:
+    """Whether nodes begin a round in a cycle, in which they send to hubs or servers and wait."""
+    return chosen.rule.needs == HUBS and not chosen.rule.follows_rounds
+
+
+def _elects_hubs(chosen: Chosen) -> bool:
+    topology = chosen.topology
+    return has_clients(chosen) and not topology.static and not isinstance(topology, Standby)
+
+
+def _has_round_in_cycle(config: Config) -> bool:
+    """Whether the default period covers the whole round of a rule with hubs or servers.
+
+    In a race of seconds, an overlay that replaces hubs or servers must not wait that long for its
+    next step. There a round takes several cycles, and the next one follows it at once.
     """
+    chosen = config.chosen
+    return chosen.rule.needs == HUBS and (chosen.topology.static or not config.run.seconds)
+
+
+def _on_links(chosen: Chosen, links: Links, load: Load) -> int:
+    """How long the messages of a cycle occupy a link.
+
+    Among peers, the slowest link must carry all of them. Clients need no such limit, since they
+    wait for an answer before they send again.
+    """
+    if chosen.rule.needs == HUBS:
+        return links.usual(load.usual)
+    if chosen.rule.needs == SLICES:
+        # A node's slices add up to one model. A hub has a faster link, and also serves its slice.
+        return max(*links.slowest(load.largest), 3 * links.usual(load.largest))
+    up, down = links.slowest(load.traffic)
+    return max(up, math.ceil(UNEVEN * down) if chosen.topology.abundant else down)
+
+
+def _period(config: Config, pace: Pace, training: int, way: int) -> int:
+    """The default period: an overlay step, and then the longest of these durations.
+
+    - training: that of the fastest nodes. Where nobody waits for slower ones, they train less often
+    - way: until the messages of the cycle have arrived
+    - what the rule asks for, or the round of a rule with hubs
+    """
+    chosen = config.chosen
+    overlay = chosen.overlay_ticks * pace.hop
     least = chosen.rule.least_period(pace, chosen.topology.view_size) if chosen.rule.learns else 0
-    return chosen.overlay_ticks * pace.hop + max(way, training, least) + 1
+    if _has_round_in_cycle(config):
+        answered = training + pace.model_hop + max(pace.gather, pace.scatter)
+        least = max(least, 2 * overlay + (round_time(chosen, pace) or answered))
+    return overlay + max(way, training, least) + 1
 
 
 def _check_period(config: Config, period: int, overlay: int) -> None:

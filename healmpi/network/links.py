@@ -200,6 +200,19 @@ class Links:
         """Ticks to transfer a model of this many floats on the slower link of a typical node."""
         return max(_usual(self._of_model(floats), rates) for rates in self._ways())
 
+    def slowest(self, floats: int, among: Collection[int] = ()) -> tuple[int, int]:
+        """Ticks that a model for a random node occupies the slowest uplink, and the slowest downlink.
+
+        among: the nodes whose links count; by default all
+        """
+        nodes = among or range(len(self.region))
+        counted = self._of_model(floats) / self._float_bytes
+        up, down = (
+            math.ceil(counted * max(way[node] for node in nodes)) if way else 0
+            for way in (self.capacities.up, self.capacities.down)
+        )
+        return up, down
+
     def _ways(self) -> tuple[Sequence[float], Sequence[float]]:
         """Rates of the uplinks and of the downlinks; empty if there is no limit."""
         return self._up or [rate for row in self._rate for rate in row], self._down

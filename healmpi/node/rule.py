@@ -92,6 +92,8 @@ class Rule(Stateful):
     - learns: False if nothing is learnt
     - kinds: kinds of all messages that it sends
     - message_vectors: names of the vectors in a message, each as long as the model, which is first
+    - most_receivers: number of peers to which a node sends its model in a round; 0: its `fanout`,
+      or its whole view. The default period allows for them
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer` and
@@ -129,6 +131,7 @@ class Rule(Stateful):
     learns: ClassVar[bool] = True
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL,)
     message_vectors: ClassVar[tuple[str, ...]] = ("model",)
+    most_receivers: ClassVar[int] = 0
     ticks: ClassVar[int] = 1
     asynchronous: ClassVar[bool] = False
     open_membership: ClassVar[bool] = False

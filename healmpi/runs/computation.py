@@ -21,6 +21,9 @@ from healmpi.algorithms.butterfly.rule import Butterfly
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
+from healmpi.clocks.timeouts import has_clients
+from healmpi.config.sections import REALTIME
+from healmpi.engine.events.timing import Timing
 from healmpi.faults import restarts
 from healmpi.faults.kinds import Loss, Partition
 from healmpi.learning.learners.learner import Learner
@@ -30,6 +33,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
+from healmpi.node import HUBS
 from healmpi.overlay.elevator import Elevator
 from healmpi.runs.preparation import Prepared
 
@@ -179,6 +183,20 @@ def _has_untrained_layers(run: Prepared, learner: Learner) -> bool:
     return bool(run.config.model.local and run.config.hubs_wanted) and not all_have_trained
 
 
+def _has_new_period(run: Prepared, learner: Learner) -> bool:
+    """A stopped run keeps the timing with which it began."""
+    clock, config = run.clock, run.config
+    if not isinstance(clock, Timing) or clock.is_former or config.clock.period_s:
+        return False
+    if config.chosen.rule.needs == HUBS:
+        return not clock.pace.in_step and (has_clients(config.chosen) or not config.run.seconds)
+    return clock.links is not None or config.clock.kind == REALTIME
+
+
+def _elects_hubs(run: Prepared, learner: Learner) -> bool:
+    return run.clock.pace.hubs_change and not run.clock.pace.in_step
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -208,6 +226,8 @@ CORRECTIONS = (
     Correction(10, "a failure aborts queued messages and all reductions", _aborts_at_failures),
     Correction(10, "a node of Elevator keeps its view if nobody answers", _may_empty_views),
     Correction(10, "hubs with untrained local layers are not scored", _has_untrained_layers),
+    Correction(10, "the default period and timeouts fit the rule's traffic", _has_new_period),
+    Correction(10, "nobody waits for a hub that the overlay has replaced", _elects_hubs),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

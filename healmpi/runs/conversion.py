@@ -111,7 +111,7 @@ def read(
         if not all(map(has_died, hosts.values())):
             break
         hosts.setdefault(rank, checkpoint.read_state(folder, index, rank, mapped=True)["host"])
-    run = Run(prepared.config.rule, prepared.learner.buffers if prepared.learner else 0)
+    run = Run(prepared.config.rule, prepared.learner.buffers if prepared.learner else 0, index.step)
     try:
         hosts = {rank: migrated(host, index.version, run) for rank, host in hosts.items()}
         host = redistribution.state_for(

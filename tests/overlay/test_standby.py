@@ -180,7 +180,7 @@ def test_in_simulated_time_only_a_crash_causes_a_failover(network, phases):
 
 def test_clients_do_not_wait_for_a_server_that_was_replaced():
     """A round takes many cycles here, and the server crashes while all clients wait for it."""
-    options = [*SMALL, "run.nodes=16", "run.cycles=30", *simulated("phones")]
+    options = [*SMALL, "run.nodes=16", "run.seconds=20", *simulated("phones")]
     run = simulate(*options, plan(crash(3, hubs="all")))
     sent = run.of_kinds("messages_out", MODEL).sum(axis=(1, 2))
     assert sent[:2].sum() == 15 and sent[2:4].sum() == 14
@@ -242,7 +242,7 @@ def test_a_client_that_was_late_once_still_gets_global_models():
 
 @pytest.mark.parametrize("algorithm", ["heal+", "heal-diloco"])
 def test_clients_that_train_on_use_late_answers_like_those_of_a_standby(algorithm):
-    late = "compute.profile=uniform", plan(partition(2, 3)), "run.cycles=20"
+    late = "compute.profile=uniform", plan(partition(2, 3)), "run.seconds=20"
     by_default, kept, dropped = (
         renewed(simulate(*FAR, *late, f"run.algorithm={algorithm}", *more))
         for more in ([], ["rule.keeps_answers=true"], ["rule.keeps_answers=false"])

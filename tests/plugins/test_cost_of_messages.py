@@ -60,6 +60,13 @@ def test_it_makes_many_more_rounds_in_the_same_time_with_the_default_period():
     assert 40 * whole < hundredth < 100 * whole
 
 
+@pytest.mark.parametrize("rule", ["Part", "Declared"])
+@pytest.mark.parametrize("share", [0.1, 1.0])
+def test_the_default_period_is_what_the_uplinks_need_for_a_round(rule, share):
+    run = simulate(*job(rule, share=share))
+    assert run.rows[0].time_s == pytest.approx(PEERS * share, rel=0.03)  # a model takes a second
+
+
 def test_a_declared_size_counts_exactly():
     assert model_hop(simulate(*job("Declared", share=0.01))) == way_of(10_000)
 
@@ -122,8 +129,8 @@ def test_a_payload_has_the_same_size_in_the_results_and_on_the_links(options, pa
 
 
 def test_a_budget_of_megabytes_ends_a_run_whose_kind_is_not_marked():
-    run = simulate(*job(marked=False), "run.megabytes=7")
-    assert len(run.rows) == 2  # the second models of the four nodes leave in the second cycle
+    run = simulate(*job(marked=False), "run.megabytes=9")
+    assert len(run.rows) == 2  # in each cycle, four nodes send two models of 1 MB
 
 
 @pytest.mark.parametrize("form", ["list", "tuple", "dict", "dataclass", "tensor"])

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from healmpi.clocks.timeouts import Begun, Rehearsed
 from healmpi.engine.events.timing import Timing
 from healmpi.transport.clock import Clock
 
@@ -22,22 +23,20 @@ class SimulatedClock(Timing):
     - timeless: whether everything happens as in lockstep: messages take one tick, training takes
       none, and nodes begin together; a period is then a lockstep cycle, possibly followed by idle
       time
-    - rehearsed: the floats that pace and period allow for, see rehearsal.py; 0: those declared
-    - for_floats: returns the clock of the same run with another value of `rehearsed`
+    - rehearsed: the floats that the pace allows for, see rehearsal.py; 0: those declared
+    - again: returns the clock of the same run with a stored timing
     """
 
     lookahead: int = 1
     timeless: bool = False
     rehearsed: int = 0
-    for_floats: Callable[[int], Clock] | None = None
+    again: Callable[[Rehearsed, Begun], Clock] | None = None
 
-    def state(self) -> dict[str, int]:
+    def state(self) -> dict[str, Any]:
         """The entries that `resumed` needs in the state of a host."""
-        return {"rehearsed": self.rehearsed} if self.rehearsed else {}
+        return {"rehearsed": self.rehearsed, "begun": (self.period, self.is_former)}
 
     def resumed(self, state: dict[str, Any]) -> Clock:
-        """A run keeps the pace and period with which it began, whatever a rehearsal finds now."""
-        rehearsed = state.get("rehearsed", 0)
-        if rehearsed == self.rehearsed or self.for_floats is None:
-            return self
-        return self.for_floats(rehearsed)
+        """A run keeps the pace and period with which it began."""
+        assert self.again is not None
+        return self.again(Rehearsed(state["rehearsed"]), Begun(*state["begun"]))

@@ -1,7 +1,8 @@
 """Finds out how much a custom rule sends, by letting all nodes play some rounds before the run.
 
-Deadlines and the default period allow for `Rule.vector_size`, by default a whole model. A rule that
-sends less, and does not say so, would wait as long as one that sends everything.
+Deadlines allow for `Rule.vector_size`, by default a whole model. A rule that sends less, and does
+not say so, would wait as long as one that sends everything. The default period allows for the
+traffic of an average round.
 
 Nothing is trained here: a training adds noise. The result is all that a node sends or receives in a
 round, not its largest message. So the pieces of a model count together, and whatever has to share a
@@ -23,8 +24,9 @@ from healmpi import streams
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import carries_model, exact_floats, floats_sent
 from healmpi.clocks import timeouts
+from healmpi.clocks.timeouts import Rehearsed
 from healmpi.config.configuration import Config
-from healmpi.config.sections import SIMULATED
+from healmpi.config.sections import REALTIME, SIMULATED
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
 from healmpi.messages import HEADER_BYTES, Message, counts_as_model
@@ -50,13 +52,13 @@ PACE = Pace(asynchronous=True)
 
 
 def is_needed(config: Config) -> bool:
-    """Whether the run has deadlines for models whose size its rule does not declare."""
+    """Whether the timing of the run depends on what a custom rule sends."""
     chosen = config.chosen
-    has_links = config.clock.kind == SIMULATED and config.network.profile != "none"
+    has_links = config.clock.kind == REALTIME or config.network.profile != "none"
     is_custom = config.learns and chosen.choices["rule"].own
     # Hubs average whole vectors without messages.
     among_peers = chosen.rule.needs != HUBS
-    return has_links and is_custom and among_peers and not declares_size(config)
+    return has_links and is_custom and among_peers
 
 
 def declares_size(config: Config) -> bool:
@@ -64,24 +66,24 @@ def declares_size(config: Config) -> bool:
     return sum("vector_size" in vars(base) for base in config.chosen.rule.__mro__) > 1
 
 
-def floats_in_round(config: Config, learner: Learner, samples: Sequence[int]) -> int:
-    """The most floats that a node sends or receives in a round, packed and with headers.
-
-    Returns 0 if that is at least a model, or cannot be found out.
+def floats_in_round(config: Config, learner: Learner, samples: Sequence[int]) -> Rehearsed:
+    """The floats that a node sends or receives in a round, packed and with headers.
 
     samples: the number of samples of each node
     """
     affordable = WORK_FLOATS // (config.run.nodes * (learner.size + NODE_FLOATS))
     if affordable < FEWEST_ROUNDS:
-        return 0
+        return Rehearsed()
     model_floats = timeouts.load_of(config, learner.size, learner.buffers, samples).largest
     try:
         with silenced():
             rehearsal = Rehearsal(config, learner, samples)
-            return rehearsal.most_floats(min(affordable, MOST_ROUNDS), model_floats)
+            found = rehearsal.floats(min(affordable, MOST_ROUNDS), model_floats)
     except Exception:
         # A rule need not cope with noise. If it is faulty, the run itself says so.
-        return 0
+        return Rehearsed()
+    has_own_deadlines = config.clock.kind == SIMULATED and not declares_size(config)
+    return found if has_own_deadlines else found._replace(most=0)
 
 
 @contextlib.contextmanager
@@ -138,25 +140,30 @@ class Rehearsal:
     def _steps(self, node: int) -> int:
         return self._config.chosen.learner.steps_of_job(self._samples[node])
 
-    def most_floats(self, rounds: int, model_floats: int) -> int:
-        """See `floats_in_round`. Ends as soon as a node has sent or received a whole model."""
-        most = 0
+    def floats(self, rounds: int, model_floats: int) -> Rehearsed:
+        """See `floats_in_round`. It ends early if a node sends whole models in its usual rounds."""
+        most = traffic = 0
+        all_sent: Counter[int] = Counter()
+        all_received: Counter[int] = Counter()
         has_model = False
         for cycle in range(1, rounds + 1):
             sent: Counter[int] = Counter()
             received: Counter[int] = Counter()
             for action in self._cycle(cycle):
                 if type(action) is EnterGroup:
-                    return 0
+                    return Rehearsed()
                 if type(action) is Message and action.kind in self._config.chosen.rule.kinds:
                     floats = self._header_floats + self._packed_floats(action)
                     sent[action.source] += floats
                     received[action.target] += floats
                     most = max(most, sent[action.source], received[action.target])
                     has_model = has_model or counts_as_model(action)
-                if most >= model_floats:
-                    return 0
-        return most if has_model else 0
+            all_sent += sent
+            all_received += received
+            traffic = max((all_sent | all_received).values(), default=0) // cycle
+            if cycle >= 2 * FEWEST_ROUNDS and traffic >= model_floats:
+                break
+        return Rehearsed(most if has_model and most < model_floats else 0, max(1, traffic))
 
     def _packed_floats(self, message: Message) -> int:
         length = 0 if message.payload is None else len(message.payload)

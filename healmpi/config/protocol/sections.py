@@ -184,8 +184,8 @@ class ClockSection(Section):
     )
     period_s: float = option(
         0.0,
-        "Seconds between the starts of a node's cycles. 0: as short as the fastest "
-        "nodes allow. A node that has not finished its round starts the next one later.",
+        "Seconds between the starts of a node's cycles. 0: what the rule's round and its "
+        "traffic need, see docs/clocks.md. A node that has not finished its round starts the next one later.",
         low=0.0,
         high=1e6,
     )

@@ -15,6 +15,7 @@ class Timing:
 
     - phases: for each node, ticks by which its cycles begin later than those of the run
     - work: ticks that the training of a node takes, given the node and the number of samples
+    - is_former: the run keeps the timing with which 0.6.0 or an earlier release has begun it
     """
 
     pace: Pace
@@ -23,3 +24,4 @@ class Timing:
     links: Links | None = None
     work: Callable[[int, int], int] = field(default=lambda node, samples: 0)
     away: Callable[[int], Collection[int]] | None = None
+    is_former: bool = False

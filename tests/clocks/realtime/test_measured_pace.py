@@ -24,7 +24,7 @@ RUN = [
 def with_measurement(round_trip_us):
     """A run whose timeouts know of the network only this round trip."""
 
-    def as_in_real_time(config, load, links, machines, needs, hosted):
+    def as_in_real_time(config, load, links, machines, needs, hosted, begun):
         return durations_of(config, load, None, machines, Needs(round_trip=round_trip_us), hosted)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -36,7 +36,7 @@ def test_with_the_measurement_all_nodes_learn_from_the_same_hubs():
     run = with_measurement(80_000)
     assert run.column("accuracy")[-1].min() > 0.9
     assert run.column("is_hub")[-1].sum() == 3
-    assert (run.column("staleness")[5:] == 1).all(), "each round ends in the following cycle"
+    assert (run.column("staleness")[5:] == 0).all(), "each round ends in its cycle"
 
 
 def test_without_the_measurement_no_node_gets_a_global_model():

@@ -24,10 +24,12 @@ class Run(NamedTuple):
 
     - rule: the section `rule` of its configuration
     - buffers: the number of values at the end of a model that are not trained
+    - cycles: the number of cycles up to the checkpoint, with those of the warm-up
     """
 
     rule: Any
     buffers: int
+    cycles: int
 
 
 def migrated(host: State, version: int, run: Run) -> State:
@@ -318,6 +320,8 @@ def _from_8(host: State, run: Run) -> State:
             _replace_sent_buffers(host, own, first_cycle, run)
     if "schedule" in host:
         host = host | {"transport": _with_unsent_bytes(host)}
+    if "schedule" in host and "real_time" not in host:
+        host = {"rehearsed": 0, "begun": (host["tick"] // run.cycles, True)} | host
     population = {"newcomers": {}, "lineages": {}} | host["population"]
     return {"restarts": {}, "spent": (0, 0)} | host | {"population": population}
 
