@@ -23,8 +23,8 @@ _TICK_S = 1e-6
 
 
 def final_score(record: Record) -> float:
-    """The last value of `Record.main`; infinite if a model diverged."""
-    return float(record.main.iloc[-1]) if len(record.main) else np.nan
+    """The last value of `Record.main`; infinite if a model diverged, nan if no node is left."""
+    return float(record.main.iloc[-1]) if len(record.main) and not record.has_died_out else np.nan
 
 
 def scored_models(records: Sequence[Record]) -> str:

@@ -108,6 +108,11 @@ class Record:
         return bool(self.config.get("run.until_goal"))
 
     @property
+    def has_died_out(self) -> bool:
+        """Whether no node is left at the end."""
+        return bool((self.series["live"].iloc[-1:] == 0).any())
+
+    @property
     def held(self) -> Record:
         """The same run, scored on the models that the nodes held."""
         return replace(self, is_averaged=False)

@@ -26,7 +26,11 @@ OF_SURVIVAL = (
         verdicts.FEW,
         f"Fewer than {FEWEST_SEEDS} seeds were run both with and without the fault.",
     ),
-    ("does not survive", verdicts.FAILS, "A model diverged with the fault, but not without it."),
+    (
+        "does not survive",
+        verdicts.FAILS,
+        "No node is left, or a model diverged with the fault, but not without it.",
+    ),
     (
         "learns little even without the fault",
         verdicts.HAD_LITTLE,

@@ -12,7 +12,7 @@ times StoredScore.scale of the fault-free runs. The first verdict that applies c
     not hit      the fault matched no node, for example the death of all hubs where there are none
     no verdict   the fault-free runs have hardly averaged
     too few runs fewer than FEWEST_SEEDS seeds were run with and without the fault
-    fails        models diverged with the fault, but not without it
+    fails        no node is left, or models diverged with the fault, but not without it
     little       the fault-free runs reach less than LITTLE of the best algorithm's score, or have
                  an error of more than the best algorithm's error divided by LITTLE
     unharmed     the 95 % interval of the mean loss ends below one point
@@ -100,6 +100,7 @@ class Cell:
     score: the main score of the task.
     scale: StoredScore.scale of the fault-free runs.
     diverged: number of pairs in which models diverged only with the fault.
+    died_out: number of pairs in which the fault left no node.
     frozen: whether the averaged models stopped changing in all runs, for lack of a server.
     withheld: why there is no verdict, in a sentence; '' if there is one.
     """
@@ -132,6 +133,7 @@ class Cell:
     score: StoredScore = ACCURACY
     scale: float = 1.0
     diverged: int = 0
+    died_out: int = 0
     frozen: bool = False
     withheld: str = ""
 
@@ -150,7 +152,7 @@ class Cell:
             return NO_VERDICT
         if self.pairs < FEWEST_SEEDS:
             return FEW
-        if self.diverged:
+        if self.diverged or self.died_out:
             return FAILS
         if self.learnt < LITTLE:
             return HAD_LITTLE
@@ -285,6 +287,7 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         hubs_died=all(all_hubs_died(run) for run, _ in pairs),
         scale=scale,
         diverged=_losses(pairs).count(np.inf),
+        died_out=sum(run.has_died_out for run, _ in pairs),
         frozen=all(_is_frozen(*pair, start) for pair, start in zip(pairs, starts, strict=True)),
         withheld=hardly_averaged(Side(group.variant, [other.conditions for _, other in pairs])),
     )
@@ -358,7 +361,9 @@ def as_frame(task: str, cells: Sequence[Cell]) -> pd.DataFrame:
     """
     names = [field.name for field in dataclasses.fields(Cell)]
     shown = [
-        name for name in names if name not in ("score", "scale", "diverged", "frozen", "withheld")
+        name
+        for name in names
+        if name not in ("score", "scale", "diverged", "died_out", "frozen", "withheld")
     ]
     rows = [
         {"task": task}
@@ -456,6 +461,8 @@ The worst verdict is first."""
 
 def _about_first(cell: Cell) -> str:
     opening = _WORDS[cell.verdict][0].format(cell.variant, _what_is_lost(cell))
+    if cell.died_out and cell.verdict == FAILS:
+        return f"{opening}: no node is left in {cell.died_out} of {cell.pairs} runs."
     opening += f": final {cell.score.name} {ending(cell)}"
     if cell.verdict == NOT_HIT:
         return f"{opening} (n={cell.n}); the fault matched no node."
@@ -549,6 +556,8 @@ def _in_short(cell: Cell) -> str:
     few = f", n={cell.n}" if cell.n < FEWEST_SEEDS else ""
     if not cell.pairs or cell.verdict in (UNHARMED, LEVEL, NOT_HIT, NO_VERDICT):
         return f"{cell.variant} ({ending(cell)}{few})"
+    if cell.died_out:
+        return f"{cell.variant} (no node is left)"
     lost = "models diverged" if cell.diverged else "no difference found"
     if cell.seen and not cell.diverged:
         words = ("lost", "gained") if cell.score == ACCURACY else ("worse", "better")

@@ -79,8 +79,8 @@ def _why_no_verdict(group: Group, groups: Sequence[Group]) -> str:
     reasons = [caveats.hardly_averaged(ours)]
     for theirs in map(side, groups):
         if theirs.runs[0].scenario == ours.runs[0].scenario:
-            pair = sorted((ours, theirs), key=lambda one: one.name)
-            reasons += [caveats.unlike_faults(*pair), caveats.unlike_newcomers(*pair)]
+            first, last = sorted((ours, theirs), key=lambda one: one.name)
+            reasons += [caveats.unlike_faults(first, last), caveats.unlike_newcomers(first, last)]
     return next(filter(None, reasons), "")
 
 

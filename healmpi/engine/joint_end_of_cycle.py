@@ -123,9 +123,9 @@ class JointEndOfCycle(EndOfCycle):
         self._common_hubs = named.count(live) if self._counts_common else -1
         if self._transport.rank == 0:
             pairs = zip(sums, counts, strict=True)
-            scores = [total / count if count else float("nan") for total, count in pairs]
+            score, held, averaged = (total / count if count else np.nan for total, count in pairs)
             times = self._evaluation_s, self._wall_s
-            self._watch(Progress(cycle, int(live), int(hubs), *scores, *times))
+            self._watch(Progress(cycle, int(live), int(hubs), score, held, averaged, *times))
         if reporting:
             self._gather(cycle, records, objections)
 

@@ -10,7 +10,7 @@ import pytest
 
 pytest.importorskip("pandas", reason="the extra `analysis` is not installed")
 
-from healmpi_analysis import answers, compare, verdicts
+from healmpi_analysis import answers, compare, metrics, verdicts
 from healmpi_analysis.contest.results import contest_of
 from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.paired import differences, texts
@@ -145,3 +145,15 @@ def test_unlike_newcomers_give_no_verdict():
     asks, trains = (side(start, 1, churn, "seconds", start) for start in ("ask", "train"))
     assert "only the newcomers of ask first fetch a model" in caveats.why_no_verdict(trains, asks)
     assert not caveats.why_no_verdict(asks, asks)
+
+
+def test_a_run_without_nodes_has_no_score_and_does_not_survive(tmp_path):
+    race(race(tmp_path), "faults.plan=[{fraction=1.0, at_s=6}]")
+    dead = tmp_path / "fast" / "1-1.h5"
+    assert math.isnan(healmpi.Result.open(dead).score)
+    assert math.isnan(metrics.final_score(read_record(dead)))
+    (task,) = split_tasks(read_all([tmp_path]).records)
+    (sentence,) = verdicts.sentences(task, verdicts.matrix(task))
+    assert sentence.text == "federated does not survive: no node is left in 3 of 3 runs."
+    assert sentence.others == "Does not survive: epidemic (no node is left)."
+    assert differences.comparisons_of([task])[1].verdict == "no verdict"

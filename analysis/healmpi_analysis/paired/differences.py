@@ -39,6 +39,8 @@ BETTER, WORSE, LEVEL, UNDECIDED, DIVERGED = "better", "worse", "level", "undecid
 FEWEST_PAIRS = 2
 """An interval needs this many common seeds."""
 
+_DIED_OUT = "There is no verdict, since some runs end without any node."
+
 _LENGTH = ("clock.kind", "run.cycles", "run.seconds", "run.megabytes")
 
 
@@ -135,6 +137,7 @@ def _in_setting(task: str, setting: str, groups: Sequence[Group]) -> Iterator[Co
         gaps = (finals[:, 0] - finals[:, 1]).tolist() if np.isfinite(finals).all() else []
         difference = statistics.difference(gaps)
         score = first.runs[0].score
+        died_out = any(run.has_died_out for pair in pairs for run in pair)
         ours, theirs = (group.side(name_of[group.runs[0].path]) for group in (first, other))
         yield Comparison(
             task=task,
@@ -150,7 +153,7 @@ def _in_setting(task: str, setting: str, groups: Sequence[Group]) -> Iterator[Co
             bytes_sent=float(sent[:, 0].mean()),
             opponent_bytes_sent=float(sent[:, 1].mean()),
             caveat=" ".join(caveats_on(pairs[0])),
-            withheld=why_no_verdict(ours, theirs),
+            withheld=_DIED_OUT if died_out else why_no_verdict(ours, theirs),
         )
 
 
