@@ -239,7 +239,7 @@ def test_momentum_survives_the_crash_of_all_hubs():
     plan = ", ".join(f'{{cycle = {cycle}, hubs = "all"}}' for cycle in range(6, 30, 5))
     given = (
         "data.dataset=synthetic", "data.samples=2000", "model.name=logistic", "learner.optimizer=sgd",
-        "learner.learning_rate=0.001", "run.algorithm=heal-diloco", "run.nodes=30", "run.cycles=30",
+        "learner.learning_rate=0.001", "run.algorithm=heal-diloco", "run.nodes=30", "topology.view_size=20", "run.cycles=30",
         "elevator.hub_count=2", "evaluation.every=30", "evaluation.nodes=3", "results.audit=off",
     )  # fmt: skip
     without, nodes, hubs = (
