@@ -21,9 +21,11 @@ from typing import Any
 
 from healmpi.algorithms.averaging import Average
 from healmpi.clocks import timeouts
+from healmpi.clocks.load import AS_DECLARED, Rehearsed, load_of
 from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.lockstep.host import LockstepHost
 from healmpi.clocks.lockstep.transport import LocalTransport
+from healmpi.clocks.period import round_time
 from healmpi.clocks.realtime.carrier import Carrier, ChannelCarrier
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.host import RealTimeHost
@@ -31,7 +33,7 @@ from healmpi.clocks.realtime.transport import RealTimeTransport
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.host import SimulatedHost
 from healmpi.clocks.simulated.transport import SimulatedTransport
-from healmpi.clocks.timeouts import AS_DECLARED, Begun, Needs, Rehearsed
+from healmpi.clocks.timeouts import Begun, Needs
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP, REALTIME
 from healmpi.engine import budget
@@ -80,7 +82,7 @@ def clock_of(
     chosen = config.chosen
     links = links_of(config, model_size + local)
     machines = machines_of(config)
-    load = timeouts.load_of(config, model_size, buffers, sizes, rehearsed)
+    load = load_of(config, model_size, buffers, sizes, rehearsed)
     hosted = placement.hosted
     slowest = Needs(*map(max, zip(*needs, strict=True))) if config.clock.kind == REALTIME else None
     pace, period, phases, timeless = timeouts.durations_of(
@@ -99,7 +101,7 @@ def clock_of(
         precision=pace.hop,
         round_trip=slowest.round_trip,
         overlay_ticks=chosen.overlay_ticks,
-        round_time=functools.partial(timeouts.round_time, chosen),
+        round_time=functools.partial(round_time, chosen),
     )
 
 

@@ -1,4 +1,4 @@
-"""All durations and timeouts of a run, in ticks.
+"""The timeouts of a run, in ticks. period.py has the length of its cycles.
 
 Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:Hub.collecting_time.
 
@@ -9,8 +9,6 @@ Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:H
     handover                        two hops and a whole model                      _network_pace
     work                            the training of all but the slowest nodes       durations_of
     lag, start_lag                  the latest phase and a round; an overlay step   _with_lag
-    a cycle in lockstep             an overlay step and a round                     lockstep_cycle
-    the period of other cycles      an overlay step and a round, or its traffic     _period
     a member waits for its group    two model hops                                  group_patience
     a hub group is kept             four times as long                              transport/hub_groups.py
 
@@ -33,22 +31,29 @@ import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from healmpi import streams
-from healmpi.algorithms.codecs.codec import exact_floats, floats_sent
+from healmpi.clocks.load import Load
+from healmpi.clocks.period import (
+    check_period,
+    default_period,
+    elects_hubs,
+    has_clients,
+    has_round_in_cycle,
+    lockstep_cycle,
+    phases_of,
+    round_time,
+    time_on_links,
+)
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
-from healmpi.config.sections import COMMON, MOST_CYCLES
 from healmpi.config.waits import given_slack, way_of
 from healmpi.config.waits import group_patience as group_patience
-from healmpi.engine import budget
 from healmpi.network.links import Links
 from healmpi.network.machines import Machines
 from healmpi.node import HUBS, SLICES
 from healmpi.node.pace import Pace
-from healmpi.overlay.standby import Standby
 from healmpi.overlay.static import Graph
 from healmpi.state import record
-from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
+from healmpi.transport.clock import TICKS_IN_S
 
 MESSAGE_US = 40
 """Estimated time that a rank needs for a message and its answer, in real time."""
@@ -69,44 +74,8 @@ A virtual or shared machine can stop a process for a tenth of the usual time.
 SHORTEST_SILENCE = TICKS_IN_S
 """The shortest gap between the messages of a rank, in ticks, that can count as a silence."""
 
-UNEVEN = 1.5
-"""How many times the average number of models a node may get from peers that choose at random."""
-
 AHEAD_S = 0.3
 """Minimum time between the arrival of the announcement of a pause and the pause."""
-
-
-class Load(NamedTuple):
-    """What a node sends and trains on.
-
-    - whole: floats that are sent as a model, without a codec; hub groups always average that many
-    - usual, largest: the same with the codec of the run
-    - samples: samples of an average node in one training
-    - handover: floats to wait for when fetching a model, if the rule sends fewer; otherwise 0
-    - traffic: floats that the busiest node sends or receives in an average round among peers
-    """
-
-    whole: int
-    usual: int
-    largest: int
-    samples: int
-    handover: int = 0
-    traffic: int = 0
-
-
-@record
-class Rehearsed(NamedTuple):
-    """The floats that a node of a custom rule sends or receives in a round, see rehearsal.py.
-
-    - most: in any round, if that is less than a model; otherwise 0
-    - traffic: see Load; 0: unknown
-    """
-
-    most: int = 0
-    traffic: int = 0
-
-
-AS_DECLARED = Rehearsed()
 
 
 class Begun(NamedTuple):
@@ -152,37 +121,6 @@ class Durations(NamedTuple):
 # Before a run.
 
 
-def lockstep_cycle(chosen: Chosen, learns: bool) -> int:
-    """The length of a cycle in lockstep. learns: whether it has a learning round."""
-    return chosen.overlay_ticks + 1 + (chosen.round_ticks if learns else 0)
-
-
-def load_of(
-    config: Config,
-    model_size: int,
-    buffers: int,
-    sizes: Sequence[int],
-    rehearsed: Rehearsed = AS_DECLARED,
-) -> Load:
-    """The load of a run. For the arguments see choose.py:clock_of."""
-    chosen = config.chosen
-    whole, vectors = chosen.vector_size(model_size), len(chosen.rule.message_vectors)
-    each = whole // vectors
-    exact = exact_floats(each, model_size, buffers)
-    usual, largest = floats_sent(
-        config.rule, each, exact, chosen.rule.packs_itself, chosen.rule.common_model
-    )
-    samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
-    traffic = rehearsed.traffic or _receivers(chosen) * vectors * largest
-    if rehearsed.most:
-        return Load(whole, rehearsed.most, rehearsed.most, samples, model_size, traffic)
-    handover = model_size if whole < model_size else 0
-    if largest < each and chosen.rule.needs != HUBS:  # with hubs, a model hop allows for float32
-        # A model is handed over without the codec, behind the packed ones of a round.
-        handover = model_size + chosen.topology.view_size * vectors * largest
-    return Load(whole, vectors * usual, vectors * largest, samples, handover, traffic)
-
-
 def durations_of(
     config: Config,
     load: Load,
@@ -200,12 +138,14 @@ def durations_of(
     """
     chosen, patience = config.chosen, config.clock.patience
     is_former = begun is not None and begun.is_former
+    is_fitted = not (config.clock.period_s or is_former)
     pace = _network_pace(config, links, load)
-    if links is not None and has_clients(chosen) and not (config.clock.period_s or is_former):
+    if is_fitted and links is not None and has_clients(chosen):
         pace = _for_slow_hubs(config, links, load, pace)
-    pace = pace._replace(hubs_change=_elects_hubs(chosen) and not is_former)
-    pace = pace._replace(work=machines.waited_for(patience, load.samples))
-    training, way = machines.waited_for(1.0 - patience, load.samples), 0
+    pace = pace._replace(hubs_change=elects_hubs(chosen) and not is_former)
+    samples = load.of_nodes if is_fitted and load.of_nodes else [load.samples] * config.run.nodes
+    pace = pace._replace(work=machines.waited_for(patience, samples))
+    training, way = machines.waited_for(1.0 - patience, samples), 0
     if needs is not None:
         pace = _in_real_time(config, pace, needs, hosted)
         training = max(training, needs.work)
@@ -215,14 +155,14 @@ def durations_of(
     else:
         pace = pace.longer(given_slack(config.clock))
     if links is not None:
-        way += pace.hop + _on_links(chosen, links, load)
+        way += pace.hop + time_on_links(chosen, links, load)
     waits = pace.work > 0 or given_slack(config.clock) > 0
     takes_time = links is not None or needs is not None or waits
     in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
     period = begun.period if begun else round(TICKS_IN_S * config.clock.period_s)
-    period = period or (_period(config, pace, training, way) if takes_time else in_lockstep)
-    _check_period(config, period, chosen.overlay_ticks * pace.hop)
-    phases = _phases(config, period)
+    period = period or (default_period(config, pace, training, way) if takes_time else in_lockstep)
+    check_period(config, period, chosen.overlay_ticks * pace.hop)
+    phases = phases_of(config, period)
     if takes_time or any(phases):
         return Durations(_with_lag(chosen, pace, period, phases), period, phases, False)
     return Durations(pace, period, phases, period >= in_lockstep)
@@ -255,11 +195,11 @@ def _for_slow_hubs(config: Config, links: Links, load: Load, pace: Pace) -> Pace
         return pace
     up, down = links.slowest(load.largest, topology.servers if isinstance(topology, Graph) else ())
     clients = config.run.nodes * _fanout(config.chosen) / max(1, topology.hubs_wanted)
-    if _elects_hubs(config.chosen) and _has_round_in_cycle(config):
+    if elects_hubs(config.chosen) and has_round_in_cycle(config):
         # Clients choose at random, so allow for three standard deviations.
         clients = min(config.run.nodes, clients + 3 * math.sqrt(clients))
     more = math.ceil(clients) - 1
-    gather = pace.model_hop + more * down if _has_round_in_cycle(config) else pace.gather
+    gather = pace.model_hop + more * down if has_round_in_cycle(config) else pace.gather
     return pace._replace(gather=gather, scatter=pace.model_hop + more * up)
 
 
@@ -292,106 +232,11 @@ def _fanout(chosen: Chosen) -> int:
     return getattr(chosen.rule_settings, "fanout", 1) or 1
 
 
-def _receivers(chosen: Chosen) -> int:
-    """Number of peers that get a node's model in a round. Without a fanout, all may."""
-    if chosen.rule.most_receivers:
-        return chosen.rule.most_receivers
-    return getattr(chosen.rule_settings, "fanout", 0) or chosen.topology.view_size
-
-
-def has_clients(chosen: Chosen) -> bool:
-    """Whether nodes begin a round in a cycle, in which they send to hubs or servers and wait."""
-    return chosen.rule.needs == HUBS and not chosen.rule.follows_rounds
-
-
-def _elects_hubs(chosen: Chosen) -> bool:
-    topology = chosen.topology
-    return has_clients(chosen) and not topology.static and not isinstance(topology, Standby)
-
-
-def _has_round_in_cycle(config: Config) -> bool:
-    """Whether the default period covers the whole round of a rule with hubs or servers.
-
-    In a race of seconds, an overlay that replaces hubs or servers must not wait that long for its
-    next step. There a round takes several cycles, and the next one follows it at once.
-    """
-    chosen = config.chosen
-    return chosen.rule.needs == HUBS and (chosen.topology.static or not config.run.seconds)
-
-
-def _on_links(chosen: Chosen, links: Links, load: Load) -> int:
-    """How long the messages of a cycle occupy a link.
-
-    Among peers, the slowest link must carry all of them. Clients need no such limit, since they
-    wait for an answer before they send again.
-    """
-    if chosen.rule.needs == HUBS:
-        return links.usual(load.usual)
-    if chosen.rule.needs == SLICES:
-        # A node's slices add up to one model. A hub has a faster link, and also serves its slice.
-        return max(*links.slowest(load.largest), 3 * links.usual(load.largest))
-    up, down = links.slowest(load.traffic)
-    return max(up, math.ceil(UNEVEN * down) if chosen.topology.abundant else down)
-
-
-def _period(config: Config, pace: Pace, training: int, way: int) -> int:
-    """The default period: an overlay step, and then the longest of these durations.
-
-    - training: that of the fastest nodes. Where nobody waits for slower ones, they train less often
-    - way: until the messages of the cycle have arrived
-    - what the rule asks for, or the round of a rule with hubs
-    """
-    chosen = config.chosen
-    overlay = chosen.overlay_ticks * pace.hop
-    least = chosen.rule.least_period(pace, chosen.topology.view_size) if chosen.rule.learns else 0
-    if _has_round_in_cycle(config):
-        answered = training + pace.model_hop + max(pace.gather, pace.scatter)
-        least = max(least, 2 * overlay + (round_time(chosen, pace) or answered))
-    return overlay + max(way, training, least) + 1
-
-
-def _check_period(config: Config, period: int, overlay: int) -> None:
-    """Raise UsageError if the period is too short or the run is too long.
-
-    In a period that is not longer than the overlay step, no round would ever begin. The length of a
-    run is limited by the tick numbers in messages.
-    """
-    run, last = config.run, budget.last_cycle(config, period)
-    cycles = last + run.warmup_cycles
-    if period <= overlay:
-        allowed = f"expected 0, or more than {overlay / TICKS_IN_S:g} seconds, the duration of an overlay step"
-        raise config.clock.refusal("period_s", allowed)
-    if not 1 <= last <= MOST_CYCLES:
-        least, most = ((run.warmup_cycles + n) * period / TICKS_IN_S for n in (0, MOST_CYCLES))
-        why = f"a cycle takes {period / TICKS_IN_S:g} s, and 1 to {MOST_CYCLES} follow the warm-up"
-        raise run.refusal("seconds", f"expected more than {least:g} and at most {most:g}: {why}")
-    if cycles * period >= LONGEST_RUN and (run.seconds or not run.megabytes):
-        most, years = LONGEST_RUN // cycles / TICKS_IN_S, LONGEST_RUN / TICKS_IN_S / 3600 / 24 / 365
-        allowed = (
-            f"at most {most:.0f} seconds with {cycles} cycles: "
-            f"a run lasts at most {years:.0f} simulated years"
-        )
-        raise config.clock.refusal("period_s", allowed, period / TICKS_IN_S)
-
-
-def _phases(config: Config, period: int) -> list[int]:
-    """For each node, ticks by which its cycles begin later than those of the run."""
-    nodes, seed = config.run.nodes, config.run.seed
-    if config.clock.phases == COMMON:
-        return [0] * nodes
-    return streams.generator(seed, "phases").integers(0, period, nodes).tolist()
-
-
 def _with_lag(chosen: Chosen, pace: Pace, period: int, phases: Sequence[int]) -> Pace:
     """Add how far other nodes may be behind."""
     usual, overlay = round_time(chosen, pace), chosen.overlay_ticks * pace.hop
     together = not any(phases) and 3 * overlay + usual <= period
     return pace._replace(lag=max(phases) + usual, start_lag=overlay if together else 0)
-
-
-def round_time(chosen: Chosen, pace: Pace) -> int:
-    """The usual length of a learning round at this pace."""
-    return chosen.rule.round_time(chosen.rule_settings, pace, chosen.topology.hubs_wanted)
 
 
 # During a run.

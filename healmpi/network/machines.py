@@ -73,10 +73,10 @@ class Machines:
         """Ticks that the node needs to train on this many samples."""
         return math.ceil(samples * self._sample_us[node])
 
-    def waited_for(self, share: float, samples: int) -> int:
-        """Ticks after which this share of the nodes has trained on this many samples."""
-        ordered = sorted(self._sample_us)
-        return math.ceil(samples * ordered[max(0, math.ceil(share * len(ordered)) - 1)])
+    def waited_for(self, share: float, samples: Sequence[int]) -> int:
+        """Ticks after which this share of the nodes has trained, each on its number of samples."""
+        ordered = sorted(self.work(node, count) for node, count in enumerate(samples))
+        return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
 
 
 # Availability.

@@ -21,7 +21,7 @@ from healmpi.algorithms.butterfly.rule import Butterfly
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal_fast.rule import HealFast
-from healmpi.clocks.timeouts import has_clients
+from healmpi.clocks.period import has_clients
 from healmpi.config.sections import REALTIME
 from healmpi.engine.events.timing import Timing
 from healmpi.faults import restarts
@@ -188,6 +188,8 @@ def _has_new_period(run: Prepared, learner: Learner) -> bool:
     clock, config = run.clock, run.config
     if not isinstance(clock, Timing) or clock.is_former or config.clock.period_s:
         return False
+    if clock.pace.work:
+        return True
     if config.chosen.rule.needs == HUBS:
         return not clock.pace.in_step and (has_clients(config.chosen) or not config.run.seconds)
     return clock.links is not None or config.clock.kind == REALTIME

@@ -17,10 +17,11 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.clocks.choose import clock_of
+from healmpi.clocks.load import AS_DECLARED
 from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.realtime.calibration import measured, with_network
 from healmpi.clocks.simulated import rehearsal
-from healmpi.clocks.timeouts import Needs, Rehearsed
+from healmpi.clocks.timeouts import Needs
 from healmpi.config.catalogue import DIGEST, Chosen
 from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
@@ -279,7 +280,7 @@ def _in_time(prepared: Prepared, ranks: Ranks) -> Prepared:
             mine = with_network(mine, ranks.job, prepared.vector_size, config.limits.step_timeout_s)
         needs = ranks.of_all(mine)
     sizes = [len(part) for part in prepared.parts]
-    rehearsed = Rehearsed()
+    rehearsed = AS_DECLARED
     if (learner := prepared.learner) is not None and rehearsal.is_needed(config):
         rehearsed = ranks.of_first(lambda: rehearsal.floats_in_round(config, learner, sizes))
     with ranks.refuse_together():

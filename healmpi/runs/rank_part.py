@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from healmpi.clocks import timeouts
+from healmpi.clocks.load import load_of
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.simulated import rehearsal
 from healmpi.clocks.simulated.clock import SimulatedClock
@@ -168,7 +168,7 @@ def _rule_messages(prepared: Prepared, learner: Learner) -> str:
     if isinstance(clock, SimulatedClock) and clock.rehearsed:
         most = clock.rehearsed
     elif clock.links is not None and not issubclass(rule, tuple(RULES.values())):
-        load = timeouts.load_of(config, learner.size, learner.buffers, ())
+        load = load_of(config, learner.size, learner.buffers, ())
         most = load.largest
         fewest = 0 if rehearsal.declares_size(config) else load.usual // 2
     expected = {

@@ -25,7 +25,7 @@ def test_the_duration_of_training_is_proportional_to_the_samples():
     assert [uniform.work(node, 30) for node in range(10)] == [60_000] * 10
     slow = Machines("stragglers", 0.0, 0.2, 5.0, 10, 1)
     assert sorted(slow.work(node, 1) for node in range(10)) == [1000] * 8 + [5000] * 2
-    assert slow.waited_for(0.8, 10) == 10_000 and slow.waited_for(1.0, 10) == 50_000
+    assert slow.waited_for(0.8, [10] * 10) == 10_000 and slow.waited_for(1.0, [10] * 10) == 50_000
     devices = Machines("phones", 0.0, 0.0, 1.0, 4000, 1)
     phones = [devices.work(node, 1) for node in range(4000)]
     assert statistics.fmean(phones) == pytest.approx(15_000, rel=0.05)

@@ -12,8 +12,8 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from healmpi.clocks import timeouts
 from healmpi.clocks.lockstep.direct_rounds import run_rounds
+from healmpi.clocks.period import lockstep_cycle
 from healmpi.engine.driver import Driver
 from healmpi.engine.recorder import MESSAGING, WAIT
 from healmpi.learning.learners.learner import TrainJob, TrainResult
@@ -29,7 +29,7 @@ class LockstepDriver(Driver):
 
     def run_cycle(self, cycle: int, tick: int, learns: bool) -> tuple[int, int]:
         chosen, period = self._config.chosen, self._transport.clock.period
-        end = self._end = tick + (period or timeouts.lockstep_cycle(chosen, learns))
+        end = self._end = tick + (period or lockstep_cycle(chosen, learns))
         if self._config.results.headline:
             self._training_ticks = tick + chosen.overlay_ticks, tick + chosen.overlay_ticks + 1
         if self._is_timed:

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from healmpi.clocks.timeouts import Begun, Rehearsed
+from healmpi.clocks.load import Rehearsed
+from healmpi.clocks.timeouts import Begun
 from healmpi.engine.events.timing import Timing
 from healmpi.transport.clock import Clock
 

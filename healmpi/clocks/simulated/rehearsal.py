@@ -23,8 +23,8 @@ import numpy as np
 from healmpi import streams
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import carries_model, exact_floats, floats_sent
-from healmpi.clocks import timeouts
-from healmpi.clocks.timeouts import Rehearsed
+from healmpi.clocks.load import Rehearsed, load_of
+from healmpi.clocks.period import lockstep_cycle
 from healmpi.config.configuration import Config
 from healmpi.config.sections import REALTIME, SIMULATED
 from healmpi.learning.learners.learner import Learner
@@ -74,7 +74,7 @@ def floats_in_round(config: Config, learner: Learner, samples: Sequence[int]) ->
     affordable = WORK_FLOATS // (config.run.nodes * (learner.size + NODE_FLOATS))
     if affordable < FEWEST_ROUNDS:
         return Rehearsed()
-    model_floats = timeouts.load_of(config, learner.size, learner.buffers, samples).largest
+    model_floats = load_of(config, learner.size, learner.buffers, samples).largest
     try:
         with silenced():
             rehearsal = Rehearsal(config, learner, samples)
@@ -176,7 +176,7 @@ class Rehearsal:
 
     def _cycle(self, cycle: int) -> Iterator[Action]:
         """Play a cycle, and yield the actions of all nodes."""
-        ticks = timeouts.lockstep_cycle(self._config.chosen, learns=True)
+        ticks = lockstep_cycle(self._config.chosen, learns=True)
         first = cycle * ticks
         for tick in range(first, first + ticks):
             inboxes = defaultdict(list)

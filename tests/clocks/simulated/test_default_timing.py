@@ -39,6 +39,14 @@ def test_clients_train_in_every_cycle(algorithm, profile):
     assert (np.diff(column(run, "averaged_s"), axis=0)[1:] > 0).all(), "and they get an average"
 
 
+def test_a_server_waits_for_clients_with_large_shards():
+    unequal = "data.partition=dirichlet", "data.alpha=0.3", "learner.local_steps=0"
+    options = "run.algorithm=fedavg", "run.nodes=20", "run.cycles=4", "compute.profile=uniform"
+    run = simulate(*BASE, *unequal, *options, "network.model_mb=0")
+    is_answered = np.isfinite(column(run, "averaged_s")[0])
+    assert is_answered.mean() >= 0.9  # clock.patience
+
+
 @pytest.mark.parametrize("exchange", ["group", "p2p"])
 @pytest.mark.parametrize("victims", ["all", "one"])
 def test_nobody_waits_for_hubs_that_were_replaced(victims, exchange):
