@@ -321,7 +321,8 @@ def _from_8(host: State, run: Run) -> State:
     if "schedule" in host:
         host = host | {"transport": _with_unsent_bytes(host)}
     if "schedule" in host and "real_time" not in host:
-        host = {"rehearsed": 0, "begun": (host["tick"] // run.cycles, True)} | host
+        timing: State = {"rehearsed": 0, "begun": (host["tick"] // run.cycles, True)}
+        host = timing | host
     population = {"newcomers": {}, "lineages": {}} | host["population"]
     return {"restarts": {}, "spent": (0, 0)} | host | {"population": population}
 
