@@ -69,7 +69,7 @@ def test_codecs_and_lost_messages_cost_little_or_get_a_note(algorithm):
     [
         (["run.algorithm=gasloc"], "rule.codec=int2"),
         (["run.algorithm=fedavg"], "rule.codec=topk"),
-        (["run.algorithm=fedavg", "rule.codec=int4", *TIMED], LOSS),
+        (["run.algorithm=fedavg", "rule.codec=int4", *TIMED, "clock.period_s=0.6"], LOSS),
     ],
 )
 def test_each_note_has_a_real_cause(base, added):

@@ -34,7 +34,10 @@ def _of_loss(config: Config) -> str:
     is_planned = any(event.kind == Loss.name for event in config.fault_events())
     loses_messages = is_planned or config.network.loss or config.network.gemodel
     waits = issubclass(config.chosen.rule, Heal) and config.clock.kind != LOCKSTEP
-    if not (loses_messages and waits):
+    # Otherwise the period covers each round with its deadlines, see clocks/period.py.
+    outlasts = config.hubs_wanted > 1 if config.chosen.topology.static else config.run.seconds
+    may_skip_cycles = outlasts or config.clock.period_s
+    if not (loses_messages and waits and may_skip_cycles):
         return ""
     reason = "it sends no model twice, so a round can wait for its deadline"
     return f"{config.title} can be much slower if messages are lost: {reason}"
