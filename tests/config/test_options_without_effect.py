@@ -319,9 +319,10 @@ def test_attackers_either_change_a_run_or_get_a_note(algorithm, clock):
             base = *base, "rule.confirm_commits=true"
         attack = "faults.byzantine_nodes=[0,1,2,3,4,5]", f"faults.byzantine_behaviour={behaviour}"
         try:
-            is_noted = any(repr(behaviour) in note for note in notes(*TINY, *base, *attack))
+            said = notes(*TINY, *base, *attack)
         except UsageError:
             continue
+        is_noted = any(behaviour in note and "it alters only" in note for note in said)
         is_changed = training_of(*base, *attack) != training_of(*base)
         assert not (is_noted and is_changed), behaviour
         if not is_noted and not is_changed:
