@@ -209,7 +209,9 @@ def test_fedbuff_resumes_from_updates_that_hold_differences_of_buffers():
         own = node["parts"]["rule"]["own"]
         own["_buffer"] = [(np.full_like(one, -1), share) for one, share in own["_buffer"]]
     cycle, host = saver.saved
-    done = simulate_config(config, saved=(cycle, migrated(host, 4, Run(config.rule, BUFFERS))))
+    done = simulate_config(
+        config, saved=(cycle, migrated(host, 4, Run(config.rule, BUFFERS, cycle)))
+    )
     assert_sound(done.host.result(True).models)
 
 
@@ -219,14 +221,14 @@ def test_such_updates_that_are_under_way_get_the_buffers_of_the_server(codec):
     config = Config.load(None, options("Watchful", "fedbuff", *timed)).resolve()
     saver = Interruption(2)
     simulate_config(config, saver=saver)
-    _, host = saver.saved
+    cycle, host = saver.saved
     model = host["population"]["nodes"][0]["parts"]["rule"]["own"]["model"]
     packer = rounding(codec, len(model), BUFFERS)
     update = Message(MODEL, 1, 0, 2, host["tick"], np.full_like(model, -1))
     arriving, _ = host["transport"][3][1][0]
     arriving[:] = [(host["tick"], *packer.encode(1, [update]))]
 
-    migrated(host, 4, Run(config.rule, BUFFERS))
+    migrated(host, 4, Run(config.rule, BUFFERS, cycle))
     (received,) = packer.decode(0, [message for _, message in arriving])
     np.testing.assert_allclose(received.payload[:-BUFFERS], -1, rtol=0.01)
     np.testing.assert_allclose(received.payload[-8:], model[-8:], rtol=0.01)
@@ -259,7 +261,9 @@ def test_heal_fast_resumes_from_slices_whose_buffers_have_no_share():
     assert waiting
     for parts in waiting:
         parts[:] = [(number, vector[:-1]) for number, vector in parts]
-    done = simulate_config(config, saved=(cycle, migrated(host, 7, Run(config.rule, BUFFERS))))
+    done = simulate_config(
+        config, saved=(cycle, migrated(host, 7, Run(config.rule, BUFFERS, cycle)))
+    )
     assert_sound(done.host.result(True).models)
 
 

@@ -120,7 +120,7 @@ def test_a_dry_run_prints_a_file_that_loads_back_to_the_same_configuration(tmp_p
     (tmp_path / "again.toml").write_text(done.out)
     again = Config.load(str(tmp_path / "again.toml"))
     assert again.resolve() == again and again.run.nodes == 8 and again.topology.view_size == 7
-    assert done.out.splitlines()[-1] == f"# configuration hash: {again.hash()}"
+    assert done.out.splitlines()[-1] == f"# configuration hash: {again.resolve().hash()}"
     assert [path.name for path in tmp_path.iterdir()] == ["again.toml"], "a dry run writes nothing"
 
 

@@ -478,7 +478,7 @@ def test_parts_of_a_later_version_are_neither_merged_nor_removed(tmp_path, monke
     monkeypatch.setattr(writer_module, "SCHEMA_VERSION", "1.999")
     out = write_run(tmp_path / "out.h5", random_run(tmp_path))
     assert merge.state_of_parts(out) == merge.PartsState(
-        Identity(config(3, 3).to_table(), {}), finished=True, ended=True, schema="1.999"
+        Identity(config(3, 3).stored_table(), {}), finished=True, ended=True, schema="1.999"
     )
     with pytest.raises(
         ResultsError,

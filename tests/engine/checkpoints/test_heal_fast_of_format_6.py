@@ -16,7 +16,7 @@ from healmpi.algorithms.heal_fast.rule import FastSettings
 from healmpi.algorithms.outer_optimizers import outer_of
 from healmpi.config.configuration import Config
 from healmpi.engine.checkpoints import checkpoint, redistribution
-from healmpi.engine.checkpoints.migrations.hosts import Run, migrated
+from healmpi.engine.checkpoints.migrations.hosts import Run, _with_unsent_bytes, migrated
 from healmpi.messages import LOST, Message
 from healmpi.overlay.roster.node import PULSE, ROSTER
 from healmpi.results.folder import PartsFolder
@@ -46,6 +46,9 @@ def stored(folder, monkeypatch):
             redistribution.Source(nodes, checkpoint.read_state(parts, index, rank)["host"])
             for rank, nodes in enumerate(blocks(len(NODES), index.ranks))
         ]
+        for _, host in sources:  # only links of today's form can be joined
+            if "schedule" in host:
+                host["transport"] = _with_unsent_bytes(host)
         return redistribution.state_for(NODES, sources)
 
     return state_of
@@ -53,7 +56,9 @@ def stored(folder, monkeypatch):
 
 def resumed(run: str, host: dict, *more: str):
     config = Config.load(None, [*FAST_RUNS[run], *more]).resolve(1)
-    return simulate_config(config, saved=(STOP, migrated(host, 6, Run(config.rule, buffers=0))))
+    return simulate_config(
+        config, saved=(STOP, migrated(host, 6, Run(config.rule, buffers=0, cycles=STOP)))
+    )
 
 
 def queues(host: dict) -> list[list[tuple[int, Message]]]:

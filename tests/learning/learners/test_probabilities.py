@@ -85,6 +85,7 @@ def test_a_private_run_with_a_softmax_trains_like_one_without(monkeypatch):
     # Both need the same noise, although their gradients differ in the last bits.
     monkeypatch.setattr("healmpi.learning.privacy.randomness.checksum", lambda values: 0)
     private = {"privacy.unit": "sample", "privacy.noise": 1.0, "privacy.clip_norm": 1.0}
+    private["privacy.randomness"] = "seed"
     weights = [trained(end, CLASSES, private).model().layer.weight for end in ("softmax", "logits")]
     torch.testing.assert_close(*weights)
 
