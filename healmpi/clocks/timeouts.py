@@ -199,8 +199,9 @@ def _for_slow_hubs(config: Config, links: Links, load: Load, pace: Pace) -> Pace
         # Clients choose at random, so allow for three standard deviations.
         clients = min(config.run.nodes, clients + 3 * math.sqrt(clients))
     more = math.ceil(clients) - 1
-    gather = pace.model_hop + more * down if has_round_in_cycle(config) else pace.gather
-    return pace._replace(gather=gather, scatter=pace.model_hop + more * up)
+    first = pace.hop + links.transfer(load.largest)
+    gather = first + more * down if has_round_in_cycle(config) else pace.gather
+    return pace._replace(gather=gather, scatter=first + more * up)
 
 
 def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace:

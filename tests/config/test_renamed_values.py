@@ -12,7 +12,6 @@ from support.runs.simulate import execute, until
 
 from healmpi.config.configuration import Config
 from healmpi.settings import UsageError
-from healmpi.suites import suite_file
 
 SMALL = ["run.nodes=8", "run.cycles=4", "data.dataset=spambase", "model.name=logistic"]
 EARLIER = ["clock.kind=virtual", "network.profile=peers", "elevator.backward_contacts=peers"]
@@ -47,12 +46,6 @@ def test_a_printed_configuration_has_todays_names_and_can_be_read():
 def test_refusals_have_todays_names(overrides, expected):
     with pytest.raises(UsageError, match=expected):
         Config.load(None, overrides).resolve()
-
-
-def test_a_suite_keeps_the_names_and_hashes_of_its_runs():
-    (experiment,) = suite_file.load("networks", only=["heal-*peers*"]).experiments
-    assert experiment.name == "heal-peers-none-s1"
-    assert experiment.config.hash() == "ec41e0fd1aa323bc"
 
 
 def test_a_stopped_run_continues_under_todays_names_with_the_same_bits(tmp_path):

@@ -20,6 +20,7 @@ from support.results.results_sample import (
     random_run,
     write_run,
 )
+from support.runs.simulate import execute
 
 from healmpi.results import info, integrity, merge, verdict
 from healmpi.results.folder import PartsFolder
@@ -304,7 +305,8 @@ def test_files_of_older_minor_versions_are_read(tmp_path, version):
 
 def test_the_documented_examples_run(tmp_path, monkeypatch):
     pytest.importorskip("h5netcdf")
-    merge.merge(write_run(tmp_path / "out.h5", random_run(tmp_path)), remove_parts=True)
+    run = ["data.dataset=synthetic", "run.nodes=3", "run.cycles=3", "elevator.hub_count=2"]
+    execute(run, tmp_path / "out.h5")
     monkeypatch.chdir(tmp_path)
     defined: dict = {}
     for example in re.findall(r"```python\n(.*?)```", FORMAT, re.DOTALL):

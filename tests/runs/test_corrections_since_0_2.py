@@ -14,6 +14,8 @@ ANIMALS = ROOT / "tests/support/extensions/animals.py"
 DATA = f"data.factory={ANIMALS}:aligned"
 SYNTHETIC = ["data.dataset=synthetic", "data.features=1999", "data.samples=80"]
 LINKS = ["clock.kind=virtual", "network.profile=uniform", "network.rate_mbit=8"]
+DEFAULT_TIMING = [*SYNTHETIC, *LINKS, "run.algorithm=ring"]
+LINKS += ["clock.period_s=2", "rule.failures_abort=false"]  # other corrections concern these
 OWN_RULE = ["run.algorithm=ring", f"rule.factory={ROOT}/tests/support/extensions/partial.py:Part"]
 SPARSE = [*SYNTHETIC, *LINKS, "run.algorithm=sparta", "network.model_mb=1"]
 RESTART = "faults.plan=[{{cycle=2, nodes=[3], restart_after=1, restart_from='{}'}}]"
@@ -36,6 +38,14 @@ PAIRS = {
     "the noise of privacy is drawn anew": (
         [*OF_NODES, "privacy.epsilon=0.2"],
         [*OF_NODES, "privacy.epsilon=4"],
+    ),
+    "the default period and timeouts fit the rule's traffic": (
+        DEFAULT_TIMING,
+        [*DEFAULT_TIMING, "clock.period_s=2"],
+    ),
+    "nobody waits for a hub that the overlay has replaced": (
+        [*SYNTHETIC, *LINKS, "run.algorithm=heal"],
+        [*SYNTHETIC, *LINKS, "run.algorithm=gaia"],
     ),
     "a node of Elevator keeps its view if nobody answers": (
         [*SYNTHETIC, "run.algorithm=heal", "faults.loss_fraction=0.5"],

@@ -36,7 +36,7 @@ def test_dp_sgd_has_the_same_bits_if_each_batch_is_read_from_the_file(tmp_path, 
     rng = np.random.default_rng(1)
     np.savez(tmp_path / "own.npz", x=rng.random((60, 5), np.float32), y=np.arange(60) % 2)
     run = [*PRIVATE, "data.dataset=npz", f"data.file={tmp_path}/own.npz", "learner.batch_size=1"]
-    run.append("data.scaling=none")
+    run += ["data.scaling=none", "privacy.randomness=seed"]
     held = bits(run)
     monkeypatch.setattr(lazy_rows, "LEAST_MAPPED_BYTES", 0)
     monkeypatch.setattr(learner, "MOST_HELD_BYTES", 0)

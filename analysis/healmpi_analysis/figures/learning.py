@@ -297,7 +297,8 @@ def _mark_faults_on_line(
         ends = np.concatenate([[cost.index[0] - 1.0], cost.index.to_numpy(np.float64)])
         spent = np.concatenate([[0.0], cost.to_numpy()])
         starts.append([np.interp(episode.begins, ends, spent) for episode in episodes(run)])
-    for x in pd.DataFrame(starts).mean():
+    # A run with a long period can end before a fault.
+    for x in pd.DataFrame([dict(enumerate(of_run)) for of_run in starts]).mean():
         if (curve.x >= x).any():
             y = np.interp(x, curve.x, curve.mean)
             axes.plot(x, y, marker="v", markersize=6, color=style.FAULT, linestyle="none", zorder=4)
