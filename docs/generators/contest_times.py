@@ -87,7 +87,7 @@ def draw() -> Figure:
     method = (
         f"Geometric mean of {len(races())} races, whose time limits are the same for all.\n"
         '"More than": some runs missed the target. All are tuned; heal is the published\n'
-        "protocol plus Nesterov momentum, training during rounds and int8."
+        "protocol plus Nesterov momentum, int8 and mostly training during rounds."
     )
     axes.set_xlabel(method, loc="left", color="0.35", size="small")
     return figure
