@@ -120,12 +120,12 @@ def runs(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataF
 
 
 def _score_columns(record: Record, others: Collection[str]) -> dict[str, float]:
-    """Return the final score of a run, and the cycles in which it reached its goals.
+    """Return the last score of a run, and the cycles in which it reached its goals.
 
     others: names of the other columns, which the column of the score must not clash with.
     """
-    finals = {column_of(record.score, others): metrics.final_score(record.held)}
-    finals |= {record.column(): metrics.final_score(record)} if record.is_averaged else {}
+    finals = {column_of(record.score, others): metrics.last_score(record.held)}
+    finals |= {record.column(): metrics.last_score(record)} if record.is_averaged else {}
     return finals | {
         f"cycles_to_{goal}": metrics.cycles_to(record, float(goal)) for goal in record.facts.goals
     }

@@ -22,9 +22,14 @@ _TICK_S = 1e-6
 """The step of simulated time."""
 
 
+def last_score(record: Record) -> float:
+    """The last value of `Record.main`; infinite if a model diverged."""
+    return float(record.main.iloc[-1]) if len(record.main) else np.nan
+
+
 def final_score(record: Record) -> float:
-    """The last value of `Record.main`; infinite if a model diverged, nan if no node is left."""
-    return float(record.main.iloc[-1]) if len(record.main) and not record.has_died_out else np.nan
+    """The score with which a run ends; nan if no node is left."""
+    return np.nan if record.has_died_out else last_score(record)
 
 
 def scored_models(records: Sequence[Record]) -> str:
