@@ -191,6 +191,7 @@ ENDINGS = {"python": r"\.py", "toml": r"\.toml"}
 GIVEN_RESULTS = {
     "docs/contest.md": ("out/contest/a.h5",),
     "docs/analysis.md": ("a.h5", "b.h5", "results/a.h5", "before/a.h5", "after/a.h5"),
+    "docs/claim.md": ("out/given/a.h5",),
     "docs/findings.md": ("out/given/a.h5",),
     "docs/results.md": ("out.h5",),
     **{
