@@ -54,7 +54,8 @@ PACE = Pace(asynchronous=True)
 def is_needed(config: Config) -> bool:
     """Whether the timing of the run depends on what a custom rule sends."""
     chosen = config.chosen
-    has_links = config.clock.kind == REALTIME or config.network.profile != "none"
+    has_profile = config.clock.kind == SIMULATED and config.network.profile != "none"
+    has_links = has_profile or config.clock.kind == REALTIME
     is_custom = config.learns and chosen.choices["rule"].own
     # Hubs average whole vectors without messages.
     among_peers = chosen.rule.needs != HUBS
