@@ -36,6 +36,9 @@ class Launch(NamedTuple):
     - memory: the file with the addresses of the members that it has known
     - report: the file for its answer
     - prefix: tells its messages from those of the other peers of its machine
+    - training: the id of the training that its command begins (protocol/training_history.py);
+      0 if it goes on with any training of its team
+    - resumes: its user has said that it goes on, also from the checkpoints of another command
     """
 
     name: str
@@ -46,6 +49,8 @@ class Launch(NamedTuple):
     memory: str
     report: str = ""
     prefix: str = ""
+    training: int = 0
+    resumes: bool = False
 
     def as_json(self) -> str:
         return json.dumps(self._asdict())
