@@ -8,6 +8,7 @@
 #   bash jobs/test.sh soak damage [MINUTES]     damaged files, which all commands must handle
 #   bash jobs/test.sh soak peers [MINUTES]      peers that are killed, frozen and replaced at random
 #   bash jobs/test.sh soak rounds [SEEDS]       simulated teams, which must keep the round's invariants
+#   bash jobs/test.sh soak scripts [MINUTES]    launched scripts, which must do what they do alone
 #   bash jobs/test.sh documents [FILE ...]      the commands of the documentation
 #   bash jobs/test.sh lowest [PYTEST-ARGUMENTS] lowest allowed versions; that of torch only with
 #                                               TORCH_INDEX=URL, since PyPI's has several GB
@@ -32,6 +33,7 @@ case "${1:-}" in
         if [ "${1:-}" = damage ]; then shift; exec "$python" tests/support/results/damage.py "$@"; fi
         if [ "${1:-}" = peers ]; then shift; exec "$python" tests/support/peer/peer_soak.py "$@"; fi
         if [ "${1:-}" = rounds ]; then shift; exec "$python" tests/support/peer/round/round_soak.py "$@"; fi
+        if [ "${1:-}" = scripts ]; then shift; exec "$python" tests/support/peer/launch/script_soak.py "$@"; fi
         exec "$python" tests/support/runs/soak.py "$@" ;;
     documents) shift; exec "$python" tests/support/docs/documents.py "$@" ;;
     # Old packages use names that newer ones have deprecated.

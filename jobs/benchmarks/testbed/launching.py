@@ -152,8 +152,8 @@ def forked_time_s() -> float:
 
 
 @functools.cache
-def server_socket() -> Path:
-    """Start the server and return its socket."""
+def server_socket(**environment: str) -> Path:
+    """Start a server with these further variables, and return its socket."""
     folder = Path(tempfile.mkdtemp(prefix="healmpi-"))
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(folder / "socket"))
@@ -162,7 +162,8 @@ def server_socket() -> Path:
         server = subprocess.Popen(
             [python(), SERVER, "serve", str(number)],
             pass_fds=[number],
-            env=os.environ | {"OPENBLAS_NUM_THREADS": "1"},  # it must have one thread to fork
+            # It must have one thread to fork.
+            env=os.environ | environment | {"OPENBLAS_NUM_THREADS": "1"},
             start_new_session=True,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
