@@ -4,7 +4,7 @@ The processes that train one model are a *team*. Its *members* are peers, which 
 dedicated hubs, which have none. Any of them may die. Begin with peer.py.
 
 peer.py            the class that users call
-session.py         one Peer: it connects the parts below
+session.py         one Peer in one team: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
 idle_cores.py      how many cores may help it
 shared_state.py    what that thread and the training loop leave for each other
@@ -17,6 +17,7 @@ event_log.py       writes the HDF5 log
 status.py          `Peer.status` and `healmpi status`
 serve.py           `healmpi hub`; hub_limits.py says which teams it can serve
 
+stages/            counts the trainings of a script, and keeps the result of each
 protocol/          messages, membership and averaging, without threads, clocks, sockets or torch
 round/             the default way to average, which protocol/ drives
 transport/         TCP with authentication, and MPI

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.option_tables import File
@@ -15,9 +16,11 @@ from healmpi.peer.integrations.sites.process_group import check_alone, default_g
 from healmpi.peer.launch.settings import REFUSED, launched
 from healmpi.peer.options import read_plan
 from healmpi.peer.protocol.schema import SchemaMismatch
-from healmpi.peer.session import Arguments, Session
+from healmpi.peer.session import Arguments
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
+from healmpi.peer.stages.course import Course
+from healmpi.peer.stages.stage import Stage
 from healmpi.peer.status import TeamStatus
 from healmpi.peer.training import counted_loops
 from healmpi.peer.training.initial_state import count_in
@@ -41,6 +44,10 @@ class Peer:
     """Averages a model that you train yourself with the models of other peers.
 
     It returns when it has loaded the team's model into `model`, or has founded a team.
+
+    Each Peer that a script makes after closing one is the next *stage*: a new training, with its
+    own team and folder. If a stage has ended before, the peer loads its last model, and makes no
+    step. When your loop begins to train further tensors, the same Peer goes on in the next stage.
 
     Under `healmpi launch`, a peer without `listen` and `join` has the launcher's addresses and key.
     The launcher also gives it a `checkpoint`, a long `linger`, and torch's default process group.
@@ -82,10 +89,14 @@ class Peer:
       round, such as the default
     - trial: the number of a trial or fold. Peers of different trials never share a model, and each
       trial above 0 has its own folder inside `checkpoint`
+    - stage: the number of this stage, from 0, if the script leaves out earlier ones or joins one
+      again. Later peers count on from it
 
     After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.
     Raises UsageError, also if the team has another model, other options or an unrelated training.
     """
+
+    _for_trainer: ClassVar[bool] = False
 
     def __init__(
         self,
@@ -110,6 +121,7 @@ class Peer:
         scheduler: LRScheduler | Sequence[LRScheduler] | None = None,
         global_step: int | None = None,
         min_peers: int | None = None,
+        stage: int | None = None,
     ):
         given = Arguments(
             optimizer=optimizer,
@@ -128,6 +140,8 @@ class Peer:
             trial=trial,
             global_step=global_step,
             min_peers=min_peers,
+            stage=stage,
+            for_trainer=self._for_trainer,
         )
         self._schedulers = Schedulers(scheduler)
         if (launch := launched()) is not None:
@@ -135,15 +149,13 @@ class Peer:
             given = given.completed_by(launch)
             options = launch.options if options is None else options
             process_group = default_group(model) if process_group is None else process_group
-        try:
-            self._session = _joined(model, options, process_group, given)
-        except UsageError as error:
-            if launch is not None:
-                launch.tell(REFUSED, str(error))
-            raise
-        self._position = self._restart.position
+        self._course = Course(model, partial(_joined, model, options, process_group), given)
         self._step_before = self.global_step
         self._schedulers.catch_up(self.global_step)
+
+    @property
+    def _session(self) -> Stage | Site:
+        return self._course.session
 
     @property
     def _restart(self) -> Restart:
@@ -172,7 +184,7 @@ class Peer:
         """
         if not self._session.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
-        if not isinstance(self._session, Session) or self._session.unit != SAMPLE:
+        if isinstance(self._session, Site) or self._session.unit != SAMPLE:
             raise UsageError(
                 "privacy.unit", self._session.unit, "expected 'sample' for make_private"
             )
@@ -217,11 +229,12 @@ class Peer:
         if not self._session.is_open:
             raise UsageError("this Peer is closed; make a new one to join again")
         SHUTDOWN.stay_first()
-        shutdowns = self._session.shutdowns
+        session = self._session
+        shutdowns = session.shutdowns
         self._step_before = self.global_step
-        self._session.step(samples)
+        self._course.step(samples)
         self._schedulers.after_step(self._step_before, self.global_step)
-        if self._session.shutdowns > shutdowns:
+        if session.shutdowns > shutdowns:
             SHUTDOWN.hold()  # further steps would be lost
 
     def record(self, /, **figures: Any) -> None:
@@ -253,7 +266,7 @@ class Peer:
         Call `step` inside the loop. Raises UsageError.
         """
         end = count_in("end", end, "a whole number of steps")
-        return counted_loops.steps_to(end, lambda: self.global_step, self._schedulers.catch_up)
+        return counted_loops.steps_to(end, self._course, self._schedulers.catch_up)
 
     def batches(self, loader: Iterable[Batch], end: int) -> Iterator[Batch]:
         """In place of the loops over epochs and batches: it yields a batch for each of `steps(end)`.
@@ -307,12 +320,11 @@ class Peer:
         Set it before `step`. `checkpoint` keeps that of the last saved step, and it is here again
         after a restart. No other peer sees it. Raises UsageError.
         """
-        return json.loads(self._position)
+        return json.loads(self._course.position)
 
     @position.setter
     def position(self, position: Any) -> None:
-        self._position = position_as_json(position)
-        self._session.note_position(self._position)
+        self._course.note_position(position_as_json(position))
 
     @property
     def seed(self) -> int:
@@ -332,8 +344,7 @@ class Peer:
 
         It does not know which samples the others have drawn, nor its own before a restart.
         """
-        session = self._session
-        return TeamSampler(dataset, self.seed, lambda: session.place, session.in_site)
+        return TeamSampler(dataset, self.seed, lambda: self._session.place, self._session.in_site)
 
     def status(self) -> TeamStatus:
         """The team's members and figures, as a dictionary. `print` shows it as a table.
@@ -372,7 +383,10 @@ class Peer:
         for the last average. So they end with the same model. Otherwise it logs a warning that says
         what is missing. If the last save fails, it logs an error that counts the unsaved steps.
         """
-        self._session.close()
+        if self._session.is_open:
+            self._course.close()
+            if not self._for_trainer:
+                self._course.end()
 
     def __deepcopy__(self, _: object) -> Peer:
         return self  # the module that `global_model` copies may refer to its peer
@@ -388,7 +402,26 @@ class Peer:
             SHUTDOWN.hold()  # a signal may have caused the exception
 
 
-def _joined(model: nn.Module, options: Any, group: Any, given: Arguments) -> Session | Site:
+class TrainerPeer(Peer):
+    """The Peer of a callback. Its trainer goes on after `close`, so it calls `course.end` itself."""
+
+    _for_trainer = True
+
+    @property
+    def course(self) -> Course:
+        return self._course
+
+
+def _joined(model: nn.Module, options: Any, group: Any, given: Arguments) -> Stage | Site:
+    try:
+        return _following_team(model, options, group, given)
+    except UsageError as error:
+        if given.launch is not None:
+            given.launch.tell(REFUSED, str(error))
+        raise
+
+
+def _following_team(model: nn.Module, options: Any, group: Any, given: Arguments) -> Stage | Site:
     try:
         return _part_of(model, options, group, given, team=None)
     except SchemaMismatch as other:
@@ -400,11 +433,11 @@ def _joined(model: nn.Module, options: Any, group: Any, given: Arguments) -> Ses
 
 def _part_of(
     model: nn.Module, options: Any, group: Any, given: Arguments, team: Mapping[str, str] | None
-) -> Session | Site:
+) -> Stage | Site:
     """team: see BorrowedModel."""
     if group is not None:
         return Site(model, group, lambda: read_plan(options), given, team)
     plan = read_plan(options)
     check_alone(model)
     borrowed = BorrowedModel(model, plan.config.model.local, team, given.optimizer)
-    return Session(borrowed, plan, given)
+    return Stage(borrowed, plan, given)

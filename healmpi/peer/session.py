@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import glob
 import logging
 import math
 import os
 import secrets
+import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
@@ -24,7 +24,7 @@ from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
 from healmpi.peer.keys.keyring import Keyring
-from healmpi.peer.launch.rendezvous import transport_of
+from healmpi.peer.launch.rendezvous import TEAM_TIMEOUT_S, transport_of
 from healmpi.peer.launch.settings import HAS_PEER, Launch
 from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_streamed
@@ -33,12 +33,15 @@ from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.download import largest_envelope
 from healmpi.peer.protocol.membership.member import Member
+from healmpi.peer.protocol.membership.other_stages import StagePassed
 from healmpi.peer.protocol.membership.watcher import Watcher
+from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.protocol.training_history import UNKNOWN
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.accumulation import Accumulation
-from healmpi.peer.training.initial_state import count_in, model_info_of, steps_in, trial_in
+from healmpi.peer.training.initial_state import count_in, steps_in
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
 from healmpi.peer.training.loop import Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -51,6 +54,9 @@ from healmpi.peer.transport.tcp import TcpTransport
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Role, is_reachable
+
+if TYPE_CHECKING:
+    from healmpi.peer.stages.stage import Stage
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -84,6 +90,7 @@ class Arguments(NamedTuple):
     """The arguments of `Peer`, as the user has given them.
 
     - launch: the settings of `healmpi launch`, if that has started the process
+    - for_trainer: a callback has made the Peer
     """
 
     optimizer: Any
@@ -102,7 +109,9 @@ class Arguments(NamedTuple):
     trial: Any = 0
     global_step: Any = None
     min_peers: Any = None
+    stage: Any = None
     launch: Launch | None = None
+    for_trainer: bool = False
 
     def completed_by(self, launch: Launch) -> Arguments:
         """The user's own arguments stay. A key belongs to its addresses."""
@@ -113,6 +122,11 @@ class Arguments(NamedTuple):
             return self._replace(launch=launch, **launch.place, **defaults)
         key = launch.place["key"] if self.key is None else self.key
         return self._replace(launch=launch._replace(place={}), key=key, **defaults)
+
+    @property
+    def is_managed(self) -> bool:
+        """Whether the script counts on healmpi for its restarts and its random numbers."""
+        return self.for_trainer or self.launch is not None
 
     @property
     def are_ranks(self) -> bool:
@@ -140,16 +154,21 @@ class Session:
 
     Its methods do what those of `Peer` say.
 
+    - stage: says which training this is, and where its folders are
     - access: how a peer of several ranks reads its model between steps
     - unit: of its privacy
-    - in_site: this process's place among the ranks of its peer
     """
 
     def __init__(
-        self, model: BorrowedModel, plan: Plan, given: Arguments, access: ModelAccess | None = None
+        self,
+        model: BorrowedModel,
+        plan: Plan,
+        given: Arguments,
+        stage: Stage,
+        access: ModelAccess | None = None,
     ):
         usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
-        self._min_peers = _min_peers(given.min_peers)
+        self._min_peers = min(_min_peers(given.min_peers), stage.most_awaited or sys.maxsize)
         if self._min_peers > 1:
             usual_timeout = GATHER_TIMEOUT_S
         usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
@@ -164,14 +183,14 @@ class Session:
         access = access or ModelAccess(model, model.read)
         self._last_model: np.ndarray | None = None  # the mean of all ranks
         self._seed = secrets.randbits(SEED_BITS)
-        self.in_site = Place()
+        self.has_had_signal = False
         self._process = os.getpid()
         self._launch = given.launch
         self._remembered: tuple[str, ...] = ()
         if self._launch is not None:
             self._launch.tell(HAS_PEER)
         with contextlib.ExitStack() as undo:
-            self._set_up(plan, given, timeout, undo)
+            self._set_up(plan, given, stage, timeout, undo)
             self._steps = LastSteps(self._loop, self._thread, access, self.unit)
             undo.pop_all()
         self.is_open = True
@@ -179,58 +198,70 @@ class Session:
         atexit.register(self.leave)
         if self._ranks is not None:
             self._ranks.before_finalize(self.leave)
+        if given.launch is not None and given.timeout is None:  # the others may be between stages
+            timeout = TEAM_TIMEOUT_S
         try:
             if not self._steps.join(
                 max(timeout, FOUNDER_TIMEOUT_S) if self._transport.may_found else timeout
             ):
                 raise UsageError("join", given.join, self._why_alone(timeout))
+        except StagePassed as passed:
+            self.give_up(passed)
+            raise
         except BaseException:
             self.leave()
             raise
         self._remember_members()
-        SHUTDOWN.add(self)
+        if not access.is_site:
+            SHUTDOWN.add(self)
 
     def _set_up(
-        self, plan: Plan, given: Arguments, timeout: float, undo: contextlib.ExitStack
+        self, plan: Plan, given: Arguments, stage: Stage, timeout: float, undo: contextlib.ExitStack
     ) -> None:
         config = plan.config
         _check_wait(given.wait, plan)
         global_step = steps_in(given.global_step, "global_step")
         steps = global_step if given.progress is None else steps_in(given.progress)
         interval = interval_of("checkpoint_every", given.checkpoint_every, given.checkpoint)
-        trial = trial_in(given.trial)
-        if trial and isinstance(given.checkpoint, str | os.PathLike):
-            given = given._replace(checkpoint=Path(given.checkpoint, f"trial-{trial}"))
-        own = model_info_of(self._model, plan, trial)
+        own = stage.own
         largest = largest_envelope(config.chosen.vector_size(own.layout.longest))
         key = None if given.are_ranks else open_key(given.key, (Role.TRAIN, Role.WATCH))
         watches = role_of(key) is Role.WATCH
         if watches:
             _check_watcher(given)
+        fingerprint = "" if key is None else fingerprint_of(key)
+        if given.launch is not None:  # an ended stage must not wait for a team that has gone
+            stage.locate(given.launch.name, fingerprint)
         self._ranks = _ranks(given, timeout) if given.are_ranks else None
         transport = self._ranks or _tcp_transport(given, plan, key, largest)
         self._transport = transport
         undo.callback(transport.close)
         transport.limit_queues(config.chosen.vector_size(own.layout.size))
-        log, spent, checkpoint = _paths(given, transport.address)
-        neighbours = _neighbours(given, checkpoint)
+        if given.launch is None:
+            stage.locate(transport.address, fingerprint)
+        store = stage.store
+        log, spent = _paths(given, transport.address, store.first if store else None)
         self._folder = None
         self._revocations = None
         writer = None
-        if checkpoint is not None:
-            fingerprint = "" if key is None else fingerprint_of(key)
+        if store is not None:
             lease_s = LEASE_S if given.timeout is None else timeout
-            self._folder = Folder(checkpoint, key=fingerprint, lease_s=lease_s)
+            self._folder = Folder(store.folder, key=fingerprint, lease_s=lease_s)
             undo.callback(self._folder.close)
             writer = CheckpointWriter(self._folder, interval)
             if isinstance(key, Keyring):
-                self._revocations = SavedRevocations(key, checkpoint, "checkpoint", neighbours)
+                self._revocations = SavedRevocations(
+                    key, store.first, "checkpoint", store.firsts_beside
+                )
                 undo.callback(self._revocations.close)
+        beside = store.beside if store else ()
         start, self._restart = start_of(
-            self._model, own, steps or 0, writer, neighbours, global_step
+            self._model, own, steps or 0, writer, beside, global_step, stage.training.id
         )
+        if start.training.id == UNKNOWN:
+            start = start._replace(training=stage.training)
         own = own._replace(
-            is_counted=steps is not None or start.progress > 0,
+            is_counted=steps is not None or start.progress > 0 or stage.id.number > 0,
             found_after=round(WAITING_SHARE * timeout * TICKS_IN_S),
             min_peers=self._min_peers,
             gather_ticks=round(timeout * TICKS_IN_S),
@@ -240,6 +271,9 @@ class Session:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._event_log = None if log is None else EventLog(log, transport.address)
         environment = real_environment(transport, writer, self._event_log)
+        if store is not None:
+            environment = environment._replace(results=store.served)
+        self.shared = environment.shared
         environment.shared.waits = given.wait
         environment.shared.position = self._restart.position
         member = (
@@ -291,6 +325,7 @@ class Session:
 
     def shut_down(self, ends: bool) -> None:
         """Deliver and save the last steps after a signal. ends: the process will not go on."""
+        self.has_had_signal = True
         try:
             self._steps.shut_down()
         finally:
@@ -349,6 +384,33 @@ class Session:
 
     def global_model(self) -> Any:
         return self._model.copy_with(self.common)
+
+    # For its Stage.
+
+    @property
+    def is_founder(self) -> bool:
+        return self._member.replica.is_founder
+
+    def announce_change(self, step: int) -> None:
+        """Tell the team that the stage ends at a step, and that the training goes on."""
+        self._steps.accept()
+        self.shared.note_change(step)
+
+    def last_snapshot(self) -> Snapshot:
+        """The state with which it has closed."""
+        return self._member.replica.snapshot(is_last=True)
+
+    def has_saved(self, last: Snapshot) -> bool:
+        writer = self._member.environment.writer
+        return bool(
+            writer and not writer.error and writer.saved and writer.saved.progress == last.progress
+        )
+
+    def give_up(self, passed: StagePassed) -> None:
+        """Leave a stage that the team has left."""
+        passed.epsilon = self._guard.budget.epsilon if self._guard else None
+        self._steps.give_up()
+        self.leave()
 
     def close(self) -> None:
         if not self.is_open:
@@ -428,33 +490,22 @@ def _check_watcher(given: Arguments) -> None:
             raise UsageError(argument, value, why)
 
 
-def _paths(given: Arguments, address: str) -> list[Path | None]:
-    """The paths of `log`, `spent` and `checkpoint`."""
+def _paths(given: Arguments, address: str, checkpoint: Path | None) -> list[Path | None]:
+    """The paths of `log` and `spent`."""
     if given.launch is not None:
         address = given.launch.name
     elif not is_reachable(address) and "{peer}" in str(given.spent):
         why = "expected a name without {peer}, since a peer without `listen` has no lasting address"
         raise UsageError("spent", given.spent, why)
-    paths: dict[str, Path | None] = {}
-    for argument in ("log", "spent", "checkpoint"):
+    paths = {"checkpoint": checkpoint}
+    for argument in ("log", "spent"):
         value = getattr(given, argument)
         path = None if value is None else path_for(value, address, given.are_ranks, argument)
         for other, taken in paths.items():
             if path is not None and path == taken:
                 raise UsageError(argument, value, f"expected another file than `{other}`")
         paths[argument] = path
-    return [*paths.values()]
-
-
-def _neighbours(given: Arguments, own: Path | None) -> list[Path]:
-    """The folders that `checkpoint` names for other addresses."""
-    if own is None:
-        return []
-    stand_in = secrets.token_hex(16)
-    template = path_for(given.checkpoint, stand_in, given.are_ranks, "checkpoint")
-    pattern = glob.escape(str(template)).replace(stand_in, "*")
-    folders = {Path(name).resolve() for name in glob.glob(pattern + os.sep)}
-    return sorted(folders - {own})
+    return [paths["log"], paths["spent"]]
 
 
 def _ranks(given: Arguments, timeout_s: float) -> MpiTransport:

@@ -1,8 +1,9 @@
 """The state that the training loop and the background thread of a peer share.
 
 There is no lock: an attribute is replaced as a whole or entry by entry, and most have one writer.
-Both write these two:
+Both write these:
 
+- plan, change_at: as `plan` and `changes_in` in protocol/messages.py, but the step counts from 0
 - taken: the loop notes the offer that it has loaded; the thread replaces one that an update outdates
 - reset: the thread sets it, and the loop clears it before it loads those values
 
@@ -222,6 +223,8 @@ class SharedState:
     - place: this peer's among those that train
     - failure: why the thread has ended
     - final_warning: None until a peer that has finished may leave; then what its model lacks, or ''
+    - finishers, had_company, leaves_early: set with it. How many peers have ended together; whether
+      any member was there; whether some train on
     - has_joined, has_ended: set when the loop may begin, and after `final_warning`; both after a failure
     """
 
@@ -257,5 +260,13 @@ class SharedState:
         self.place = Place()
         self.failure: Exception | None = None
         self.final_warning: str | None = None
+        self.finishers = 1
+        self.had_company = False
+        self.leaves_early = False
+        self.plan = 0
+        self.change_at: int | None = None
         self.has_joined = threading.Event()
         self.has_ended = threading.Event()
+
+    def note_change(self, step: int) -> None:
+        self.change_at = step if self.change_at is None else min(self.change_at, step)

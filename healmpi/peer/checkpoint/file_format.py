@@ -132,7 +132,7 @@ def _npy_header(size: int) -> bytes:
 # Reading a file.
 
 
-def read_snapshot(path: Path, keeps_values: bool = True) -> Snapshot:
+def read_snapshot(path: Path | io.BytesIO, keeps_values: bool = True) -> Snapshot:
     """Read and verify a checkpoint. Raises Damaged, LaterVersion and OSError.
 
     - keeps_values: if false, the vectors are only checked, and take no memory
@@ -161,11 +161,12 @@ def read_head(path: Path) -> Snapshot:
 
 
 @contextlib.contextmanager
-def _opened(path: Path) -> Iterator[tuple[IO[bytes], zipfile.ZipFile]]:
+def _opened(path: Path | io.BytesIO) -> Iterator[tuple[IO[bytes], zipfile.ZipFile]]:
     """A file and its archive. Errors that their content causes become Damaged."""
     try:
-        with path.open("rb") as file, zipfile.ZipFile(file) as archive:
-            _check_directory(archive, os.fstat(file.fileno()).st_size)
+        file = path if isinstance(path, io.BytesIO) else path.open("rb")
+        with file, zipfile.ZipFile(file) as archive:
+            _check_directory(archive, file.seek(0, os.SEEK_END))
             yield file, archive
     except (zipfile.BadZipFile, ValueError, EOFError, RuntimeError, struct.error) as error:
         raise Damaged(str(error)[:200] or "it ends too early") from None

@@ -87,7 +87,7 @@ class Folder:
         Any thread may call this, one at a time. The arrays must not change until it returns.
         """
         self._check_open()
-        older = _checkpoints_in(self.path)
+        older = checkpoints_in(self.path)
         number = _number_of(older[0]) + 1 if older else 1
         path = self.path / _name_of(number)
         self._write(snapshot, path)
@@ -171,11 +171,11 @@ def read_latest_head(path: Path, argument: str) -> Snapshot | None:
 def _newest(folder: Path, argument: str, read: Callable[[Path], Snapshot]) -> Snapshot | None:
     try:
         # This repeats only if a member has saved twice between the listing and the reading.
-        while paths := _checkpoints_in(folder):
+        while paths := checkpoints_in(folder):
             try:
                 return _first_that_opens(paths, argument, read)._replace(folder=folder)
             except OSError:
-                if _checkpoints_in(folder) == paths:
+                if checkpoints_in(folder) == paths:
                     raise
     except OSError as error:
         raise UsageError(argument, str(folder), f"it cannot be read ({error})") from None
@@ -206,7 +206,7 @@ def _first_that_opens(
     raise UsageError(argument, folder, f"{why}; restore a copy, or name another folder")
 
 
-def _checkpoints_in(folder: Path) -> list[Path]:
+def checkpoints_in(folder: Path) -> list[Path]:
     """The checkpoint files in a folder, the newest first."""
     paths = [path for path in folder.iterdir() if NAME.fullmatch(path.name)]
     return sorted(paths, key=_number_of, reverse=True)

@@ -19,6 +19,7 @@ from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.protocol.training_history import UNKNOWN
 from healmpi.peer.shared_state import NO_POSITION
 from healmpi.peer.training.initial_state import adapted, misfit, state_of
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -59,19 +60,21 @@ def start_of(
     writer: CheckpointWriter | None,
     neighbours: Sequence[Path] = (),
     global_step: int | None = None,
+    training_id: int = UNKNOWN,
 ) -> tuple[Snapshot, Restart]:
     """The most trained state among a peer's model and its checkpoints. Raises UsageError.
 
     - steps, global_step: how many the model has been trained for, as in `state_of`
     - neighbours: the checkpoint folders of other addresses
+    - training_id: of the only training that an empty folder takes from those
     """
     if writer is None:
         return state_of(model, own, steps, global_step), Restart()
     folder = writer.folder
     saved = folder.load()
-    _check_fit(saved, own)
-    further = _further_beside(saved, _heads_in(neighbours, model, own))
-    _check_fit(further, own)
+    check_fit(saved, own)
+    further = _further_beside(saved, _heads_in(neighbours, model, own), training_id)
+    check_fit(further, own)
     best = saved if further is None else further.under_key(folder.key)
     if best is None:
         return state_of(model, own, steps, global_step), Restart()
@@ -104,20 +107,24 @@ def _restart_from(own: Snapshot | None) -> Restart:
     return Restart(own.position)
 
 
-def _check_fit(saved: Snapshot | None, own: ModelInfo) -> None:
+def check_fit(saved: Snapshot | None, own: ModelInfo) -> None:
     if saved is not None and (why := misfit(saved, own)):
         expected = "expected a new folder, or one of this model"
         error = SchemaMismatch("checkpoint", str(saved.folder), f"{expected}, but {why}")
         raise error.between(own.schema.of_model, saved.schema.of_model)
 
 
-def _further_beside(saved: Snapshot | None, heads: dict[Path, Snapshot]) -> Snapshot | None:
+def _further_beside(
+    saved: Snapshot | None, heads: dict[Path, Snapshot], wanted: int
+) -> Snapshot | None:
     """The furthest checkpoint of the same training, if it is further than the peer's own."""
     if not heads:
         return None
-    training = (saved or heads[max(heads, key=_changed_at)]).training.id
+    training = (
+        saved.training.id if saved else wanted or heads[max(heads, key=_changed_at)].training.id
+    )
     related = [path for path, head in heads.items() if head.training.id == training]
-    if saved is None and len(related) < len(heads):
+    if saved is None and not wanted and len(related) < len(heads):
         LOG.warning(
             "the folders beside this peer's have several trainings; it takes the one that was "
             "saved last, as in %s",

@@ -1,6 +1,6 @@
 """A site: a peer that consists of the ranks of a torch process group (docs/sites.md).
 
-Only the first rank has a Session. It broadcasts commands (sites/commands.py), so all ranks change
+Only the first rank has a Stage. It broadcasts commands (sites/commands.py), so all ranks change
 their model in the same call. Each call ends with the Session's Status, which all ranks then show.
 
 A step in which nothing is due costs one small broadcast. Waiting for the team may take longer than
@@ -28,9 +28,11 @@ from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.integrations.sites.store_gather import ShardPublisher, gather
 from healmpi.peer.options import Plan
-from healmpi.peer.session import Arguments, Session, Status
+from healmpi.peer.session import Arguments, Status
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, SAVE_TIMEOUT_S, SHUTDOWN, SHUTDOWN_POLL_S
+from healmpi.peer.stages.stage import Stage, Standing
+from healmpi.peer.stages.store import Store
 from healmpi.peer.status import TeamStatus
 from healmpi.peer.training.accumulation import Accumulation
 from healmpi.peer.training.last_steps import ModelAccess
@@ -43,7 +45,7 @@ SIGNAL_TIMEOUT_S = 5.0
 
 
 class Site:
-    """One rank of a site, with the methods of a Session. Raises UsageError.
+    """One rank of a site, with the methods of a Stage. Raises UsageError.
 
     Only the first rank's plan and arguments count, except for `optimizer`. `step` and `close` are
     collective calls, and so is `global_model` while the site is open.
@@ -60,7 +62,7 @@ class Site:
         self._ranks = Ranks(group, module)
         self.in_site = Place(self._ranks.rank, self._ranks.count)
         self._commands = CommandChannel(self._ranks)
-        self._session: Session | None = None
+        self._session: Stage | None = None
         self._publisher: ShardPublisher | None = None
         self._process = os.getpid()
         self._last_model: np.ndarray | None = None
@@ -75,6 +77,7 @@ class Site:
             "Peer(...)", lambda: self._common_settings(read_plan, given)
         )
         self.unit: str = settings["unit"]
+        self.local: list[str] = settings["local"]
         self.needs_samples: bool = settings["needs_samples"]
         self._parallel = parallel_model_of(
             module, settings["local"], self._ranks, team, given.optimizer
@@ -90,9 +93,8 @@ class Site:
             self.leave()
             raise
         SHUTDOWN.add(self)
-        if self._session is not None:
-            SHUTDOWN.remove(self._session)
-        elif self.unit == NONE:  # whoever reaches the group's store can read the shards there
+        # Whoever reaches the group's store can read the shards there.
+        if self._session is None and self.unit == NONE:
             self._offer_shard(settings["prefix"])
 
     def _offer_shard(self, prefix: str) -> None:
@@ -132,21 +134,38 @@ class Site:
             parallel.own, read, is_site=True, has_lost_rank=lambda: self._commands.has_lost_rank
         )
         given = given._replace(optimizer=None)  # `step` passes on only whole updates
-        self._session = Session(cast(BorrowedModel, self._model), self._plan, given, access)
+        self._session = Stage(cast(BorrowedModel, self._model), self._plan, given, access)
 
     @property
-    def _first(self) -> Session:
+    def _first(self) -> Stage:
         assert self._session is not None
         return self._session
 
-    def _together(self, call: str, work: Callable[[], None], may_wait: bool = False) -> None:
-        def with_status() -> Status:
-            work()
+    @property
+    def store(self) -> Store | None:
+        return None if self._session is None else self._session.store
+
+    def on_first(self, work: Callable[[Stage], Any]) -> Any:
+        """Work with the first rank's Stage. All ranks get the result, through JSON."""
+        return self._together("steps()", lambda: work(self._first), may_wait=True)
+
+    def exchange(self, value: Any) -> list[Any]:
+        return self._ranks.exchange(value)
+
+    def conclude(self) -> None:
+        """Call this after the last collective."""
+        self._ranks.conclude()
+
+    def _together(self, call: str, work: Callable[[], Any], may_wait: bool = False) -> Any:
+        def with_status() -> tuple[Any, Status, Standing]:
+            result = work()
             status = self._first.status
             # Each rank adds the steps itself, since only a status that has changed is broadcast.
-            return _advanced(status, -self._steps)
+            return result, _advanced(status, -self._steps), self._first.standing
 
-        status = Status(*self._commands.together(call, with_status, may_wait))
+        result, fields, standing = self._commands.together(call, with_status, may_wait)
+        self.standing = Standing(*standing)
+        status = Status(*fields)
         self.status = _advanced(status, self._steps)._replace(
             members=tuple(status.members),
             place=Place(*status.place),
@@ -155,6 +174,7 @@ class Site:
         if status.shutdowns != self.shutdowns:
             self.shutdowns = status.shutdowns
             self._is_shut_down.set()
+        return result
 
     def shut_down(self, ends: bool) -> None:
         """Submit and save after a signal (shutdown.py).

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Mapping
 from itertools import product
+from typing import NamedTuple
 
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.peer.declared_options import (
@@ -28,12 +30,13 @@ from healmpi.transport.clock import TICKS_IN_S
 
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "15"
+PROTOCOL = "16"
 """The version of the wire protocol. Peers that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"
 
 TRIAL_NAME = "the number of the trial or fold"
+STAGE_NAME = "the number of the stage"
 
 MOST_NAMED = 5
 """Number of differences that a refusal names."""
@@ -45,7 +48,22 @@ Description = dict[str, str]
 """What peers must agree on, as texts by name."""
 
 
-def described(plan: Plan, trial: int = 0) -> Description:
+class StageId(NamedTuple):
+    """Which training of a script a team has (peer/stages/)."""
+
+    trial: int = 0
+    number: int = 0
+
+    @staticmethod
+    def of(description: Mapping[str, str]) -> StageId:
+        texts = (description.get(name, "") for name in (TRIAL_NAME, STAGE_NAME))
+        return StageId(*(int(text) if re.fullmatch("[0-9]{1,16}", text) else 0 for text in texts))
+
+
+FIRST_STAGE = StageId()
+
+
+def described(plan: Plan, stage: StageId = FIRST_STAGE) -> Description:
     """The options that have an effect, and the messages that they imply."""
     config = plan.config
     description = protocol()
@@ -62,7 +80,8 @@ def described(plan: Plan, trial: int = 0) -> Description:
         for option in OPTIONS:
             if option.entry:
                 description[option.entry] = option.as_text(option.value_in(plan.table))
-    description[TRIAL_NAME] = str(trial)
+    description[TRIAL_NAME] = str(stage.trial)
+    description[STAGE_NAME] = str(stage.number)
     description[KINDS_NAME] = " ".join(map(repr, plan.kinds))
     return description
 

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from healmpi.peer.checkpoint.writer import CheckpointWriter
     from healmpi.peer.event_log import EventLog
+    from healmpi.peer.protocol.description import StageId
 
 SMALL = 0
 LARGE = 1
@@ -97,12 +98,24 @@ class NumberedTransport:
         """Do nothing, since a member has only one number."""
 
 
+class StoredResult(NamedTuple):
+    """What an ended stage has left: the record of its end, and the bytes of its last checkpoint."""
+
+    end: str
+    checkpoint: Any
+
+
+def no_result(stage: StageId) -> StoredResult | None:
+    return None
+
+
 class Environment(NamedTuple):
     """The surroundings of one member. The present time is an argument of `Member.tick`.
 
     - shared: its link to the training loop
     - wall_ticks: returns the time of day, which becomes the id of a new team
     - cpu_ticks: returns the processor time of the member, given the bytes that it has moved
+    - results: returns that of a stage, if the member has it
     """
 
     transport: MemberTransport
@@ -112,3 +125,4 @@ class Environment(NamedTuple):
     cpu_ticks: Callable[[int], int]
     writer: CheckpointWriter | None = None
     event_log: EventLog | None = None
+    results: Callable[[StageId], StoredResult | None] = no_result

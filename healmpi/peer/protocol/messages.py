@@ -34,6 +34,10 @@ class Header(NamedTuple):
     - has_finished: its training loop has ended, or it has none
     - progress, speed: the steps of its team, so far and in a second
     - training, source: the id of its training, and where its state is from (training_history.py)
+    - trial, stage: which training of its script it is in (peer/stages/)
+    - plan: the longest of the plans that the loops of its team have shared, in steps
+    - changes_in: the first step, from 1, for which a loop has ended this stage to train further
+      tensors; 0: none has
     """
 
     sender: str
@@ -48,6 +52,10 @@ class Header(NamedTuple):
     speed: int = 0
     training: int = 0
     source: int = 0
+    trial: int = 0
+    stage: int = 0
+    plan: int = 0
+    changes_in: int = 0
 
 
 # Discovery and failure detection.
@@ -112,6 +120,8 @@ class Piece:
     - addresses: of other members
     - frozen_digests: of the frozen parameters, by name. Only the first piece has them, and no values
     - progress_table, history: as JSON
+    - end: in the first piece of an earlier stage's result, the record of its end. The `origin` of
+      such pieces names that stage (membership/other_stages.py)
     """
 
     index: int
@@ -123,6 +133,7 @@ class Piece:
     origin: str
     history: str
     keeps_mean: bool = False  # as in Snapshot
+    end: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from healmpi.transport.wire import WireError
 TEXT = "text"
 ORIGIN = "origin"
 HISTORY = "history"
+END = "end"
 VERSIONS = "versions"
 ACCESS_LOG = "access"
 """Keys of a frame's texts."""
@@ -84,6 +85,8 @@ def _frame_of(header: Header, body: Body) -> Frame:
 
 def _frame_of_piece(header: Header, piece: messages.Piece) -> Frame:
     texts = {TEXT: piece.progress_table, ORIGIN: piece.origin, HISTORY: piece.history}
+    if piece.end:
+        texts[END] = piece.end
     message = Message(
         kind=0,
         source=0,
@@ -149,11 +152,14 @@ def _piece_of(frame: Frame, message: Message) -> messages.Piece:
         values=message.payload,
         carried_bytes=message.number,
         addresses=frame.addresses,
-        frozen_digests={name: texts[name] for name in texts if name not in (TEXT, ORIGIN, HISTORY)},
+        frozen_digests={
+            name: texts[name] for name in texts if name not in (TEXT, ORIGIN, HISTORY, END)
+        },
         progress_table=texts.get(TEXT, ""),
         origin=texts.get(ORIGIN, ""),
         history=texts.get(HISTORY, ""),
         keeps_mean=bool(frame.stamp),
+        end=texts.get(END, ""),
     )
 
 

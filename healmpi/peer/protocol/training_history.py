@@ -2,7 +2,8 @@
 
 A training begins when an untrained peer founds a team, and lasts over all restarts. But such a peer
 may also be the first to return to an earlier training, with an empty disk. So a new training gives
-way to a saved one while it is young, unless their keys differ.
+way to a saved one while it is young, unless their keys differ. Under `healmpi launch` the id follows
+from the key and the command, so a peer that returns has it again, and no training gives way.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from healmpi.transport.clock import TICKS_IN_S
 UNKNOWN = 0
 """The id of a model that its user has restored. It fits any training."""
 
-NEW, SAVED, SAVED_WITH_OTHER_KEY = range(3)
-"""Where a team has its state from. SAVED: a folder, or a hub that has outlived its peers."""
+NEW, SAVED, SAVED_WITH_OTHER_KEY, DECLARED = range(4)
+"""Where a team has its state from. SAVED: a folder, or a hub that has outlived its peers.
+DECLARED: a launched script."""
 
 YOUNG_TRAINING_TICKS = 600 * TICKS_IN_S
 
@@ -32,7 +34,7 @@ class Training(NamedTuple):
     """The training to which one state belongs.
 
     - id: the number of its first team
-    - source: NEW, SAVED or SAVED_WITH_OTHER_KEY
+    - source: NEW, SAVED, SAVED_WITH_OTHER_KEY or DECLARED
     - history: the branches that the state has passed, each with its progress there. A *branch* is
       a team, or one of its members while that is alone
     """
@@ -83,8 +85,9 @@ def are_unrelated(theirs: Header, ours: Header) -> bool:
     both = theirs, ours
     if theirs.training == ours.training or theirs.team == ours.team:
         return False
-    if not all(side.progress and side.training != UNKNOWN for side in both):
+    if not all((side.progress or side.source == DECLARED) and side.training for side in both):
         return False
     sources = {side.source for side in both}
     may_have_returned = any(side.source == NEW and side.age < YOUNG_TRAINING_TICKS for side in both)
-    return SAVED_WITH_OTHER_KEY in sources or (SAVED in sources and not may_have_returned)
+    never_yields = not sources.isdisjoint((SAVED_WITH_OTHER_KEY, DECLARED))
+    return never_yields or (SAVED in sources and not may_have_returned)

@@ -36,7 +36,7 @@ TYPES = [
     *(int, int),  # version, code
     *(str, str, int, int, int, int, int, bool),  # the header, up to has_finished
     *(int, list, dict, int),  # stamp, addresses, texts, part
-    *(int, int, int, int),  # the rest of the header
+    *(int, int, int, int, int, int, int, int),  # the rest of the header
 ]
 """The types of the fields in a head."""
 

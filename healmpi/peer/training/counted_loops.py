@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from healmpi.peer.stages.course import Course
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -16,14 +19,13 @@ MOST_TURNS_OF_A_STEP = 1000
 _NO_BATCH = object()
 
 
-def steps_to(
-    end: int, global_step: Callable[[], int], before_step: Callable[[int], None]
-) -> Iterator[int]:
-    if global_step() >= end > 0:
-        LOG.info("the team is at step %d already, so a loop to %d makes none", global_step(), end)
+def steps_to(end: int, course: Course, before_step: Callable[[int], None]) -> Iterator[int]:
+    course.plan(end)
+    if (step := course.session.global_step) >= end > 0 and not course.is_over:
+        LOG.info("the team is at step %d already, so a loop to %d makes none", step, end)
     last = -1
     turns = 0
-    while (step := global_step()) < end:
+    while (step := _next_step(end, course)) is not None:
         turns = turns + 1 if step == last else 1
         last = step
         if turns == MOST_TURNS_OF_A_STEP:
@@ -34,6 +36,13 @@ def steps_to(
             )
         before_step(step)
         yield step
+
+
+def _next_step(end: int, course: Course) -> int | None:
+    if course.session.global_step < end:
+        course.follow_model()
+    step = course.session.global_step
+    return None if course.is_over or step >= end else step
 
 
 def batches_for(steps: Iterator[int], loader: Iterable[Any]) -> Iterator[Any]:

@@ -11,7 +11,7 @@ import numpy as np
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol import records
-from healmpi.peer.protocol.description import described, differences
+from healmpi.peer.protocol.description import FIRST_STAGE, StageId, described, differences
 from healmpi.peer.protocol.layout import LARGEST_FRAGMENT, Layout
 from healmpi.peer.protocol.model_info import ModelInfo, frozen_differences
 from healmpi.peer.protocol.origin import origin_of
@@ -32,11 +32,6 @@ def steps_in(steps: Any, argument: str = "progress") -> int | None:
     return count_in(argument, steps, "the whole number of steps that the model has had")
 
 
-def trial_in(trial: Any) -> int:
-    """The argument `trial` of `Peer` as a plain number. Raises UsageError."""
-    return count_in("trial", trial, "a whole number")
-
-
 def count_in(argument: str, value: Any, expected: str, least: int = 0) -> int:
     """Any integer, also of numpy or torch, as a plain one. Raises UsageError."""
     try:
@@ -48,7 +43,7 @@ def count_in(argument: str, value: Any, expected: str, least: int = 0) -> int:
     return count
 
 
-def model_info_of(model: BorrowedModel, plan: Plan, trial: int = 0) -> ModelInfo:
+def model_info_of(model: BorrowedModel, plan: Plan, stage: StageId = FIRST_STAGE) -> ModelInfo:
     """What the protocol, which has no torch, must know of the model. Raises UsageError."""
     count = None if plan.has_fragments else 1
     layout = Layout.of(model.size, model.buffers, model.places, count)
@@ -56,7 +51,7 @@ def model_info_of(model: BorrowedModel, plan: Plan, trial: int = 0) -> ModelInfo
         why = f"it has {layout.size} trained values, and the limit is {LARGEST_FRAGMENT}"
         raise UsageError("model", type(model.module).__name__, f"{why} with these options")
     schema = Schema(
-        description=described(plan, trial) | model.description(),
+        description=described(plan, stage) | model.description(),
         options=dict(plan.table),
         shapes={name: [*shape] for name, (*_, shape) in model.places.items()},
         tied=_tied_names(model),

@@ -125,6 +125,10 @@ class LastSteps:
             self._trained.accept()  # or `break_off` would take loaded averages for other weights
             raise
 
+    def accept(self) -> None:
+        """The model is known to have the trained weights, however long its last step was."""
+        self._trained.accept()
+
     def finish(self, linger_s: float, patience_s: float) -> bool:
         """End the loop normally, as Loop.submit_last does.
 
@@ -142,6 +146,10 @@ class LastSteps:
                 self._report_loss(OTHER_WEIGHTS)
             self._is_training = False
             return is_trained
+
+    def give_up(self) -> None:
+        """The last steps are of no use any more."""
+        self._is_training = False
 
     def break_off(self) -> None:
         """Submit and save the last steps after an exception, or when the program ends."""

@@ -218,7 +218,9 @@ class Loop:
         """Skip the steps by which the fastest peer is ahead."""
         team = self._shared.progress
         if team.epoch == self._team:
-            self.global_step = max(self.global_step, team.global_step)
+            change_at = self._shared.change_at  # the script may make its change in the step before
+            goal = team.global_step if change_at is None else min(team.global_step, change_at - 1)
+            self.global_step = max(self.global_step, goal)
 
     def load_awaited(self) -> None:
         """Load the awaited averages that have come, or a new team's model. It does not block."""

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import torch
 
 import healmpi
+from healmpi.peer.stages.numbering import forget
 from healmpi.transport.tcp.key import write_key
 
 QUICK = {"learner.local_steps": 2, "clock.period_s": 0.1}
@@ -63,6 +64,7 @@ class Team(contextlib.ExitStack):
 
     def add(self, number, through=(), model=None, **arguments):
         """Start a peer. through: the numbers of the peers that it names in `join`."""
+        forget()  # each is a new process
         listen = self.addresses[number]
         join = [self.addresses[one] for one in through]
         model = Tally() if model is None else model

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 HEARTBEAT_INTERVAL_S = 0.5
 """Time between heartbeats while the first rank waits for its team, or the group would time out."""
 
-CALLS = ("Peer(...)", "step()", "global_model()", "close()")
+CALLS = ("Peer(...)", "step()", "steps()", "global_model()", "close()")
 
 
 class Kind(enum.IntEnum):

@@ -1,7 +1,8 @@
 """Decides which team a member is in: it founds one, or joins one that has more steps.
 
 A member calls the addresses that it was given. If it may, and nobody answers, it founds a team. One
-that returns with a saved state does so too, and also if the team that answers is less far. When two
+that returns with a saved state does so too, and also if the team that answers is less far. Any member
+may begin a later stage of its script, since the first one may have gone. When two
 teams meet, the members of one join the other (precedence.py). The sides of a partition remain one
 team, and find each other again. Teams of unrelated trainings stay apart (refusals.py).
 
@@ -91,13 +92,16 @@ class Admission:
         if self.is_awaited or (may_found and has_waited):
             return self.new_team(start)
         is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
-        if may_found or is_refused or not start.progress or now < self._replica.model.found_after:
+        begins_stage = self._replica.begins_later_stage and not transport.is_rank
+        found_after = 2 * FOUND_AFTER_TICKS if begins_stage else self._replica.model.found_after
+        if may_found or is_refused or not (start.progress or begins_stage) or now < found_after:
             return None
-        LOG.warning(
-            "no team has answered at `join` so far; this one goes on from its %d steps, "
-            "and keeps calling",
-            start.progress,
-        )
+        if not begins_stage:
+            LOG.warning(
+                "no team has answered at `join` so far; this one goes on from its %d steps, "
+                "and keeps calling",
+                start.progress,
+            )
         return self.new_team(start)
 
     def new_team(self, snapshot: Snapshot) -> Entry:
@@ -140,6 +144,7 @@ class Admission:
             self.is_awaited |= self._replica.start is not None and not is_unrelated
             self._stop_asking(sender)
             return None
+        self._replica.hear_stage(theirs)
         self._outranked_until = now + CONNECT_TIMEOUT_TICKS
         begun = self._download
         if begun and (newcomer := self._pulling):
@@ -283,6 +288,8 @@ class Admission:
         steps = f", with {snapshot.progress} steps" if snapshot.progress else ""
         if snapshot.global_step != snapshot.progress:
             steps += f" of all peers, at global step {snapshot.global_step}"
+        if stage := self._replica.stage.number:
+            steps += f", in stage {stage}"
         if entry.through is None:
             LOG.info("the peer at %s has founded a team%s", address, steps)
             if writer and snapshot.folder not in (None, writer.folder.path):

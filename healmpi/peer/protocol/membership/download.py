@@ -111,7 +111,7 @@ class Download:
         room_bytes: float = math.inf,
         scale: float = 1,
     ):
-        piece_values = scale * min(lengths[0], PIECE_VALUES)
+        piece_values = scale * min([*lengths[:1], PIECE_VALUES])
         self._window = min(WINDOW_PIECES, math.ceil(WINDOW_VALUES / piece_values))
         self.team = team
         self._lengths = lengths

@@ -51,6 +51,7 @@ class FinalAgreement:
     - digests: what the peer shows the others
     - proof: what a peer has shown when it left
     - is_agreed: whether all have the same model
+    - had_company, finished: whether it has seen other members, and the addresses of those that had finished
     """
 
     def __init__(self, now: int, linger: int, carried: Mapping[str, str]):
@@ -58,7 +59,8 @@ class FinalAgreement:
         self._linger = linger
         self._carried = carried
         self._patience = 0  # the longest so far, since a new hub's link is not measured yet
-        self._had_company = False
+        self.had_company = False
+        self.finished: set[str] = set()
         self._has_told_of_wait = False
         self._busy_at = now  # when a member was last catching up
         self.proposals: dict[str, str] = {}
@@ -104,7 +106,8 @@ class FinalAgreement:
         awaits_lost = (
             any(now < moment + RECONNECT_TIMEOUT_TICKS for moment in lost.values()) and not is_late
         )
-        self._had_company |= bool(live)
+        self.had_company |= bool(live)
+        self.finished.update(contact.address for contact in live if contact.has_finished)
         if self.is_agreed:
             return "; ".join(self._remarks(live, lost))
         if have_finished and not live and not awaits_lost:
@@ -126,7 +129,7 @@ class FinalAgreement:
         )
 
     def _why_alone(self) -> str:
-        if self._had_company or self.proof:
+        if self.had_company or self.proof:
             return "the others have gone without confirming that they have the same one"
         return ""
 

@@ -32,13 +32,14 @@ from healmpi.peer.protocol.membership.flush import Flush
 from healmpi.peer.protocol.membership.freshness_alert import FreshnessAlert
 from healmpi.peer.protocol.membership.gathering import GATHER_POLL_TICKS, Gathering
 from healmpi.peer.protocol.membership.gossip import Gossip
+from healmpi.peer.protocol.membership.other_stages import ResultDownload, serve_result
 from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
 from healmpi.peer.protocol.membership.rate_alert import RateAlert
 from healmpi.peer.protocol.membership.replica import Entry, Replica
 from healmpi.peer.protocol.membership.same_batches_alert import SameBatchesAlert
 from healmpi.peer.protocol.membership.states import Event, MemberState, next_state
-from healmpi.peer.protocol.messages import Body, Envelope, Header
+from healmpi.peer.protocol.messages import NO_SCHEMA, Body, Envelope, Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.round import messages as round_messages
@@ -100,6 +101,7 @@ class Member:
         self._detector = FailureDetector(transport, self.peer_table)
         self._discovery = Discovery(self.peer_table, environment.rng)
         self._admission = Admission(self.replica, self.peer_table, environment, self._send)
+        self._result = ResultDownload(model.schema, environment, self._send)
         self._gossip = Gossip(self.replica, self._send, self._figures)
         self._checkpoints = CheckpointSchedule(self.replica, environment)
         self._agreement: FinalAgreement | None = None  # from the end of its loop
@@ -129,7 +131,8 @@ class Member:
             return now + REVIEW_INTERVAL_TICKS
         arrivals = self._receive()
         self._follow_download()
-        if self.state is MemberState.DISCOVERING and (entry := self._admission.founding(now)):
+        may_found = self.state is MemberState.DISCOVERING and not self._result.is_expected(now)
+        if may_found and (entry := self._admission.founding(now)):
             self._enter(entry)
         if runner := self.runner:
             self._work_in_team(runner, arrivals)
@@ -210,7 +213,8 @@ class Member:
             return
         if is_ready or self._now >= waits_since + HUBS_TIMEOUT_TICKS:
             self._advance(Event.READY)
-            self.alerts.warn_if_lonely()
+            if not self.replica.begins_later_stage:
+                self.alerts.warn_if_lonely()
             self.shared.has_joined.set()
 
     def _count_peers(self, runner: Runner) -> None:
@@ -249,6 +253,14 @@ class Member:
             self.alerts.warn_of_unshared(self.progress.counted_step)
         runner.offer_last()
         self.shared.settled = proposals.for_peer(agreement.proposals)
+        hubs = {
+            row.name for row, _ in self.progress.present if row.flags & progress_table.HAS_NO_DATA
+        }
+        self.shared.finishers = 1 + len(agreement.finished - hubs)
+        self.shared.had_company = agreement.had_company or agreement.is_agreed
+        self.shared.leaves_early = not all(
+            contact.has_finished for contact in self.peer_table.live()
+        )
         self.shared.final_warning = missing
         self.shared.has_ended.set()
 
@@ -404,6 +416,8 @@ class Member:
             case messages.AddressReply(called):
                 if self.peer_table.rename(called, sender, self._now):
                     self._greet([sender])
+            case _ if self._is_in_other_stage(envelope):
+                self._handle_other_stage(envelope, sender)
             case _ if envelope.header.schema_hash != self.replica.schema_hash:
                 self._admission.refusals.handle_other_schema(envelope, sender, self._header())
             case _:
@@ -411,6 +425,35 @@ class Member:
                 if self.runner is not None:
                     return self._handle_in_team(self.runner, envelope, sender)
         return None
+
+    def _is_in_other_stage(self, envelope: Envelope) -> bool:
+        """A refusal and a hub without a schema name no stage."""
+        header, body = envelope
+        has_stage = header.schema_hash != NO_SCHEMA and not isinstance(body, messages.Refusal)
+        return has_stage and (header.trial, header.stage) != self.replica.stage
+
+    def _handle_other_stage(self, envelope: Envelope, sender: Contact) -> None:
+        theirs, body = envelope
+        ours = self._header()
+        refusals = self._admission.refusals
+        is_same_trial = theirs.trial == ours.trial
+        if sender.is_live and self.runner is not None:
+            sender.is_live = False
+            self._list_members(self.runner)
+        if is_same_trial and refusals.refuses_training(
+            theirs, sender, self.replica.with_start(ours)
+        ):
+            return
+        if is_same_trial and theirs.team and theirs.stage > ours.stage:
+            self._result.note_later_team(sender, self._now, may_give_up=not ours.team)
+        if isinstance(body, messages.Piece):
+            self._result.take(body, sender, self._now)
+        elif ours.team and serve_result(envelope, sender, self.environment, self._send):
+            return
+        elif not is_same_trial:
+            refusals.handle_other_schema(envelope, sender, ours)
+        elif isinstance(body, messages.Hello):
+            self._send(sender, messages.HelloReply(body.sent_at))
 
     def _choose_team(self, envelope: Envelope, sender: Contact) -> None:
         if self.runner is None and isinstance(envelope.body, messages.Invitation):
@@ -460,6 +503,7 @@ class Member:
         header, body = envelope
         was_live = sender.is_live
         self._detector.hear(envelope, sender, self._now)
+        self.replica.hear_stage(header)
         # These overtake models, whose headers may therefore be out of date.
         if isinstance(body, (messages.Hello, messages.HelloReply, messages.Goodbye)):
             sender.has_finished = header.has_finished

@@ -27,6 +27,7 @@ from healmpi.peer.protocol.messages import (
 from healmpi.peer.protocol.model_info import frozen_differences
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.protocol.training_history import are_unrelated
+from healmpi.peer.protocol.wire_format import LEADING_FIELDS
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -55,7 +56,7 @@ class Refusals:
                 self._send(sender, SchemaReply(schema.as_json()))
             case Hello() | SchemaRequest() if ours.team:
                 # Earlier releases cannot read a header with these fields.
-                plain = ours._replace(progress=0, speed=0, training=0, source=0)
+                plain = ours._replace(**dict.fromkeys(Header._fields[LEADING_FIELDS:], 0))  # type: ignore[arg-type]
                 self._send(sender, Refusal(schema.description), plain)
             case SchemaRejection(reason):
                 why = f"is a hub that refuses: {printable(reason)}"
@@ -82,10 +83,11 @@ class Refusals:
         why = (
             f"has a training of {theirs.progress} steps that is unrelated to {own}, which has "
             f"{ours.progress} (to continue either one, restart the members of the other with new "
-            "checkpoint folders)"
+            "checkpoint folders; `healmpi launch --resume` lets a new member join any training)"
         )
         # A model that is in no folder would end with its loop.
-        self._refuse(sender, why, is_newcomer=folder is not None and is_older(theirs, ours))
+        loses_nothing = folder is not None or not ours.team
+        self._refuse(sender, why, is_newcomer=loses_nothing and is_older(theirs, ours))
         return True
 
     def _refuse(

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from healmpi.peer import options
 from healmpi.peer.protocol.averaging.runner import Runner, RunnerContext, TeamPosition
 from healmpi.peer.protocol.averaging.streamed import StreamedRunner, newcomer_for
-from healmpi.peer.protocol.description import schema_hash_of
+from healmpi.peer.protocol.description import StageId, schema_hash_of
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.progress_table import AgedRow
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
@@ -52,6 +52,7 @@ class Replica:
     - epoch: how many teams it has entered
     - runner: averages the model, and holds it; None until it is in a team
     - folder: the checkpoint from which it has its training, if any
+    - is_founder: its team has begun from the model that its loop was given
     - updates: how many of the loop's updates have had steps that count
     """
 
@@ -68,6 +69,8 @@ class Replica:
         self._address = environment.transport.address
         self._shared = environment.shared
         self.schema_hash = schema_hash_of(model.schema.description)
+        self.stage = StageId.of(model.schema.description)
+        self.begins_later_stage = self.stage.number > 0 and not (start and start.folder)
         self.start = start
         self.team = 0
         self.epoch = 0
@@ -82,6 +85,7 @@ class Replica:
         self.keeps_mean = start.keeps_mean if start else False
         self.training = start.training if start else Training()
         self.folder = start.folder if start else None
+        self.is_founder = False
         self.updates = 0
         # By fragment: the last step that the loop has submitted, and its position then.
         self._positions = [(0, self._shared.position)] * len(model.layout.fragments)
@@ -91,6 +95,7 @@ class Replica:
     def enter(self, entry: Entry, now: int) -> Runner:
         """Replace the state by that of a team. Returns the new runner."""
         snapshot = entry.snapshot
+        self.is_founder = entry.through is None and snapshot.folder is None
         self._adopt(snapshot.training)
         self.origin = snapshot.origin
         self.keeps_mean = snapshot.keeps_mean
@@ -155,9 +160,16 @@ class Replica:
         if self.runner is not None:
             self.training = self.training.advanced(self._branch, self.progress.total)
 
+    @property
+    def plain_header(self) -> Header:
+        """That of a member without a team."""
+        trial, stage = self.stage
+        return Header(self._address, self.schema_hash, trial=trial, stage=stage)
+
     def header(self, now: int, has_finished: bool) -> Header:
         if (runner := self.runner) is None:
-            return Header(self._address, self.schema_hash, has_finished=has_finished)
+            return self.plain_header._replace(has_finished=has_finished)
+        change_at = self._shared.change_at
         return Header(
             self._address,
             self.schema_hash,
@@ -171,7 +183,19 @@ class Replica:
             speed=self.progress.speed,
             training=self.training.id,
             source=self.training.source,
+            trial=self.stage.trial,
+            stage=self.stage.number,
+            plan=self._shared.plan,
+            changes_in=0 if change_at is None else change_at + 1,
         )
+
+    def hear_stage(self, header: Header) -> None:
+        """Take what a member of the team says about the end of the stage."""
+        shared = self._shared
+        if header.plan > shared.plan:
+            shared.plan = header.plan
+        if header.changes_in:
+            shared.note_change(header.changes_in - 1)
 
     def with_start(self, header: Header) -> Header:
         """The header with the fields that a member without a team does not send."""

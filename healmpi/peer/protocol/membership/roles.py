@@ -33,4 +33,5 @@ def permitted(envelope: Envelope, sender: Identity) -> Envelope:
     if not isinstance(body, QUESTIONS[sender.role]):
         raise Forbidden(f"the role {sender.role} may send no {type(body).__name__}")
     # A sender without a team and a loop is answered, but is never live, awaited or invited.
-    return Envelope(Header(header.sender, header.schema_hash, has_finished=True), body)
+    plain = Header(header.sender, header.schema_hash, has_finished=True)
+    return Envelope(plain._replace(trial=header.trial, stage=header.stage), body)

@@ -149,7 +149,7 @@ class Watcher(Member):
         """It serves nobody."""
 
     def _header(self) -> Header:
-        return Header(self.environment.transport.address, self.replica.schema_hash)
+        return self.replica.plain_header
 
     def _send(self, to: Contact, body: Body, header: Header | None = None) -> None:
         if isinstance(body, QUESTIONS[Role.WATCH]):

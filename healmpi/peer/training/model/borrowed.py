@@ -53,7 +53,7 @@ SHARD_ATTRIBUTES = ("device_mesh", "_fsdp_flattened", "ds_id")
 """Attributes of the parameters that DTensor, FSDP and DeepSpeed's ZeRO 3 spread over processes."""
 
 NEW_TENSORS_POLL_S = 0.5
-"""Time between two checks for tensors that the loop has added to the model."""
+"""Time between two checks for buffers that the loop has added to the model."""
 
 
 class _Cut(NamedTuple):
@@ -136,6 +136,7 @@ class BorrowedModel:
             self.places[name] = self.size, self.size + tensor.numel(), tuple(tensor.shape)
             self.size += tensor.numel()
         self.buffers = sum(buffer.numel() for buffer in averaged.values())
+        self._trained = trained
         self._order = [*self.places]
         self._stops = [stop for _, stop, _ in self.places.values()]
         self._averaged_buffers = {*averaged}
@@ -148,7 +149,6 @@ class BorrowedModel:
         starts = {tensor: self.places[name][0] for name, tensor in trained.items()}
         self.adjuster = StepAdjuster(starts, self._optimizers)
         self.frozen = [*frozen]
-        self._has_checked_frozen = False  # since the last step
         self._carried = CarriedTensors(
             self.roles.counters,
             frozen,
@@ -188,7 +188,7 @@ class BorrowedModel:
 
     def _placed(self, names: PlainNames, name: str) -> torch.Tensor:
         """A tensor of the vector."""
-        tensor = names.tensors.get(name)
+        tensor = names.tensors.get(name, self._trained.get(name))  # an adapter renames its layer
         _, _, shape = self.places[name]
         if tensor is not None and tensor.shape != shape:
             tensor = self.roles.stand_ins.get(name)
@@ -260,19 +260,9 @@ class BorrowedModel:
         - as_bfloat16: leave a span that `is_bfloat16` in that type (algorithms/codecs/changes.py)
         """
         start, stop = span or (0, self.size)
-        if span is None or not self._has_checked_frozen:
-            self._check_frozen()
         if stop == self.size:
             self.dynamic_state.capture(self.names(self.dynamic_state.shared))
         return self._values(self._parts(start, stop), stop - start, as_bfloat16)
-
-    def _check_frozen(self) -> None:
-        parameters = self.names(self.frozen).parameters
-        for name in self.frozen:
-            if name in parameters and parameters[name].requires_grad:
-                why = "was frozen when the Peer was made, so it is not averaged; make a new Peer"
-                raise self._refusal(f"{name} {why}")
-        self._has_checked_frozen = True
 
     def _values(self, parts: list[_Part], size: int, as_bfloat16: bool = False) -> np.ndarray:
         span = np.empty(size, BFLOAT16 if as_bfloat16 else np.float32)
@@ -385,7 +375,6 @@ class BorrowedModel:
 
         Call this after each step, before `read` and `load`.
         """
-        self._has_checked_frozen = False
         self._copies.after_step(self._all_placed)
         self.adjuster.after_step()
         if time.monotonic() >= self._next_look:
@@ -408,11 +397,9 @@ class BorrowedModel:
         added = [
             name
             for name, tensor in distinct(unknown, but=names.matching_ids(self._local)).items()
-            if (name in saved and tensor.is_floating_point())
-            or (name in names.parameters and tensor.requires_grad)
+            if name in saved and tensor.is_floating_point()
         ]
-        # A frozen parameter is looked at again, since the loop may thaw it.
-        self._known.update(added, unknown.keys() - names.parameters.keys())
+        self._known.update(unknown)
         if added:
             LOG.warning(
                 "not averaged, since they were added to the model after the Peer was made: %s. "

@@ -1,0 +1,53 @@
+"""Notices that a script has begun to train tensors which its stage does not average."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from healmpi.peer.training.model.vector.plain_names import PlainNames
+
+
+class TrainedTensors:
+    """The parameters that a stage averages. local: the patterns of `model.local`."""
+
+    def __init__(self, model: Any, local: Sequence[str]):
+        self._model = model
+        self._names = PlainNames(model)
+        self._local = self._names.check_patterns(local)
+        parameters = self._names.parameters
+        self._averaged = {name for name, tensor in parameters.items() if tensor.requires_grad}
+        self._others = self._not_averaged()
+
+    def _not_averaged(self) -> dict[str, Any]:
+        local_ids = self._names.matching_ids(self._local)
+        return {
+            name: tensor
+            for name, tensor in self._names.parameters.items()
+            if name not in self._averaged and id(tensor) not in local_ids
+        }
+
+    def further(self) -> list[str]:
+        """The names of the trained parameters that are not averaged."""
+        if not self._names.is_current():
+            self._names = PlainNames(self._model)
+            self._others = self._not_averaged()
+        return [name for name, tensor in self._others.items() if tensor.requires_grad]
+
+    @contextlib.contextmanager
+    def all_thawed(self) -> Iterator[None]:
+        """Inside, none of the averaged ones is frozen. So the next stage averages them too.
+
+        Otherwise a GAN that freezes its two networks in turn would begin a stage in each step.
+        """
+        parameters = self._names.parameters
+        averaged = (parameters[name] for name in self._averaged & parameters.keys())
+        frozen = [tensor for tensor in averaged if not tensor.requires_grad]
+        for tensor in frozen:
+            tensor.requires_grad_(True)
+        try:
+            yield
+        finally:
+            for tensor in frozen:
+                tensor.requires_grad_(False)
