@@ -38,6 +38,30 @@ def with_global_step(fields: Fields) -> Fields:
     return {"global_step": fields.get("progress")} | fields
 
 
+def migrated_position(fields: Fields) -> Fields:
+    """A site's position. Up to 0.6.0, each epoch was seeded, and no site stretched its plan."""
+    return {"generators": "", "plan": 0, "team_end": 0} | without_phases(with_global_step(fields))
+
+
+def without_phases(fields: Fields) -> Fields:
+    """A position or the state of a callback. Up to 0.6.0, their counts ran on over all trainings."""
+    start = fields.get("phase_start")
+    counts = {name: fields.get(name) for name in ("progress", "global_step")}
+    if not all(isinstance(count, int) for count in (start, *counts.values())):
+        return fields
+    return fields | {name: max(0, count - start) for name, count in counts.items()}  # type: ignore[operator]
+
+
+def in_first_training(position: Any, epochs: int | None) -> Any:
+    """The position in a team's checkpoint, for a training that ends after so many epochs.
+
+    Up to 0.6.0, it could be that of a later training. The first one has then made all its epochs.
+    """
+    if isinstance(position, dict) and position.get("phase"):
+        return position | {"epoch": epochs or 0, "batches": 0}
+    return position
+
+
 def migrated_for_hub(saved: Snapshot, plan: Plan) -> Snapshot:
     """A checkpoint as peers of this release describe and cut it. A peer has its own model for that."""
     schema = saved.schema

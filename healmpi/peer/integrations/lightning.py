@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from healmpi.peer.checkpoint.migrations import with_global_step
+from healmpi.peer.checkpoint.migrations import with_global_step, without_phases
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.lightning_data import (
     LightningData,
@@ -26,10 +26,8 @@ from healmpi.peer.integrations.trainers.reporting import naming_cause, record_fi
 from healmpi.peer.integrations.trainers.schedule import (
     PROGRESS,
     check_following,
-    warn_of_finished_epochs,
-    warn_of_finished_team,
 )
-from healmpi.peer.integrations.trainers.trainings import Trainings
+from healmpi.peer.integrations.trainers.training import Training
 from healmpi.peer.peer import Peer
 from healmpi.peer.training.model.steps.schedulers import before_first_step
 
@@ -54,6 +52,8 @@ class PeerCallback(Callback):
     - peer: None until the training begins
     """
 
+    _trainings: Training
+
     def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
         check_following(follow_team, count)
         self.follow_team = follow_team
@@ -64,7 +64,7 @@ class PeerCallback(Callback):
         self._is_training = False
         self._loaded_counts: dict[str, int] = {}  # until a peer has begun with them
         self._loaded_position: Position | None = None
-        self._trainings = Trainings(count)
+        self._count = count
         self._data: LightningData | None = None
         self._schedule: LightningSchedule | None = None
         self._followed_step: int | None = None  # as in LightningSchedule, which it outlives
@@ -79,24 +79,24 @@ class PeerCallback(Callback):
             return {"progress": 0, "global_step": 0}
         return {"progress": self.peer.progress, "global_step": self.peer.global_step}
 
+    @property
+    def _position(self) -> Position:
+        return Position() if self.peer is None else self._trainings.position
+
     def state_dict(self) -> dict[str, Any]:
         state: dict[str, Any] = {**self._counts}
         if self._followed_step is not None:
             state["followed_step"] = self._followed_step
-        position = self._loaded_position or self._trainings.position
+        position = self._loaded_position or self._position
         if position.steps:
             state["position"] = position._asdict()
-        if position.phase_start:
-            state["phase_start"] = position.phase_start
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        state_dict = with_global_step(state_dict)
+        state_dict = without_phases(with_global_step(state_dict))
         self._loaded_counts = {name: state_dict[name] for name in ("progress", "global_step")}
         self._followed_step = state_dict.get("followed_step")
         self._loaded_position = Position.parse(state_dict.get("position"))
-        phase_start = state_dict.get("phase_start", 0)
-        self._trainings.position = self._trainings.position._replace(phase_start=phase_start)
 
     def on_train_start(self, trainer: Trainer, module: LightningModule) -> None:
         """Join the team. The trainer has loaded its checkpoint by now."""
@@ -110,8 +110,10 @@ class PeerCallback(Callback):
             counts = self._counts
             defaults |= counts if counts["progress"] else {"progress": trainer.global_step}
             loaded = self._loaded_position if trainer.ckpt_path else None
-            resumed = loaded or counted_position(trainer, self._trainings.position)
-        self.peer = self._trainings.join(module, defaults, self.arguments, resumed)
+            resumed = loaded or counted_position(trainer, Position())
+        self._trainings = Training(module, self._count, defaults, self.arguments, resumed)
+        self.peer = self._trainings.peer
+        self._trainings.plan(min(trainer.estimated_stepping_batches, 2**40), is_shared=False)
         self._loaded_counts = {}
         self._loaded_position = None
         self._samples = 0
@@ -145,14 +147,9 @@ class PeerCallback(Callback):
         self._data = LightningData(trainer, trainings, trainings.position.reach > start.reach)
 
     def _close_if_finished(self, trainer: Any) -> None:
-        if trainer.global_step >= self._end(trainer):
-            warn_of_finished_team(self._trainings.team_step, int(self._end(trainer)))
+        has_made_epochs = 0 <= trainer.max_epochs <= self._trainings.position.epoch
+        if trainer.global_step >= self._end(trainer) or has_made_epochs:
             self._close(trainer)
-        elif 0 <= trainer.max_epochs <= self._trainings.position.epoch:
-            warn_of_finished_epochs()
-            self._close(trainer)
-        else:
-            self._trainings.warn_of_replaced_model()
 
     def _end(self, trainer: Any) -> float:
         return max_steps_of(trainer) if self._schedule is None else self._schedule.end
@@ -199,8 +196,7 @@ class PeerCallback(Callback):
     def on_train_end(self, trainer: Trainer, module: LightningModule) -> None:
         self._record(trainer)
         self._close(trainer, stops_early=trainer.should_stop)
-        steps = self._followed_step or self._trainings.team_step
-        self._trainings.end(int(min(steps, self._end(trainer))))
+        self._trainings.end([])
         self._release_trainer()
 
     def on_exception(self, trainer: Trainer, module: LightningModule, error: BaseException) -> None:

@@ -4,49 +4,54 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import logging
+import math
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
-from transformers.trainer_callback import CallbackHandler, DefaultFlowCallback
 
 from healmpi.peer.integrations.sites.process_group import default_group
-from healmpi.peer.integrations.trainers.position import Position, warn_of_lost_position
+from healmpi.peer.integrations.trainers.position import Epochs, Position, warn_of_lost_position
 from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
 from healmpi.peer.integrations.trainers.schedule import (
+    GLOBAL_STEP,
     PROGRESS,
     check_following,
-    warn_of_finished_epochs,
-    warn_of_finished_team,
     warn_of_own_schedule,
 )
-from healmpi.peer.integrations.trainers.trainings import Trainings
-from healmpi.peer.integrations.trainers.transformers_data import TrainerData, saved_position
+from healmpi.peer.integrations.trainers.training import Training, counts_at
+from healmpi.peer.integrations.trainers.transformers_best import share_best_model
+from healmpi.peer.integrations.trainers.transformers_data import (
+    TrainerData,
+    epochs_of,
+    saved_position,
+)
+from healmpi.peer.integrations.trainers.transformers_notes import TrainerNotes
 from healmpi.peer.integrations.trainers.transformers_schedule import (
+    TrainerSchedule,
     is_layerwise,
     obstacle_of,
-    skip_to,
+    replaced,
 )
 from healmpi.peer.peer import Peer
-from healmpi.peer.training.model.steps.schedulers import before_first_step
-
-LOG = logging.getLogger("healmpi.peer")
+from healmpi.settings import UsageError
 
 
 class PeerCallback(TrainerCallback):
     """A callback that makes all processes of a Hugging Face Trainer one peer.
 
-    It takes the arguments of `healmpi.Peer` except the model. It gives the peer its own order of
-    samples, and records what the Trainer logs.
+    It takes the arguments of `healmpi.Peer` except the model. Each call of `train` is a stage. The
+    callback gives the peer its own order of samples, and records what the Trainer logs.
 
-    The peer closes as soon as the Trainer has decided to stop. So the evaluation and the checkpoint
-    of the last step have the last average, and `load_best_model_at_end` does not reach the team.
+    The peer closes as soon as the Trainer has decided to stop, so the evaluation and the checkpoint
+    of the last step have the last average. With `load_best_model_at_end`, a further stage without
+    steps then gives all sites one site's best model.
     The Trainer's checkpoints keep the team's counts of steps, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. After an exception, the peer stays in its team
     if the Trainer starts again, as with `auto_find_batch_size`.
 
-    Once the training has begun, it runs before your other callbacks, since these may put other
+    Once the training has begun, it acts before your other callbacks, since these may put other
     weights than the trained ones into the model. If one of them stops the training, the peer closes
     after that step's evaluation, or else at the end of the epoch.
 
@@ -58,146 +63,123 @@ class PeerCallback(TrainerCallback):
     - peer: None until the training begins
     """
 
+    _trainer: Any
+    _training: Training
     _data: TrainerData
+    _notes: TrainerNotes
+    _schedule: TrainerSchedule
 
     def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
         check_following(follow_team, count)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
-        self._trainings = Trainings(count)
-        self._follower: Trainer | None = None  # the Trainer, if it counts the team's steps
-        self._schedule: tuple[Any, TrainerState] | None = None  # of the last training
+        self._count = count
+        self._scheduler: tuple[Any, TrainerState] | None = None  # of the last training
+        self._trained: set[Any] = set()  # the parameters that it has trained at some time
         self._is_training = False
-        self._has_saved_last_average = False
-        self._replaced_methods = contextlib.ExitStack()
+        self._replacements = contextlib.ExitStack()
 
     def on_train_begin(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
     ) -> None:
         """Join the team. The Trainer has loaded its checkpoint by now."""
-        self._replaced_methods.close()
-        trainer = _caller(Trainer)
-        batch_size = getattr(trainer, "_train_batch_size", args.train_batch_size)
+        self._replacements.close()
+        self._trainer = trainer = _calling_trainer()
+        model, loader = objects["model"], objects["train_dataloader"]
+        batch_size = trainer._train_batch_size
         was_broken_off = self._is_training  # the Trainer tells no callback of an exception
         has_shrunk = was_broken_off and batch_size < self._data.batch_size
-        self._data = TrainerData(self._trainings, args, objects["train_dataloader"], batch_size)
-        resumed = self._resumed_position(state)
+        resumed = self._resumed_position(epochs_of(args, loader, self._count == GLOBAL_STEP))
         # A retry with a smaller batch resumes the Trainer's state again, but loads no weights.
         keeps_weights = has_shrunk or (was_broken_off and resumed is None)
         scheduled = 0
-        if keeps_weights and self._trainings.may_go_on(objects["model"], objects["optimizer"]):
-            self._trainings.begin_again_with_peer(resumed)
-            if resumed is None and self._schedule and self._schedule[0] is objects["lr_scheduler"]:
-                scheduled = self._schedule[1].global_step
+        if was_broken_off:
+            self._training.release()
+        if keeps_weights and self._training.may_go_on(model, objects["optimizer"]):
+            self._training.position = resumed or Position()  # `restore` finds it in the peer
+            if resumed is None and self._scheduler and self._scheduler[0] is trainer.lr_scheduler:
+                scheduled = self._scheduler[1].global_step
         else:
-            self._join(objects, resumed, state)
-        self._schedule = objects["lr_scheduler"], state
-        self._follower = None
+            self._join(model, resumed)
+        self._scheduler = trainer.lr_scheduler, state
+        self._trained = {one for one in model.parameters() if one.requires_grad}
+        self._data = TrainerData(self._training, args, loader, batch_size)
         self._is_training = True
-        self._has_saved_last_average = False
+        self._catch_up(scheduled)
+        self._take_over()
 
-        if (handler := _caller(CallbackHandler)) is not None:
-            self._surround_others(handler)
-        if trainer is not None:
-            self._take_over_epochs(trainer)
-            self._catch_up(trainer, control, scheduled)
-        if self._is_training:
-            self._trainings.warn_of_replaced_model()
-
-    def _join(self, objects: dict[str, Any], resumed: Position | None, state: TrainerState) -> None:
-        if self.peer is not None:
-            self.peer.__exit__(Exception)
-        model = objects["model"]
-        defaults = {"process_group": default_group(model)}
-        if not is_layerwise(objects["lr_scheduler"]):
-            defaults["optimizer"] = objects["optimizer"]
-        if resumed is not None:
-            defaults |= self._trainings.counts_at(resumed, state.global_step)
-        self.peer = self._trainings.join(model, defaults, self.arguments, resumed)
-
-    def _resumed_position(self, state: TrainerState) -> Position | None:
+    def _resumed_position(self, epochs: Epochs) -> Position | None:
+        state = self._trainer.state
         if not state.global_step:
             return None
         if saved := saved_position(state):
             return saved
-        if self.follow_team and not self._data.epochs.is_shuffled:
+        if self.follow_team and not epochs.is_shuffled:
             effect = f"it goes on as if it had made all {state.global_step} steps itself"
             warn_of_lost_position("the Trainer's checkpoint has none", effect)
-        last = self._trainings.position._replace(progress=0, global_step=0)
-        return last.after(state.global_step, self._data.epochs)
+        return Position().after(state.global_step, epochs)
 
-    def _surround_others(self, handler: CallbackHandler) -> None:
-        """Put this callback before the user's others, and an _EarlyStop after them.
+    def _join(self, model: Any, resumed: Position | None) -> None:
+        trainer = self._trainer
+        if self.peer is not None and self._is_training:
+            self.peer.__exit__(Exception)
+        defaults = {"process_group": default_group(model)}
+        if not is_layerwise(trainer.lr_scheduler):
+            defaults["optimizer"] = trainer.optimizer
+        if resumed is not None:
+            defaults |= counts_at(self._count, resumed, trainer.state.global_step)
+        self._training = Training(model, self._count, defaults, self.arguments, resumed)
+        self.peer = self._training.peer
 
-        The list is new, since the handler is iterating over the present one.
-        """
-        callbacks = [other for other in handler.callbacks if not isinstance(other, _EarlyStop)]
-        callbacks.sort(key=lambda other: other is not self)
-        callbacks.sort(key=lambda other: not isinstance(other, DefaultFlowCallback))
-        handler.callbacks = [*callbacks, _EarlyStop(self)]
-
-    def _take_over_epochs(self, trainer: Any) -> None:
-        # Each epoch is seeded anew. A checkpoint's random state may be that of another site too.
-        self._replace_method(trainer, "_load_rng_state", lambda _: None)
-        if hasattr(trainer, "_run_epoch"):
-            run_epochs = partial(self._data.run_epochs, trainer, trainer._run_epoch)
-            self._replace_method(trainer, "_run_epoch", run_epochs)
-
-    def _catch_up(self, trainer: Any, control: TrainerControl, scheduled: int) -> None:
-        """Skip to the first step. What was due on the way is not made up for."""
-        trainings = self._trainings
+    def _catch_up(self, scheduled: int) -> None:
+        """Skip to the first step. scheduled: the steps that the scheduler has had already."""
+        trainer = self._trainer
+        training = self._training
         epochs = self._data.epochs
         state = trainer.state
         obstacle = obstacle_of(trainer) if self.follow_team else "follow_team is False"
+        follows = not obstacle and epochs.limit is None
+        is_shared = follows and trainer.args.max_steps < 0
+        training.plan(state.max_steps, is_shared)
         if obstacle:
             if self.follow_team:
                 warn_of_own_schedule(obstacle)
-            trainings.begin_again(epochs, obstacle)
-            return
+            training.begin_again(epochs, obstacle)
+        find_first_step = (lambda: 0) if obstacle else partial(self._data.restore, state)
+        first_step = find_first_step()
+        self._notes = TrainerNotes(trainer, training, first_step)
+        self._schedule = TrainerSchedule(
+            trainer, training, self._data, self._notes, follows, find_first_step, self._close
+        )
+        self._schedule.start(first_step, scheduled)
 
-        trainings.restore(epochs)
-        state.epoch = trainings.position.epoch + trainings.position.batches / epochs.batches
-        self._follower = trainer if epochs.limit is None else None
-        first_step = trainings.team_step if self._follower else self._data.own_step()
-        with before_first_step():
-            skip_to(first_step, trainer, TrainerControl(), scheduled)
-        if state.global_step >= state.max_steps:
-            if self._follower:
-                warn_of_finished_team(first_step, state.max_steps)
-            else:
-                warn_of_finished_epochs()
-            self._close(state)
-            control.should_training_stop = True
+    def _take_over(self) -> None:
+        """Replace methods of the Trainer until the training ends."""
+        trainer = self._trainer
+        schedule = self._schedule
+        self._wrap(trainer.callback_handler, "call_event", self._call_event)
+        self._wrap(trainer, "_maybe_log_save_evaluate", schedule.log_save_evaluate)
+        self._wrap(trainer, "_run_epoch", schedule.run_epochs)
+        self._wrap(trainer, "_evaluate", schedule.evaluate)
+        self._wrap(trainer, "_load_rng_state", schedule.load_rng_state)
+        self._wrap(trainer, "_finalize_training", self._finalize)
 
-    def _replace_method(self, trainer: Any, name: str, replacement: Any) -> None:
-        """Replace a method of the Trainer until the training ends."""
-        self._replaced_methods.callback(setattr, trainer, name, getattr(trainer, name))
-        setattr(trainer, name, replacement)
+    def _wrap(self, owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
+        """wrapper: its first argument is the method. Older releases of transformers lack some."""
+        if hasattr(owner, name):
+            self._replace(owner, name, partial(wrapper, getattr(owner, name)))
 
-    def on_epoch_begin(self, *_: Any, **__: Any) -> None:
-        if self._is_training:
-            self._data.begin_epoch()
+    def _replace(self, owner: Any, name: str, value: Any) -> None:
+        self._replacements.enter_context(replaced(owner, name, value))
 
-    def on_substep_end(self, *_: Any, **__: Any) -> None:
-        self._data.count_batch()
-
-    def on_step_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
-        assert self.peer is not None
-        samples = self._data.batch_size * args.gradient_accumulation_steps
-        self._data.step(samples if self.peer.needs_samples else None, state)
-        if self._follower is not None:
-            skip_to(self._trainings.team_step, self._follower, control)
-        if control.should_training_stop:
-            self._close(state)
-
-    def on_epoch_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
-        if control.should_training_stop:  # another callback may have stopped the training
-            self._close(state)
+    def _call_event(self, call: Callable[..., Any], event: str, *given: Any, **objects: Any) -> Any:
+        if event not in ("on_train_begin", "on_train_end"):
+            return self._schedule.call_event(event, *given, **objects)
+        self._replacements.close()
+        if event == "on_train_end":
+            self._end()
+        return call(event, *given, **objects)
 
     def on_log(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
@@ -205,52 +187,54 @@ class PeerCallback(TrainerCallback):
         if self.peer is not None:
             record_figures(self.peer.record, objects["logs"])
 
-    def on_save(self, *_: Any, **__: Any) -> None:
-        self._has_saved_last_average = not self._is_training
+    # The end.
 
-    def on_train_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
-        self._replaced_methods.close()
-        self._close(state)
-        self._trainings.end(state.global_step if self._follower else self._trainings.team_step)
-        best = state.best_model_checkpoint
-        if args.load_best_model_at_end and best is not None and state.is_world_process_zero:
-            is_last = best.endswith(f"-{state.global_step}")
-            if not (is_last and self._has_saved_last_average):
-                LOG.warning(
-                    "load_best_model_at_end has loaded %s, so this site has another model than "
-                    "the team's last one. The callback's peer.global_model() returns that",
-                    best,
-                )
-
-    def _close(self, state: TrainerState) -> None:
-        if self.peer is not None and self._is_training:
+    def _close(self) -> None:
+        if self._is_training:
             self._is_training = False
+            self._trained |= {one for one in self._training.model.parameters() if one.requires_grad}
+            state = self._trainer.state
             is_early = state.global_step < state.max_steps
             with naming_cause(is_early, self.follow_team and self._data.epochs.limit is not None):
-                self.peer.close()
+                self._training.peer.close()
+
+    def _finalize(self, finalize: Callable[..., Any], *given: Any, **more: Any) -> Any:
+        """A training that was over has the figures of its end, and leaves its files alone."""
+        trainer = self._trainer
+        self._schedule.catch_up()
+        self._close()
+        has_ended = self._notes.has_ended
+        if has_ended:
+            self._replace(trainer, "_load_best_model", lambda: None)
+            self._replace(trainer.args, "save_total_limit", None)
+        if self._training.course.is_over and not self._data.has_stepped:
+            self._wrap(trainer, "log", self._log_earlier_end)
+        output = finalize(*given, **more)
+        return output._replace(training_loss=output.metrics["train_loss"])
+
+    def _log_earlier_end(self, log: Callable[..., None], metrics: dict[str, float]) -> None:
+        metrics |= (self._training.course.summary or {}).get("metrics", {})
+        self._trainer.state.epoch = metrics.get("epoch", self._trainer.state.epoch)
+        if not self._notes.has_ended:
+            log(metrics)
+
+    def _end(self) -> None:
+        training = self._training
+        state = self._trainer.state
+        self._close()
+        training.end([self._data.loader], self._notes.summary())
+        # A best model has steps without noise, which a private site must not send.
+        if self._trainer.args.load_best_model_at_end and math.isinf(training.peer.epsilon):
+            share_best_model(training, self._trained, state)
+        self._notes.keep(state.global_step, has_ended=True)
 
 
-class _EarlyStop(TrainerCallback):
-    """The last callback. It closes the peer before the Trainer can load its best model."""
-
-    def __init__(self, first: PeerCallback):
-        self._first = first
-
-    def on_evaluate(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any
-    ) -> None:
-        if control.should_training_stop:
-            self._first._close(state)
-
-
-def _caller(kind: type) -> Any:
-    """The nearest such object on the call stack, or None. Callbacks are not given the Trainer."""
+def _calling_trainer() -> Any:
+    """The nearest Trainer on the call stack. Callbacks are not given it."""
     frame = inspect.currentframe()
     while frame is not None:
         caller = frame.f_locals.get("self")
-        if isinstance(caller, kind):
+        if isinstance(caller, Trainer):
             return caller
         frame = frame.f_back
-    return None
+    raise UsageError("PeerCallback is called by no Trainer of transformers; expected one")

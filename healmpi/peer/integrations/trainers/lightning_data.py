@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, IterableDataset
 from healmpi.peer.integrations.trainers.lightning_names import is_instance
 from healmpi.peer.integrations.trainers.position import Epochs, Position, warn_of_lost_position
 from healmpi.peer.integrations.trainers.reseeding import is_shuffled
-from healmpi.peer.integrations.trainers.trainings import Trainings
+from healmpi.peer.integrations.trainers.training import Training
 
 
 def epochs_of(trainer: Any, follows_fastest: bool) -> Epochs:
@@ -49,7 +49,7 @@ class LightningData:
     - has_moved: the site's position is further than the trainer's checkpoint
     """
 
-    def __init__(self, trainer: Any, trainings: Trainings, has_moved: bool):
+    def __init__(self, trainer: Any, trainings: Training, has_moved: bool):
         self._trainer = trainer
         self._trainings = trainings
         self._is_first_epoch = True

@@ -6,7 +6,7 @@ import logging
 import math
 from typing import Any, NamedTuple
 
-from healmpi.peer.checkpoint.migrations import with_global_step
+from healmpi.peer.checkpoint.migrations import migrated_position
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -16,19 +16,16 @@ NO_SEED = -1
 class Position(NamedTuple):
     """A site after one of its steps.
 
-    - trial, phase: how many new models its callback has had, and how many trainings of this model
-    - phase_start: the team's steps at the start of this training, in the count that it follows
     - progress, global_step: the team's two counts now
     - steps, epoch: the site's own steps and finished epochs in this training
     - batches: how many of the present epoch it has trained on
     - seed: of that epoch's order
+    - generators: their states when that epoch began, if its order follows from them and not `seed`
     - batching: how that epoch is cut into batches, or '' if that is unknown
     - site: where the site listens, or its host
+    - plan, team_end: the site's last step and the team's, if epochs set them; or else 0
     """
 
-    trial: int = 0
-    phase: int = 0
-    phase_start: int = 0
     progress: int = 0
     steps: int = 0
     epoch: int = 0
@@ -37,6 +34,9 @@ class Position(NamedTuple):
     batching: str = ""
     site: str = ""
     global_step: int = 0
+    generators: str = ""
+    plan: int = 0
+    team_end: int = 0
 
     @staticmethod
     def parse(fields: Any) -> Position | None:
@@ -44,7 +44,7 @@ class Position(NamedTuple):
         usual = Position._field_defaults
         if not isinstance(fields, dict):
             return None
-        fields = with_global_step(fields)
+        fields = migrated_position(fields)
         if any(type(fields.get(name)) is not type(usual[name]) for name in usual):
             return None
         return Position(*(fields[name] for name in usual))
@@ -56,7 +56,8 @@ class Position(NamedTuple):
 
     def at(self, steps: int, epoch: int, batches: int = 0) -> Position:
         """Another position in this training, whose order is unknown."""
-        return self._replace(steps=steps, epoch=epoch, batches=batches, seed=NO_SEED, batching="")
+        moved = self._replace(steps=steps, epoch=epoch, batches=batches)
+        return moved._replace(seed=NO_SEED, generators="", batching="")
 
     def after(self, steps: int, epochs: Epochs) -> Position:
         """Where a site would be that had made so many steps itself."""

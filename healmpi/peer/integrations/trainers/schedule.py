@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from healmpi.peer.launch.settings import launched
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -29,28 +28,6 @@ def check_following(follow_team: Any, count: Any) -> None:
         raise UsageError("count", count, f"expected {GLOBAL_STEP!r} or {PROGRESS!r}")
     if count == GLOBAL_STEP and not follow_team:
         raise UsageError("count", count, "expected it only with follow_team=True")
-
-
-def warn_of_finished_team(steps: int, end: int) -> None:
-    _warn_of_end(f"the team has already made {steps} of {end} steps", "`max_steps` or the epochs")
-
-
-def warn_of_finished_epochs() -> None:
-    _warn_of_end("this site has already made its epochs", "the epochs")
-
-
-def _warn_of_end(cause: str, limit: str) -> None:
-    other_ways = (
-        ", or give PeerCallback follow_team=False. For a new trial or fold, give it trial=NUMBER"
-    )
-    if launched():
-        other_ways = ". For a new training, give `healmpi launch` another file with --team"
-    LOG.warning(
-        "%s, so this peer takes the team's model and does not train. To train on, raise %s%s",
-        cause,
-        limit,
-        other_ways,
-    )
 
 
 def warn_of_own_schedule(reason: str) -> None:

@@ -6,15 +6,14 @@ The Trainer would compute that position from its `global_step`, which may count 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import Any
 
 from transformers import TrainerState, TrainingArguments
 from transformers.trainer_utils import has_length
 
 from healmpi.peer.integrations.trainers.position import Epochs, Position
-from healmpi.peer.integrations.trainers.reseeding import is_shuffled
-from healmpi.peer.integrations.trainers.trainings import Trainings
+from healmpi.peer.integrations.trainers.reseeding import generator_states, is_shuffled
+from healmpi.peer.integrations.trainers.training import Training
 
 STATE_KEY = "healmpi"
 """Of the position, among the states of callbacks in trainer_state.json."""
@@ -28,65 +27,78 @@ def _callback_states(state: TrainerState) -> dict[str, Any]:
     return getattr(state, "stateful_callbacks", {})  # since transformers 4.41
 
 
+def epochs_of(args: TrainingArguments, loader: Any, follows_fastest: bool) -> Epochs:
+    counts_epochs = args.max_steps < 0 and not follows_fastest
+    return Epochs(
+        batches=len(loader) if has_length(loader) else math.inf,
+        accumulation=args.gradient_accumulation_steps,
+        limit=math.ceil(args.num_train_epochs) if counts_epochs else None,
+        is_shuffled=is_shuffled([loader]),
+    )
+
+
 class TrainerData:
-    """Counts the epochs and batches of one call of `train`.
+    """Counts the passes over the loader, and their batches, in one call of `train`.
 
     - batch_size: the samples of a batch. `auto_find_batch_size` makes it less than `args` says
     """
 
-    def __init__(self, trainings: Trainings, args: TrainingArguments, loader: Any, batch_size: int):
-        counts_epochs = args.max_steps < 0 and not trainings.follows_fastest
+    def __init__(self, training: Training, args: TrainingArguments, loader: Any, batch_size: int):
         self.batch_size = batch_size
-        self._trainings = trainings
+        self.loader = loader
+        self.epochs = epochs_of(args, loader, training.follows_fastest)
+        self.epoch = -1
+        self.has_stepped = False
+        self._training = training
         self._args = args
-        self._loader = loader
-        self.epochs = Epochs(
-            batches=len(loader) if has_length(loader) else math.inf,
-            accumulation=args.gradient_accumulation_steps,
-            limit=math.ceil(args.num_train_epochs) if counts_epochs else None,
-            is_shuffled=is_shuffled([loader]),
-        )
-        self._epoch = -1
         self._batches = 0
 
-    def own_step(self) -> int:
-        """The `global_step` at which the site goes on, if epochs end the training."""
-        epoch = self._trainings.position.epoch
-        return int(epoch * self.epochs.steps + self._prepare(epoch) // self.epochs.accumulation)
+    @property
+    def samples(self) -> int | None:
+        """The argument of the peer's step."""
+        samples = self.batch_size * self.epochs.accumulation
+        return samples if self._training.peer.needs_samples else None
+
+    def restore(self, state: TrainerState) -> int:
+        """Go to the site's position. Returns the `global_step` at which it goes on."""
+        training = self._training
+        epochs = self.epochs
+        training.restore(epochs)
+        epoch = training.position.epoch
+        state.epoch = epoch + training.position.batches / epochs.batches
+        if epochs.limit is None:
+            return training.team_step
+        return int(epoch * epochs.steps + self._prepare(epoch) // epochs.accumulation)
 
     def begin_epoch(self) -> None:
-        self._epoch = max(self._epoch + 1, self._trainings.position.epoch)
-        done = self._prepare(self._epoch)
+        self.epoch = max(self.epoch + 1, self._training.position.epoch)
+        done = self._prepare(self.epoch)
         self._batches = 0 if self._args.ignore_data_skip else done
 
     def _prepare(self, epoch: int) -> int:
         sizes = f"{self.batch_size} ({self.epochs.accumulation} in a step)"
-        return self._trainings.begin_epoch(epoch, self.epochs, [self._loader], sizes)
+        # A founder that resumes the Trainer's checkpoint draws what the Trainer alone would.
+        states = generator_states([self.loader])
+        return self._training.begin_epoch(epoch, self.epochs, [self.loader], sizes, states)
 
     def count_batch(self) -> None:
         self._batches += 1
 
-    def step(self, samples: int | None, state: TrainerState) -> None:
-        trainings = self._trainings
+    def step(self, state: TrainerState) -> None:
+        training = self._training
+        self.has_stepped = True
         self.count_batch()
         ends_epoch = self._batches == self.epochs.batches
-        trainings.step(samples, trainings.position.steps + 1, self._batches, ends_epoch)
-        _callback_states(state)[STATE_KEY] = trainings.position._asdict()
+        training.step(self.samples, training.position.steps + 1, self._batches, ends_epoch)
+        _callback_states(state)[STATE_KEY] = training.position._asdict()
 
-    def run_epochs(self, trainer: Any, run_epoch: Callable[..., None], **given: Any) -> None:
-        """Stands in for the Trainer's `_run_epoch`, and runs all epochs that are left."""
-        while not trainer.control.should_training_stop:
-            if hasattr(self._loader, "set_epoch"):  # a loader that skips may hide its sampler
-                self._loader.set_epoch(self._epoch)
-            own = {
-                "epoch": self._epoch,
-                "epochs_trained": self._epoch,
-                "steps_trained_in_current_epoch": self._batches,
-                "resume_from_checkpoint": "" if self._batches else None,
-            }
-            run_epoch(**given | own)
-            if self._epoch + 1 >= trainer.state.num_train_epochs:
-                trainer.control.should_training_stop = True
-            if not trainer.control.should_training_stop:
-                handler = trainer.callback_handler
-                trainer.control = handler.on_epoch_begin(self._args, trainer.state, trainer.control)
+    def arguments_of_epoch(self, checkpoint: str | None) -> dict[str, Any]:
+        """Those of the Trainer's `_run_epoch`. checkpoint: whose random state it shall load."""
+        if hasattr(self.loader, "set_epoch"):  # a loader that skips may hide its sampler
+            self.loader.set_epoch(self.epoch)
+        return {
+            "epoch": self.epoch,
+            "epochs_trained": self.epoch,
+            "steps_trained_in_current_epoch": self._batches,
+            "resume_from_checkpoint": checkpoint or ("" if self._batches else None),
+        }

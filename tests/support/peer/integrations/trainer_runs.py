@@ -97,8 +97,12 @@ class Run:
                 return {"loss": run._loss(labels, augmentation)}
 
         class AfterStep(transformers.TrainerCallback):
+            seen = 0
+
             def on_step_end(self, *_, **__):
-                run.after_step(len(run.steps))
+                if len(run.steps) > self.seen:  # it also hears of the steps of others
+                    self.seen = len(run.steps)
+                    run.after_step(self.seen)
 
         self.module = Module()
         self.module.weight = self.weight

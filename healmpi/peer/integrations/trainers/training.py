@@ -1,0 +1,266 @@
+"""One training of a callback: its peer, its step in the team's plan, and its position."""
+
+from __future__ import annotations
+
+import logging
+import math
+import socket
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from torch import nn
+
+from healmpi.peer.checkpoint.migrations import in_first_training
+from healmpi.peer.integrations.sites.process_group import Ranks
+from healmpi.peer.integrations.trainers.position import (
+    NO_SEED,
+    Epochs,
+    Position,
+    warn_of_lost_position,
+)
+from healmpi.peer.integrations.trainers.reseeding import (
+    Reseeding,
+    generator_states,
+    generators_of,
+    set_generator_states,
+)
+from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP
+from healmpi.peer.peer import TrainerPeer
+from healmpi.peer.training.model.optimizers.optimizers import unwrapped
+from healmpi.settings import plural
+
+LOG = logging.getLogger("healmpi.peer")
+
+
+def counts_at(count: str, saved: Position, steps: int) -> dict[str, int]:
+    """The arguments of Peer for a trainer's checkpoint with so many steps."""
+    if count == GLOBAL_STEP:
+        global_step = max(saved.global_step, steps)
+        return {"progress": max(saved.progress, global_step), "global_step": global_step}
+    progress = max(saved.progress, steps)
+    return {"progress": progress, "global_step": saved.global_step or progress}
+
+
+class Training:
+    """Making it joins the team of the next stage. All ranks of a site make the same calls.
+
+    - count: that of the callback
+    - defaults, given: the arguments of Peer from the trainer and from the user
+    - resumed: the position that the trainer has restored
+    """
+
+    def __init__(
+        self,
+        model: nn.Module,
+        count: str,
+        defaults: Mapping[str, Any],
+        given: Mapping[str, Any],
+        resumed: Position | None,
+    ):
+        counts = "progress", "global_step"
+        if any(name in given for name in counts):  # the two belong together
+            defaults = {name: value for name, value in defaults.items() if name not in counts}
+        self.arguments = {**defaults, **given}
+        self.model = model
+        self.follows_fastest = count == GLOBAL_STEP
+        self.position = resumed or Position()
+        group = self.arguments["process_group"]
+        self._ranks = None if group is None else Ranks(group, model)
+        self._reseeding = Reseeding()
+        self._shared_plan = 0
+        self._stretched_step = 0
+        self.peer = TrainerPeer(model, **self.arguments)
+        self.course = self.peer.course
+
+    def may_go_on(self, model: nn.Module, optimizer: Any) -> bool:
+        """Whether the open peer fits a training that begins again after an exception."""
+        earlier = self.arguments.get("optimizer")
+        if model is not self.model or earlier is None or not self.peer._is_open:
+            return False
+        return unwrapped(earlier)[-1] in unwrapped(optimizer)
+
+    def release(self) -> None:
+        """Give the script's loaders and samplers their own seeds back."""
+        self._reseeding.undo()
+
+    def end(self, loaders: Sequence[Any], summary: Any = None) -> None:
+        self.release()
+        self.course.end(summary, generators_of(loaders))
+
+    @property
+    def _site(self) -> str:
+        name, *_ = self.exchange(str(self.arguments.get("listen") or socket.gethostname()))
+        return name
+
+    def exchange(self, value: Any) -> list[Any]:
+        """The value of each rank."""
+        return [value] if self._ranks is None else self._ranks.exchange(value)
+
+    # The plan.
+
+    def plan(self, end: float, is_shared: bool) -> None:
+        """Say at which step the trainer would end. Call this first.
+
+        - is_shared: epochs set that step. The team then makes the longest plan of its sites
+        """
+        self.course.plan(int(end) if math.isfinite(end) else 0, is_shared)
+        self._shared_plan = int(end) if is_shared else 0
+        self._stretched_step = 0
+
+    @property
+    def _team_end(self) -> int:
+        """A site that restarts may be the first, so its position keeps what it has heard."""
+        if not self._shared_plan:
+            return 0
+        saved = self.position.team_end if self.position.plan == self._shared_plan else 0
+        return max(self.course.team_end, saved, self._shared_plan)
+
+    @property
+    def is_stretched(self) -> bool:
+        """Whether the site makes more steps than it counts, since another has a longer plan."""
+        return self._team_end > self._shared_plan
+
+    @property
+    def team_step(self) -> int:
+        """How far the team is, as a step of this site's plan."""
+        steps = self.peer.global_step if self.follows_fastest else self.peer.progress
+        if not self._shared_plan:
+            return steps
+        stretched = steps * self._shared_plan // self._team_end
+        self._stretched_step = max(self._stretched_step, stretched)  # the team's end can grow
+        return self._stretched_step
+
+    def follow_model(self, step: int) -> None:
+        """Call this before each forward pass. step: how many the trainer's callbacks have seen."""
+        if self._shared_plan:
+            step = math.ceil(step * self._team_end / self._shared_plan)
+        self.course.follow_model(min(step, self.peer.global_step) if self.follows_fastest else None)
+
+    # The position.
+
+    def restore(self, epochs: Epochs) -> None:
+        """Go on from the position in `checkpoint`, unless the trainer's is further."""
+        own = self.position
+        saved = Position.parse(in_first_training(self.peer.position, epochs.limit))
+        if saved is None:
+            if not own.steps and not self.course.is_over:
+                self._begin_without_position(epochs)
+        elif saved.reach >= own.reach:
+            self.position = saved._replace(site=self._site)
+        reached = self.position
+        if epochs.limit is not None and (reached.epoch, reached.batches) > (epochs.limit, 0):
+            last_step = min(reached.steps, epochs.limit * epochs.steps)
+            self.position = reached.at(int(last_step), epochs.limit)
+        self._stretched_step = 0  # the position may know of a later end
+
+    def _begin_without_position(self, epochs: Epochs) -> None:
+        restart = self.peer._restart
+        given, *_ = self.exchange(int(self.arguments.get("progress") or 0))
+        steps = max(restart.steps_without_position, given)
+        if steps > 0 and epochs.limit is not None and math.isfinite(epochs.batches):
+            self.position = self.position.after(steps, epochs)
+            effect = f"it goes on as if it had made all {steps} steps itself"
+            warn_of_lost_position("its checkpoint has none", effect)
+        elif not epochs.is_shuffled or epochs.limit is not None:
+            self._warn_of_beginning("it has no `checkpoint` of its own with a position")
+
+    def begin_again(self, epochs: Epochs, cause: str) -> None:
+        """In place of `restore`, for a trainer that makes all its steps again: say what that means."""
+        if self.course.is_over:
+            return
+        has_restarted = self.peer.position or self.peer._restart.steps_without_position
+        if has_restarted and self.team_step > 0 and not self.position.steps:
+            LOG.warning(
+                "this site goes on from a model with %d steps, but begins its schedule and its "
+                "data again, since %s",
+                self.team_step,
+                cause,
+            )
+        elif not epochs.is_shuffled:
+            self._warn_of_beginning(cause)
+
+    def _warn_of_beginning(self, cause: str) -> None:
+        if self.team_step > 0 and not self.position.steps and self._may_have_returned():
+            LOG.warning(
+                "the team has made %d steps, but this site reads its data from the beginning, "
+                "since %s. If it has trained before, it repeats those samples",
+                self.team_step,
+                cause,
+            )
+
+    def _may_have_returned(self) -> bool:
+        """Whether the team has steps of a peer that has left. Only the first rank knows that."""
+        if self._ranks is not None and not self._ranks.is_first:
+            return False
+        members = self.peer.status()["members"]
+        progress = max((member["progress"] for member in members), default=0)
+        return progress > sum(member["steps"] for member in members)
+
+    def begin_epoch(
+        self, epoch: int, epochs: Epochs, loaders: Sequence[Any], sizes: str, states: str = ""
+    ) -> int:
+        """Seed an epoch, and return how many of its batches the site has had before a restart.
+
+        The founder of a team seeds nothing. It notes the generators' states, to repeat its order.
+
+        - sizes: of its batches, in words
+        - states: the `generator_states` from which the script draws this order, if it is the founder
+        """
+        ranks = 1 if self._ranks is None else self._ranks.count
+        batching, *_ = self.exchange(
+            f"{epochs.batches} batches of {sizes} on {plural(ranks, 'rank')}"
+        )
+        site = self._site
+        before = self.position
+        is_founder = self.course.keeps_generators
+        batches = 0
+        if before.epoch == epoch:
+            batches = _batches_to_skip(before, epochs, batching, site, is_founder)
+        seed = self.peer.seed
+        has_order = batches > 0 and before.seed != NO_SEED
+        if has_order and not before.generators:
+            seed, states = before.seed, ""
+        elif has_order and not (is_founder and states):
+            states = before.generators
+            set_generator_states(loaders, states)
+        else:
+            states = (states or generator_states(loaders)) if is_founder else ""
+        if not states:
+            self._reseeding.reseed(loaders, (seed, epoch), self.exchange, ranks)
+        self.position = before._replace(
+            epoch=epoch, batches=batches, seed=seed, generators=states, batching=batching, site=site
+        )
+        return batches
+
+    def step(self, samples: int | None, steps: int, batches: int, ends_epoch: bool) -> None:
+        """Make the peer's step. steps, batches: as in the Position after it."""
+        position = self.position._replace(
+            steps=steps, batches=batches, plan=self._shared_plan, team_end=self._team_end
+        )
+        if ends_epoch:
+            position = position.at(steps, position.epoch + 1)
+        self.peer.position = position._asdict()
+        self.peer.step(samples)
+        self.position = position._replace(
+            progress=self.peer.progress, global_step=self.peer.global_step
+        )
+
+
+def _batches_to_skip(
+    position: Position, epochs: Epochs, batching: str, site: str, is_founder: bool
+) -> int:
+    if not position.batches:
+        return 0
+    if position.batching not in ("", batching):
+        cause = f"an epoch had {position.batching}, and now has {batching}"
+        warn_of_lost_position(cause, "it begins this epoch again")
+        return 0
+    if is_founder:
+        return position.batches
+    if epochs.is_shuffled and epochs.limit is None:
+        # Several sites may resume from one checkpoint of a trainer, and must not share its order.
+        return position.batches if position.seed != NO_SEED and position.site == site else 0
+    if epochs.is_shuffled and position.seed == NO_SEED:
+        effect = "the rest of this epoch repeats some samples, and leaves out others"
+        warn_of_lost_position("its order was not saved", effect)
+    return position.batches
