@@ -150,12 +150,23 @@ def _check_continued(life, earlier, alone):
         assert counted == (due if training.result else due[: len(counted)]), name
 
         if first and counted:
-            step = training.steps[numbers.index(first)]
-            known = [row for one in before for row in one.steps if expected.number_of(row) == first]
-            assert not known or step["weights"] in [row["weights"] for row in known], name
+            made = [row for one in before for row in one.steps]
+            _check_weights(training.steps[numbers.index(first)], made, expected)
         if name.startswith("trainer.stream"):
             batches = [expected.steps[number]["batch"] for number in numbers]
             assert [step["batch"] for step in training.steps] == batches
+
+
+def _check_weights(step, made, expected):
+    """A restart has the weights that one of the earlier lives has had at this step."""
+    number = expected.number_of(step)
+    compared = {*step["weights"]}
+    if number in expected.changes and step["training"].startswith("own_loop"):
+        # A loop shows its change only after the step, which the ended stage's tensors have made.
+        compared -= {*expected.steps[number - 1]["trained"]}
+    known = [row["weights"] for row in made if expected.number_of(row) == number]
+    fits = [all(one[name] == step["weights"][name] for name in compared) for one in known]
+    assert any(fits) or not known, (step["training"], number)
 
 
 def check_team(machines, alone, has_all_files=True):

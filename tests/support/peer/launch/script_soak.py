@@ -87,11 +87,13 @@ def in_a_team(folder, program, alone, meetings, lags, *options, kill=None):
     return machines
 
 
-def trial(seed, folder):
+def trial(seed, folder, only):
     rng = random.Random(seed)
     kind = rng.choice(["restarts", "restarts", "team", "team with a kill"])
-    scripts = [one for one in SCRIPTS if kind != "team with a kill" or one not in WITH_OWN_BEST]
-    program = " ".join([*rng.sample(scripts, rng.randint(1, 3)), LAST_SCRIPT])
+    scripts = [one for one in SCRIPTS if one.startswith(only)]
+    if kind == "team with a kill":
+        scripts = [one for one in scripts if one not in WITH_OWN_BEST]
+    program = " ".join([*rng.sample(scripts, min(len(scripts), rng.randint(1, 3))), LAST_SCRIPT])
     options = rng.choice([(), (), ("--wait",)])
     delay_s = rng.choice([0, rng.uniform(0, 0.1), rng.uniform(0, 1)])
     print(f"seed {seed}: {kind}", *options, f"of {program}", flush=True)
@@ -122,13 +124,14 @@ def main():
     parser.add_argument("minutes", nargs="?", type=float, default=10, help="default: 10")
     fresh = random.SystemRandom().randrange(10**9)
     parser.add_argument("--seed", type=int, default=fresh, help="the first; each further adds 1")
+    parser.add_argument("--only", default="", help="the scripts whose names begin so")
     options = parser.parse_args()
     end = time.monotonic() + 60 * options.minutes
     count = failed = 0
     while count == 0 or time.monotonic() < end:
         folder = Path(tempfile.mkdtemp(prefix="healmpi-scripts-"))
         try:
-            trial(options.seed + count, folder)
+            trial(options.seed + count, folder, options.only)
         except Exception:
             failed += 1
             print(f"{traceback.format_exc()}seed {options.seed + count} has failed in {folder}")
