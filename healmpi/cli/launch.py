@@ -7,6 +7,7 @@ import os
 import shlex
 import shutil
 import socket
+import subprocess
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -30,13 +31,15 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
         "file, which has a key and that machine's address. With a copy of the file, the same command "
         "joins on any other machine. A Hugging Face Trainer and a Lightning Trainer need no edit; a "
         "loop of your own calls healmpi.Peer(model, optimizer=optimizer). The exit code is the "
-        "script's, or 2 if the team refuses it or cannot be reached."
+        "script's, or 2 if it has made no peer, is refused, or cannot reach the team."
     )
     launch = commands.add_parser("launch", help="run a script as a peer", description=text)
     text = "a Python file, or a program such as torchrun, with its arguments"
     launch.add_argument("script", nargs=argparse.REMAINDER, metavar="SCRIPT ...", help=text)
     text = "the team's file; a new one begins a new training (default: team.toml)"
     launch.add_argument("--team", type=path_of, default="team.toml", metavar="FILE", help=text)
+    text = "go on from the checkpoints, although the command or its files have changed"
+    launch.add_argument("--resume", action="store_true", help=text)
     text = "wait for so many peers before the first step (default: --local-peers)"
     launch.add_argument("--min-peers", type=int, metavar="N", help=text)
     text = "start so many peers on this machine; {peer} in the command is their number (default: 1)"
@@ -69,8 +72,13 @@ def execute(options: argparse.Namespace) -> int:
         raise UsageError("torchrun comes after this command: healmpi launch torchrun ... train.py")
     _check_range("--local-peers", options.local_peers, 1, MOST_LOCAL_PEERS)
     _check_range("--max-restarts", options.max_restarts, 0, MOST_RESTARTS)
-    command = _command_of(options.script)
+    words = options.script[1:] if options.script[:1] == ["--"] else options.script
+    command = _command_of(words)
+    if "--help" in command or command[-1] == "-h":  # that needs no team
+        return subprocess.call(command, env=options.environment)
     wishes = Wishes(
+        script=words,
+        resumes=options.resume,
         team=options.team,
         listen=options.listen,
         advertise=options.advertise,
@@ -83,10 +91,11 @@ def execute(options: argparse.Namespace) -> int:
     machine = Machine(wishes)
     for line in _introduction(machine, options):
         say(line)
+    machine.check_folders()
     if options.local_peers > 1:  # or their threads would compete for the cores
         threads = max(1, len(os.sched_getaffinity(0)) // options.local_peers)
         options.environment.setdefault("OMP_NUM_THREADS", str(threads))
-    numbers = map(str, range(options.local_peers))
+    numbers = map(str, machine.numbers)
     commands = [[word.replace("{peer}", number) for word in command] for number in numbers]
     supervision = Supervision(options.environment, options.max_restarts, say)
     return supervise(commands, machine.peers, supervision)
@@ -117,10 +126,11 @@ def _peer_arguments(options: argparse.Namespace) -> dict[str, Any]:
 
 def _command_of(words: list[str]) -> list[str]:
     """A Python file runs in healmpi's Python. Raises UsageError."""
-    words = words[1:] if words[:1] == ["--"] else words
     if not words:
         raise UsageError("the script is missing, as in: healmpi launch train.py --epochs 3")
     first, *arguments = words
+    if os.path.basename(first) == "srun":
+        raise UsageError("srun comes before this command: srun healmpi launch train.py")
     if first.endswith(".py") and os.path.isfile(first):
         return [sys.executable, first, *arguments]
     beside = os.path.dirname(sys.executable)

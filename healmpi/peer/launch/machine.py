@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.peer.launch import addresses
+from healmpi.peer.launch.command_file import command_of
 from healmpi.peer.launch.settings import Launch
 from healmpi.peer.launch.team_file import TeamFile, create_team_file, read_team_file
 from healmpi.peer.transport.tcp import address_in
@@ -31,6 +32,8 @@ FREE_THE_PORT = (
 class Wishes(NamedTuple):
     """The options of `healmpi launch`. defaults: further arguments of Peer."""
 
+    script: list[str]
+    resumes: bool
     team: Path
     listen: str | None
     advertise: str | None
@@ -46,19 +49,32 @@ class Machine:
 
     - is_new: it has written that file
     - folder: has a checkpoint folder for each peer
+    - numbers: of its peers
     """
 
     def __init__(self, wishes: Wishes):
         self._wishes = wishes
         self._listen = None if wishes.listen is None else address_in("--listen", wishes.listen)
         self._advertise = self._advertised()
+        # The tasks of srun on one node are local peers, each with a launcher of its own.
+        first = int(os.environ.get("SLURM_LOCALID", 0)) * wishes.local_peers
+        self.numbers = range(first, first + wishes.local_peers)
         self.is_new = not os.path.lexists(wishes.team) and self._found()
         self.team = read_team_file(wishes.team, "--team")
         if self._listen is None and not wishes.dials_out:
             self._listen = _own_address(self.team)
         usual_folder = wishes.team.with_name(f"{wishes.team.stem}-{self.team.id}")
         self.folder = wishes.checkpoint or usual_folder
-        self.peers = [self._settings(number) for number in range(wishes.local_peers)]
+        self._command = command_of(wishes.script, self.team.id, wishes.team, wishes.options)
+        self.peers = [*map(self._settings, self.numbers)]
+
+    def check_folders(self) -> None:
+        """Raises UsageError if they have the checkpoints of another command."""
+        anew = "use `healmpi launch --team NEW.toml`, and copy that file to the other machines"
+        if self._wishes.checkpoint:
+            anew = "use `healmpi launch --checkpoint NEW_FOLDER`"
+        for peer in self.peers:
+            peer.check(self.folder / peer.name, sorted(self.folder.glob("*/")), anew)
 
     def _advertised(self) -> Address | None:
         advertise = self._wishes.advertise
@@ -80,14 +96,15 @@ class Machine:
                 "it does not exist, and with --dial-out this machine cannot be the first of a team"
             )
             raise UsageError("--team", str(wishes.team), why)
-        ip = addresses.LOOPBACK if wishes.local_peers > 1 else addresses.own_ip()
+        is_local = wishes.local_peers > 1 and os.environ.get("SLURM_STEP_NUM_NODES", "1") == "1"
+        ip = addresses.LOOPBACK if is_local else addresses.own_ip()
         listen = self._listen or Address(ip, PORT)
-        for number in range(wishes.local_peers):
+        for number in self.numbers:
             addresses.check_free(_shifted(listen, number), OTHER_PORT)
         return create_team_file(wishes.team, self._advertise or listen, "--team")
 
     def _settings(self, number: int) -> Launch:
-        wishes = self._wishes
+        wishes, resumes = self._wishes, self._wishes.resumes
         listen = self._listen and _shifted(self._listen, number)
         advertise = self._advertise and _shifted(self._advertise, number)
         is_first = _is_among(advertise or listen, self.team.addresses)
@@ -109,7 +126,10 @@ class Machine:
             options=None if wishes.options is None else str(wishes.options.absolute()),
             is_first=is_first,
             memory=str(folder / f"{name}.members"),
-            prefix=f"peer {number}: " if wishes.local_peers > 1 else "",
+            prefix=f"peer {number}: " if self.numbers.stop > 1 else "",
+            training=self._command.training(self.team.key) if is_first and not resumes else 0,
+            resumes=resumes,
+            command=self._command,
         )
 
 

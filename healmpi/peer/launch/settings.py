@@ -10,14 +10,21 @@ import contextlib
 import json
 import logging
 import os
+import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.files.atomic import replacing
+from healmpi.peer.launch.command_file import Command, has_ended_stage
+from healmpi.settings import UsageError
 
 VARIABLE = "HEALMPI_LAUNCH"
 
 HAS_PEER, REFUSED = "peer", "refused"
+
+USAGE = 2
+"""The exit code for bad input."""
 
 MOST_REMEMBERED = 16
 """Of the members' addresses."""
@@ -39,6 +46,7 @@ class Launch(NamedTuple):
     - training: the id of the training that its command begins (protocol/training_history.py);
       0 if it goes on with any training of its team
     - resumes: its user has said that it goes on, also from the checkpoints of another command
+    - command: the fields of its Command (command_file.py)
     """
 
     name: str
@@ -51,6 +59,7 @@ class Launch(NamedTuple):
     prefix: str = ""
     training: int = 0
     resumes: bool = False
+    command: Sequence[Any] = ()
 
     def as_json(self) -> str:
         return json.dumps(self._asdict())
@@ -59,10 +68,38 @@ class Launch(NamedTuple):
         with contextlib.suppress(OSError):  # the launcher has gone
             Path(self.report).write_text(f"{outcome}\n{why}", encoding="utf-8")
 
+    def tell_of(self, error: BaseException) -> None:
+        """That has ended the script. torch passes on the error of a spawned process as a text."""
+        spawned = re.search(r"^healmpi\.settings\.UsageError: (.*)", str(error), re.MULTILINE)
+        if spawned or isinstance(error, UsageError):
+            self.tell(REFUSED, spawned[1] if spawned else str(error))
+
     def told(self) -> tuple[str, str]:
         """HAS_PEER, or REFUSED and why. Both are empty until the script has made a Peer."""
         outcome, _, why = _text_of(self.report).partition("\n")
         return outcome, why
+
+    def check(self, folder: Path, neighbours: Sequence[Path], anew: str) -> None:
+        """Refuse the checkpoints of another command, as `Command.check` does. Raises UsageError.
+
+        On a shared disk the machines may well have other commands. So neighbours count only if
+        this peer could take their model without a running team.
+        """
+        command = Command(*self.command)
+        if not self.place:  # the script has its own addresses, and so its own team
+            command = command._replace(team="")
+        needs_team = not (self.is_first or any(map(has_ended_stage, neighbours)))
+        if not self.resumes:
+            command.check(folder, () if needs_team else neighbours, anew)
+
+    def claim(self, folder: Path, neighbours: Sequence[Path]) -> None:
+        """A Peer calls this with its `checkpoint`, which the launcher may not know."""
+        self.check(folder, neighbours, "give the script another folder for its `checkpoint`")
+        try:
+            Command(*self.command).claim(folder)
+        except OSError as error:
+            why = f"expected a folder that can be written ({error.strerror})"
+            raise UsageError("checkpoint", str(folder), why) from None
 
     def remembered(self) -> list[str]:
         return _text_of(self.memory).split()

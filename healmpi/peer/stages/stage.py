@@ -124,6 +124,9 @@ class Stage:
         self.store = Store(given.checkpoint, self.id, address, given.are_ranks, key)
         if given.launch and not given.launch.resumes:
             _check_key(self.store)
+        if given.launch:
+            top = Store(given.checkpoint, StageId(0, 0), address, given.are_ranks, key)
+            given.launch.claim(top.first, top.firsts_beside)
         result = None if self._trains_on else self.store.result(self.training.id)
         # Whoever starts a loop again by hand wants it to train on. DP-SGD cannot begin later.
         is_repeated = given.is_managed and self.unit != SAMPLE

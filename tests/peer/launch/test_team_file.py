@@ -98,6 +98,7 @@ def test_a_file_that_all_can_read_and_a_plain_key_are_refused(file, tmp_path, ca
     [
         ([], "the script is missing"),
         (["absent.py"], "expected a Python file that exists, or a program"),
+        (["srun", "python", "train.py"], "srun healmpi launch train.py"),
         (["--local-peers", "0", "true"], "--local-peers = 0 is not allowed"),
         (["--min-peers", "0", "true"], "--min-peers = 0 is not allowed"),
         (["--max-restarts", "-1", "true"], "--max-restarts = -1 is not allowed"),
