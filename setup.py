@@ -1,4 +1,4 @@
-"""Compiles the optional kernel, and writes the git commit into wheels and source distributions.
+"""Compiles the optional kernel, installs the launcher's hook, and writes the git commit into builds.
 
 All else is in pyproject.toml.
 """
@@ -21,6 +21,8 @@ KERNEL = Extension(
     optional=True,
 )
 
+HOOK = "healmpi/peer/launch/hook/healmpi-launch.pth"
+
 
 def write_commit(folder: str) -> None:
     source = runpy.run_path("healmpi/results/commit.py")
@@ -32,7 +34,10 @@ def write_commit(folder: str) -> None:
 class BuildWithCommit(build_py):
     def run(self) -> None:
         super().run()
-        if not self.editable_mode:
+        if self.editable_mode:  # such a wheel takes nothing from build_lib
+            self.copy_file(HOOK, self.get_finalized_command("install").install_lib)
+        else:
+            self.copy_file(HOOK, self.build_lib)
             write_commit(self.build_lib)
 
 

@@ -17,7 +17,7 @@ SOURCE = (
     *(".gitattributes", "LICENSE", "README.md", "pyproject.toml", "setup.py"),
     *("healmpi/__init__.py", "healmpi/version.py", "healmpi/data/commit.txt"),
     *("healmpi/results/__init__.py", "healmpi/results/commit.py"),
-    "analysis/healmpi_analysis/__init__.py",
+    *("healmpi/peer/launch/hook/healmpi-launch.pth", "analysis/healmpi_analysis/__init__.py"),
 )
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")

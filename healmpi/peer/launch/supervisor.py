@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -18,15 +19,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi.peer.launch import hook
-from healmpi.peer.launch.settings import HAS_PEER, REFUSED, VARIABLE, Launch
+from healmpi.peer.launch.settings import HAS_PEER, REFUSED, USAGE, VARIABLE, Launch
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, SAVE_TIMEOUT_S
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 USER_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 """The first go to the script's process group, as from a terminal. The others may mean anything."""
 
-USAGE = 2
-"""The exit code for bad input."""
+OF_TASKS = re.compile(r"SLURM_NTASKS|PMI_.*|PMIX_(?!MCA_).*|OMPI_COMM_WORLD_.*")
+"""Variables of srun and mpirun, from which trainers would take all launchers' scripts for ranks."""
 
 POLL_S = 0.05
 
@@ -70,17 +71,21 @@ class Script:
         self._started_at = 0.0
         self._ended_at: float | None = None
         self._has_told_of_no_peer = False
+        self._has_had_peer = False  # before its last restart
         self.code: int | None = None
 
     def start(self) -> None:
         Path(self._launch.report).unlink(missing_ok=True)
-        environment = self._supervision.environment
-        paths = filter(None, [*hook.__path__, environment.get("PYTHONPATH")])
-        variables = {VARIABLE: self._launch.as_json(), "PYTHONPATH": os.pathsep.join(paths)}
+        Path(f"{self._launch.report}.stage").unlink(missing_ok=True)
+        given = self._supervision.environment
+        environment = {name: given[name] for name in given if not OF_TASKS.fullmatch(name)}
+        environment[VARIABLE] = self._launch.as_json()
+        environment["HEALMPI_HOOK"] = folder = os.path.dirname(hook.__file__)
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [folder, given.get("PYTHONPATH")]))
         prctl = ctypes.CDLL(None).prctl
         self._process = subprocess.Popen(
             self._command,
-            env={**environment, **variables},
+            env=environment,
             start_new_session=True,
             preexec_fn=lambda: prctl(PR_SET_PDEATHSIG, signal.SIGTERM),  # if the launcher is killed
         )
@@ -94,6 +99,9 @@ class Script:
         send = os.killpg if number in STOP_SIGNALS else os.kill
         with contextlib.suppress(ProcessLookupError):
             send(self._process.pid, number)
+            if number in STOP_SIGNALS:  # a stopped process would not see it
+                self._signal_leftovers(signal.SIGCONT)
+                send(self._process.pid, signal.SIGCONT)
 
     def advance(self) -> None:
         """Look at the process, and do what is due. It does not block."""
@@ -108,6 +116,7 @@ class Script:
             self._ended_at = now
             if not self._signals.intersection(STOP_SIGNALS):
                 self._signal_leftovers(signal.SIGTERM)
+                self._signal_leftovers(signal.SIGCONT)
         elif now > self._ended_at + LEFTOVER_TIMEOUT_S or not any(self._leftovers()):
             self._signal_leftovers(signal.SIGKILL)
             if not self._may_restart(status):
@@ -136,6 +145,7 @@ class Script:
             f"{_ending(status)}; restart {self._restarts} of {self._supervision.max_restarts}"
         )
         if self._launch.told()[0] == HAS_PEER:  # the others may have finished by now
+            self._has_had_peer = True
             defaults = self._launch.defaults | {"min_peers": 1}
             self._launch = self._launch._replace(defaults=defaults)
         self.start()
@@ -145,9 +155,10 @@ class Script:
         outcome, why = self._launch.told()
         if self._is_stopped(status):
             return
-        if status == 0 and not outcome:
+        if status == 0 and not (outcome or self._has_had_peer):
             self._say(f"the script has made no peer, so it was in no team. {HOW_TO_BE_A_PEER}")
-        elif status != 0 and outcome == REFUSED:
+            self.code = USAGE
+        elif outcome == REFUSED:
             self._say(why)
             self.code = USAGE
         elif status != 0:

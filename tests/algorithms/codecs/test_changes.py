@@ -312,6 +312,7 @@ def source(tmp_path) -> Path:
     folder = tmp_path / "source"
     names = ["LICENSE", "README.md", "pyproject.toml", "setup.py", C_SOURCE]
     names += ["healmpi/version.py", "healmpi/results/commit.py", "healmpi/data/commit.txt"]
+    names += ["healmpi/peer/launch/hook/healmpi-launch.pth"]
     for name in [*names, "analysis/healmpi_analysis/__init__.py"]:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name)

@@ -4,9 +4,10 @@ import json
 import os
 import re
 import signal
+from pathlib import Path
 
 import pytest
-from support.launch import finish, processes, python, start, wait_until
+from support.launch import ROOT, finish, processes, python, start, wait_until
 from support.peer.launch.launched import (
     DEADLINE_S,
     neighbouring_ports,
@@ -35,6 +36,11 @@ pathlib.Path("ready").touch()
 time.sleep(280)
 """
 
+AS_PEER = """
+from healmpi.peer.launch import settings
+settings.launched().tell(settings.HAS_PEER)
+"""
+
 
 def write(folder, body):
     (folder / "script.py").write_text(COUNTING + body)
@@ -49,10 +55,10 @@ def test_the_script_has_its_arguments_and_the_users_environment_but_no_key(tmp_p
     (tmp_path / "own" / "sitecustomize.py").write_text("OWNER = 'user'\n")
     shown = "[sys.argv[1:], dict(os.environ), sitecustomize.OWNER, 'torch' in sys.modules]"
     write(tmp_path, f"import json, sitecustomize\nprint(json.dumps({shown}))")
-    arguments = ["--team", "a b", "--", "$HOME", "-h"]
-    done = run_launcher(tmp_path, "script.py", *arguments, PYTHONPATH=str(tmp_path / "own"))
+    arguments = ["--team", "a b", "--", "-h", "$HOME"]
+    done = run_launcher(tmp_path, "script.py", *arguments, PYTHONPATH=f"own:{ROOT}")
     seen, environment, owner, has_torch = json.loads(done.out)
-    assert (done.code, seen, owner, has_torch) == (0, arguments, "user", False)
+    assert (done.code, seen, owner, has_torch) == (2, arguments, "user", False)
     key = re.search('key = "(.*)"', (tmp_path / "team.toml").read_text())[1]
     assert key not in done.out + done.err
     assert "the script has made no peer" in done.err and "healmpi.Peer(model" in done.err
@@ -60,6 +66,7 @@ def test_the_script_has_its_arguments_and_the_users_environment_but_no_key(tmp_p
     _, plain, *_ = json.loads(finish(start(command, tmp_path, PYTHONPATH="own"), DEADLINE_S).out)
     assert environment.keys() - plain.keys() <= {
         "HEALMPI_LAUNCH",
+        "HEALMPI_HOOK",
         "GLOO_SOCKET_IFNAME",
         "PYTHONUNBUFFERED",
     }
@@ -70,7 +77,13 @@ def test_the_script_has_its_arguments_and_the_users_environment_but_no_key(tmp_p
     [
         ("sys.exit(5)", 5, 3, "exit code 5, and has no restart left"),
         ("os.kill(os.getpid(), signal.SIGKILL)", 137, 3, "signal 9"),
-        ("sys.exit(1 if life == 1 else 0)", 0, 2, "no peer"),
+        ("sys.exit(1 if life == 1 else 0)", 2, 2, "no peer"),
+        (
+            "import healmpi.peer.launch.settings as s; raise s.UsageError('bad')",
+            2,
+            1,
+            "healmpi: bad",
+        ),
         ("sys.exit(2)", 2, 1, "exit code 2"),
     ],
 )
@@ -88,10 +101,13 @@ if life == 1:
     pathlib.Path("worker").write_text(str(worker.pid))
     sys.exit(1)
 stat = pathlib.Path("/proc", pathlib.Path("worker").read_text(), "stat")
-sys.exit(2 if stat.exists() and ") Z" not in stat.read_text() else 0)
+sys.exit(2 if stat.exists() and ") Z" not in stat.read_text() else 7)
 """
     write(tmp_path, body)
-    assert (run_launcher(tmp_path, "script.py").code, lives(tmp_path)) == (0, 2)
+    assert (run_launcher(tmp_path, "--max-restarts", "1", "script.py").code, lives(tmp_path)) == (
+        7,
+        2,
+    )
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
@@ -104,6 +120,36 @@ def test_a_signal_to_the_whole_group_arrives_once_and_ends_it_for_good(tmp_path,
     os.killpg(launcher.pid, number)
     assert (finish(launcher, DEADLINE_S).code, lives(tmp_path)) == (7, 1)
     assert (tmp_path / "signals").read_text().split() == [str(signal.SIGUSR1), str(number)]
+
+
+def test_a_script_that_is_stopped_can_be_ended(tmp_path):
+    write(tmp_path, WAITING)
+    launcher = start_launcher(tmp_path, "script.py")
+    wait_until((tmp_path / "ready").exists, DEADLINE_S, "the script runs")
+    (script,) = processes(launcher, tmp_path).keys() - {launcher.pid}
+    os.kill(script, signal.SIGSTOP)
+    wait_until(lambda: ") T" in Path(f"/proc/{script}/stat").read_text(), DEADLINE_S, "it stands")
+    launcher.terminate()
+    assert finish(launcher, DEADLINE_S).code == 7
+
+
+def test_help_needs_no_team(tmp_path):
+    write(tmp_path, "import argparse; argparse.ArgumentParser().parse_args()")
+    done = run_launcher(tmp_path, "script.py", "--help")
+    assert (done.code, done.err) == (0, "") and done.out.startswith("usage: script.py")
+    assert not (tmp_path / "team.toml").exists()
+
+
+def test_each_start_counts_its_stages_anew(tmp_path):
+    body = """
+count = pathlib.Path(settings.launched().report + ".stage")
+print(count.exists())
+count.write_text("1")
+sys.exit(life == 1)
+"""
+    write(tmp_path, AS_PEER + body)
+    done = run_launcher(tmp_path, "script.py")
+    assert (done.code, done.out.split()) == (0, ["False", "False"])
 
 
 def test_a_script_behind_a_shell_gets_one_signal_and_its_time(tmp_path):
@@ -127,7 +173,7 @@ def test_the_script_does_not_outlive_a_launcher_that_is_killed(tmp_path):
 
 
 def test_local_peers_get_their_number_and_any_failure_is_passed_on(tmp_path):
-    write(tmp_path, "sys.exit(4 * int(sys.argv[1][-1]))")
+    write(tmp_path, AS_PEER + "sys.exit(4 * int(sys.argv[1][-1]))")
     words = "--listen", neighbouring_ports(), "--local-peers", "2", "--max-restarts", "0"
     done = run_launcher(tmp_path, *words, "script.py", "out-{peer}")
     assert (done.code, lives(tmp_path)) == (4, 2)

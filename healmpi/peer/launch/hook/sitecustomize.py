@@ -1,34 +1,38 @@
 """Gives the trainers of an unedited script a callback. Python imports this file when it starts.
 
-`healmpi launch` puts its folder into PYTHONPATH. So it also runs in the processes that torchrun and
-Lightning start, and in any other Python program. It imports nothing large until a training begins.
+`healmpi launch` puts its folder into PYTHONPATH, so it runs in every Python that the command starts,
+also in one that lacks healmpi. If a shell script replaces PYTHONPATH, healmpi-launch.pth adds the
+folder again; setup.py installs that file. Nothing large is imported until a training begins.
 """
 
 from __future__ import annotations
 
+import atexit
 import functools
 import os
 import sys
 from collections.abc import Sequence
-from importlib import machinery, util
+from importlib import import_module, machinery, util
 from types import ModuleType
 from typing import Any
 
-TRAINING_METHODS = {
-    "transformers.trainer": "train",
-    "lightning.pytorch.trainer.trainer": "fit",
-    "pytorch_lightning.trainer.trainer": "fit",
+WRAPPED = {
+    "transformers.trainer": ("Trainer", "train", "hyperparameter_search"),
+    "lightning.pytorch.trainer.trainer": ("Trainer", "_fit_impl"),
+    "pytorch_lightning.trainer.trainer": ("Trainer", "_fit_impl"),
+    "lightning.fabric.fabric": ("Fabric", "backward"),
+    "lightning_fabric.fabric": ("Fabric", "backward"),
 }
-"""The modules that have a class Trainer, and its method that trains."""
+"""Modules, each with a class and its methods. Unlike `fit`, `_fit_impl` runs in spawned ranks."""
 
 
 class _TrainerFinder:
-    """Lets Python find these modules as usual, and wraps their method once they are loaded."""
+    """Lets Python find these modules as usual, and wraps their methods once they are loaded."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> machinery.ModuleSpec | None:
-        if name not in TRAINING_METHODS:
+        if name not in WRAPPED:
             return None
         others = (finder for finder in sys.meta_path if finder is not self)
         specs = (finder.find_spec(name, path, target) for finder in others)
@@ -40,20 +44,33 @@ class _TrainerFinder:
 
 def _load(execute: Any, module: Any) -> None:
     execute(module)
-    if (method_name := TRAINING_METHODS.get(module.__name__)) is None:
-        return
-    method = getattr(module.Trainer, method_name)
+    if module.__name__ in WRAPPED:
+        owner, *names = WRAPPED[module.__name__]
+        for name in names:
+            _wrap(getattr(module, owner), name, library=module.__name__.partition(".")[0])
+
+
+def _wrap(owner: type, name: str, library: str) -> None:
+    method = getattr(owner, name)
 
     @functools.wraps(method)
-    def with_callback(trainer: Any, *args: Any, **kwargs: Any) -> Any:
+    def wrapper(trainer: Any, *args: Any, **kwargs: Any) -> Any:
+        if name == "backward" and "healmpi" in sys.modules:  # the loop may have its own Peer
+            return method(trainer, *args, **kwargs)
         if util.find_spec("healmpi") is None:
-            sys.exit(f"healmpi: {sys.executable} runs this script, and has no healmpi; install it")
-        from healmpi.peer.launch.callbacks import add_callback
+            print(f"healmpi: {sys.executable} has no healmpi; install it", file=sys.stderr)
+            sys.exit(2)
+        with import_module("healmpi.peer.launch.callbacks").training(trainer, library, name):
+            return method(trainer, *args, **kwargs)
 
-        add_callback(trainer, library=module.__name__.partition(".")[0])
-        return method(trainer, *args, **kwargs)
+    setattr(owner, name, wrapper)
 
-    setattr(module.Trainer, method_name, with_callback)
+
+def _report_error() -> None:
+    """Python keeps the error that has ended a program, whoever has replaced `sys.excepthook`."""
+    settings = sys.modules.get("healmpi.peer.launch.settings")
+    if settings and hasattr(sys, "last_value") and (launch := settings.launched()):
+        launch.tell_of(sys.last_value)
 
 
 def _run_hidden_file() -> None:
@@ -68,4 +85,5 @@ def _run_hidden_file() -> None:
 
 if __name__ == "sitecustomize":
     sys.meta_path.insert(0, _TrainerFinder())
+    atexit.register(_report_error)
     _run_hidden_file()
