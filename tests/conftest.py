@@ -41,6 +41,13 @@ def _data_not_yet_named():
 
 
 @pytest.fixture(autouse=True)
+def _first_stage():
+    """Let each test count its trainings from 0, as a new process would."""
+    if numbering := sys.modules.get("healmpi.peer.stages.numbering"):
+        numbering.forget()
+
+
+@pytest.fixture(autouse=True)
 def _gpu(request):
     """Without a GPU, give a test that needs one a stand-in, also in the ranks that it starts."""
     with contextlib.ExitStack() as undo:

@@ -7,6 +7,7 @@ course.py       one training on all ranks: a stage, and further ones if it train
 stage.py        one stage in one process: a Session with its team, or else its result
 ended.py        what stands in for the Session of an ended stage
 numbering.py    which stage comes next
+call_sites.py   notices that a restarted script leaves some out
 store.py        the folders of stages, and the results in them
 end.py          the record of a stage's end
 tensors.py      notices that a script trains further tensors

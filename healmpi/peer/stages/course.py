@@ -100,7 +100,10 @@ class Course:
         self.session.on_first(lambda stage: stage.plan(end, is_shared))
 
     def step(self, samples: Any) -> None:
+        step = self.session.global_step
         self.follow_model()
+        if self.session.global_step > step:  # the next stage's model has replaced this step
+            return
         self.session.step(samples)
         if self.session.standing.must_turn and self.session.is_open:
             self.session.on_first(Stage.turn)

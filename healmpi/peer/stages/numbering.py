@@ -17,7 +17,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from healmpi.files.atomic import write_whole
+from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.training_history import UNKNOWN
+from healmpi.peer.stages.call_sites import checked_number
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -63,12 +65,14 @@ def forget() -> None:
 class Numbering:
     """The count of the script that has given these arguments to a Peer."""
 
-    def __init__(self, given: Arguments):
+    def __init__(self, given: Arguments, trial: int):
+        self._trial = trial
+        self._launch = given.launch
         self._file = None
         self._name = repr((given.listen, given.join, given.key, given.checkpoint, given.trial))
         if given.launch is not None:
             self._file = Path(f"{given.launch.report}.stage")
-            self._name = str(given.trial)
+            self._name = str(trial)
 
     def begin(self, model: Any, number: int | None) -> Count:
         """The count of a training that begins. number: the argument `stage`. Raises UsageError."""
@@ -87,6 +91,9 @@ class Numbering:
             count = _in_new_process(last, last._replace(**present))
         else:
             count = self._after(last, model)
+        if self._launch is not None and number is None:
+            sites = Path(self._launch.memory).with_suffix(".stages")
+            count = count._replace(number=checked_number(StageId(self._trial, count.number), sites))
         _MODELS[self._name] = model
         return count._replace(**present)
 

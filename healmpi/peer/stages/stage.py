@@ -78,7 +78,7 @@ class Stage:
         self.in_site = Place()
         trial = count_in("trial", given.trial, "a whole number")
         number = None if given.stage is None else count_in("stage", given.stage, "a whole number")
-        self._numbering = Numbering(given)
+        self._numbering = Numbering(given, trial)
         self._count = self._numbering.begin(model.module, number)
         self.id = StageId(trial, self._count.number)
         self.own = model_info_of(model, plan, self.id)
