@@ -59,15 +59,19 @@ class FailureDetector:
 
     def review(self, now: int) -> None:
         """Close the connections that have ended, have not come up, or are not needed."""
+        self.note_changes(now)
+        for contact in self._peer_table:
+            self._check_deadlines(contact, now)
+        self._peer_table.remove_oldest()
+
+    def note_changes(self, now: int) -> None:
+        """Close the connections that have ended."""
         table = self._peer_table
         for address, state in [*self._transport.changes()]:
             contact = table.add(address, now)
             if contact is not None and contact.opened_at is not None:
                 self._note_state(contact, state, now)
         table.renew_seeds(now)
-        for contact in table:
-            self._check_deadlines(contact, now)
-        table.remove_oldest()
 
     def forget_cuts(self, has_member: Callable[[int], bool], now: int) -> None:
         """A peer that the team still has some time later is not lost, but only out of reach."""

@@ -388,7 +388,7 @@ class Member:
         self._detector.announce_arrivals()
         if live:
             self.alerts.note_company()
-        elif not self._is_dedicated:
+        elif self._reviews_alone > 1 and not self._is_dedicated:  # a goodbye may come late
             self.alerts.warn_if_bereft(self._detector.last_lost)
         if self.environment.event_log:
             self.environment.event_log.saw(self.members)
@@ -404,6 +404,8 @@ class Member:
                 table = self._gossip.table(self._now) if self.runner else EMPTY_TABLE
                 self._endpoint.send_status(header.sender, self._header(), self._now, table)
             elif sender := self.peer_table.add(header.sender, self._now):
+                if header.stage and not sender.is_live and sender.opened_at is not None:
+                    self._detector.note_changes(self._now)  # its last stage has just hung up
                 arrivals.append((header.team, self._handle(envelope, sender)))
         # The member may have left the team of the first ones.
         return [arrival for team, arrival in arrivals if arrival and team == self.replica.team]
