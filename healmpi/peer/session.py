@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import logging
 import math
 import os
@@ -266,6 +267,9 @@ class Session:
             min_peers=self._min_peers,
             gather_ticks=round(timeout * TICKS_IN_S),
         )
+        if launch := given.launch:
+            most_peers = functools.partial(launch.most_peers, _min_peers(given.min_peers))
+            own = own._replace(most_peers=most_peers, has_first_ended=launch.has_first_ended)
         self._guard = None
         if self.unit != NONE and not watches:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)

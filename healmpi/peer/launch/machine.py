@@ -130,6 +130,7 @@ class Machine:
             training=self._command.training(self.team.key) if is_first and not resumes else 0,
             resumes=resumes,
             command=self._command,
+            local_peers=wishes.local_peers,
         )
 
 

@@ -14,6 +14,7 @@ from healmpi.peer.launch.settings import Launch
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership.alerts import REFUSED_CALLS
 from healmpi.peer.protocol.messages import NO_SCHEMA, AddressRequest, Envelope, Header
+from healmpi.peer.protocol.model_info import FIRST_HAS_ENDED
 from healmpi.peer.protocol.serializer import serialize
 from healmpi.peer.transport.tcp import TcpTransport, is_address
 from healmpi.settings import UsageError
@@ -71,6 +72,8 @@ def _await_team(transport: TcpTransport, launch: Launch, timeout_s: float) -> No
                 f"{where} refuses the key in {file}: another team or program is there. Copy the "
                 "file again from the first machine"
             )
+        if launch.has_first_ended():
+            raise UsageError(FIRST_HAS_ENDED)
         cure = "Check that the first machine trains, and that its firewall lets this one in"
         if transport.unknown:
             cure = f"The host of {transport.unknown[0]} is not known here; correct it in {file}"

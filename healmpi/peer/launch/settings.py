@@ -47,6 +47,7 @@ class Launch(NamedTuple):
       0 if it goes on with any training of its team
     - resumes: its user has said that it goes on, also from the checkpoints of another command
     - command: the fields of its Command (command_file.py)
+    - local_peers: how many its launcher has started
     """
 
     name: str
@@ -60,6 +61,7 @@ class Launch(NamedTuple):
     training: int = 0
     resumes: bool = False
     command: Sequence[Any] = ()
+    local_peers: int = 1
 
     def as_json(self) -> str:
         return json.dumps(self._asdict())
@@ -78,6 +80,18 @@ class Launch(NamedTuple):
         """HAS_PEER, or REFUSED and why. Both are empty until the script has made a Peer."""
         outcome, _, why = _text_of(self.report).partition("\n")
         return outcome, why
+
+    def note_end(self) -> None:
+        """Tell the other local peers that this one's script will not run again."""
+        Path(f"{self.report}.{'first' if self.is_first else 'other'}.ended").touch()
+
+    def most_peers(self, awaited: int) -> int:
+        """How many can come of those that it awaits, since local peers may have ended."""
+        return max(awaited, self.local_peers) - len([*Path(self.report).parent.glob("*.ended")])
+
+    def has_first_ended(self) -> bool:
+        """Whether the team's first peer was a local one, which will not run again."""
+        return bool(self.place) and any(Path(self.report).parent.glob("*.first.ended"))
 
     def check(self, folder: Path, neighbours: Sequence[Path], anew: str) -> None:
         """Refuse the checkpoints of another command, as `Command.check` does. Raises UsageError.

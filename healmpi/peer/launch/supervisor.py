@@ -152,6 +152,7 @@ class Script:
 
     def _end(self, status: int) -> None:
         self.code = status if status >= 0 else 128 - status
+        self._launch.note_end()
         outcome, why = self._launch.told()
         if self._is_stopped(status):
             return

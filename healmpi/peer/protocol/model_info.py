@@ -14,6 +14,8 @@ from healmpi.transport.clock import TICKS_IN_S
 FOUND_AFTER_TICKS = 2 * TICKS_IN_S
 """How long a member that may found a team waits for an answer of its seeds."""
 
+FIRST_HAS_ENDED = "the script of the team's first peer has ended, so there is no team to join"
+
 
 class ModelInfo(NamedTuple):
     """Describes a member's own model.
@@ -22,6 +24,7 @@ class ModelInfo(NamedTuple):
     - is_counted: whether the user or a checkpoint has said how many steps the model has had
     - found_after: the ticks after which a trained model founds a team, although `join` forbids it
     - min_peers, gather_ticks: for how many peers its loop waits before it begins, and how long
+    - most_peers, has_first_ended: what a launcher knows of the peers that will not come
     - configs: as in Snapshot
     - room_bytes: the largest carried state (snapshot.py) that fits into memory
     - frozen_digests: returns the digests of the frozen parameters, by name
@@ -35,6 +38,8 @@ class ModelInfo(NamedTuple):
     found_after: int = FOUND_AFTER_TICKS
     min_peers: int = 1
     gather_ticks: int = 0
+    most_peers: Callable[[], float] = lambda: math.inf
+    has_first_ended: Callable[[], bool] = bool
     configs: Mapping[str, str] = {}
     room_bytes: float = math.inf
     frozen_digests: Callable[[], Mapping[str, str]] = dict

@@ -28,11 +28,12 @@ from healmpi.peer.protocol.membership.precedence import outranks
 from healmpi.peer.protocol.membership.refusals import Refusals
 from healmpi.peer.protocol.membership.replica import Entry, Replica
 from healmpi.peer.protocol.messages import Batch, Envelope, Goodbye, Header, Piece, PieceRequest
-from healmpi.peer.protocol.model_info import FOUND_AFTER_TICKS
+from healmpi.peer.protocol.model_info import FIRST_HAS_ENDED, FOUND_AFTER_TICKS
 from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import UNKNOWN, Training
 from healmpi.peer.round.newcomer import Newcomer
+from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.connection_state import State
 
@@ -94,6 +95,10 @@ class Admission:
         is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
         begins_stage = self._replica.begins_later_stage and not transport.is_rank
         found_after = 2 * FOUND_AFTER_TICKS if begins_stage else self._replica.model.found_after
+        if now >= CONNECT_TIMEOUT_TICKS and self._replica.model.has_first_ended():
+            if not (start.progress or begins_stage or self.is_downloading(now)):
+                raise UsageError(FIRST_HAS_ENDED)
+            found_after = 0
         if may_found or is_refused or not (start.progress or begins_stage) or now < found_after:
             return None
         if not begins_stage:

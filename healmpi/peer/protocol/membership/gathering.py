@@ -36,7 +36,7 @@ class Gathering:
 
     def count(self, trainers: Sequence[Row], now: int) -> None:
         self._next_count = now + GATHER_POLL_TICKS
-        expected = self._model.min_peers
+        expected = min(self._model.min_peers, self._model.most_peers())
         count = min(len(trainers), self._shared.place.size)
         if count >= expected:
             self.end()
