@@ -255,6 +255,7 @@ class Session:
                     key, store.first, "checkpoint", store.firsts_beside
                 )
                 undo.callback(self._revocations.close)
+        self.writer = writer
         beside = store.beside if store else ()
         start, self._restart = start_of(
             self._model, own, steps or 0, writer, beside, global_step, stage.training.id
@@ -403,12 +404,6 @@ class Session:
     def last_snapshot(self) -> Snapshot:
         """The state with which it has closed."""
         return self._member.replica.snapshot(is_last=True)
-
-    def has_saved(self, last: Snapshot) -> bool:
-        writer = self._member.environment.writer
-        return bool(
-            writer and not writer.error and writer.saved and writer.saved.progress == last.progress
-        )
 
     def give_up(self, passed: StagePassed) -> None:
         """Leave a stage that the team has left."""

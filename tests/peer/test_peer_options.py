@@ -197,7 +197,7 @@ def test_the_users_table_is_left_as_it_is():
 
 def test_the_entries_that_only_peers_have_keep_their_texts_and_their_order():
     entries = described(plan(rule={"codec": "int4", "control_variates": True}))
-    assert [*entries.items()][-5:-2] == [
+    assert [*entries.items()][-6:-3] == [
         ("the precision of changes", "int4"),
         ("rule.step", '"auto"'),
         ("the use of control variates", "true"),

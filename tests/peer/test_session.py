@@ -26,7 +26,7 @@ def team(tmp_path, monkeypatch):
         ({"wait": 1}, "wait.*expected True or False"),
         ({"wait": True, "options": {"run.algorithm": "gossip"}}, "wait=True` one with a streamed"),
         ({"spent": "file"}, "it needs privacy.unit"),
-        ({"log": "same", "checkpoint": "same"}, "another file than `log`"),
+        ({"log": "same", "checkpoint": "same"}, "another file than `checkpoint`"),
         ({"listen": None}, "unless `healmpi launch`, mpirun or srun"),
         (
             {"listen": None, "through": [1], "options": {"run.algorithm": "gossip"}},

@@ -131,10 +131,12 @@ class Stage:
         # Whoever starts a loop again by hand wants it to train on. DP-SGD cannot begin later.
         is_repeated = given.is_managed and self.unit != SAMPLE
         if result and (is_repeated or result.is_final or result.end.change_at is not None):
+            check_fit(result.snapshot, self.own)
+            if result.snapshot.folder != self.store.folder:
+                self.store.keep(result)
             raise _Found(result)
 
     def _take(self, result: Result, reached: int = 0) -> None:
-        check_fit(result.snapshot, self.own)
         self._part = EndedStage(self._model, result, self._given.optimizer, reached)
         if not self._is_site:
             SHUTDOWN.add(self._part)
@@ -149,6 +151,7 @@ class Stage:
         except (ValueError, Damaged) as error:
             why = f"has a damaged result of stage {self.id.number} ({error})"
             raise UsageError(f"the peer at {passed.sender} {why}") from None
+        check_fit(snapshot, self.own)
         result = Result(snapshot._replace(position=None), end, is_final=True)
         self._take(result, reached)
         self._count = self._count._replace(trainers=1)  # the others are ahead, and do not wait
@@ -300,8 +303,10 @@ class Stage:
             summary=summary,
         )
         result = Result(snapshot, end, is_final=False)
-        if self.store and not session.has_had_signal:  # a handler may have cut the loop short
-            self.store.keep(result, session.has_saved(snapshot))
+        writer = session.writer
+        # A signal's handler may have cut the loop short.
+        if self.store and writer and not (writer.error or session.has_had_signal):
+            self.store.keep(result, is_saved=writer.saved is not None)
         return result
 
 

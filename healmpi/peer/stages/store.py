@@ -103,9 +103,7 @@ class Store:
                 is_further = own is None or result.end.progress >= own.progress
                 if is_further and training in (UNKNOWN, result.snapshot.training.id):
                     position = own.position if own else None
-                    result = result._replace(snapshot=result.snapshot._replace(position=position))
-                    self.keep(result)
-                    return result
+                    return result._replace(snapshot=result.snapshot._replace(position=position))
         return None
 
     def _result_in(self, first: Path) -> Result | None:

@@ -15,7 +15,30 @@ from healmpi.peer.round.heads import Entry
 from healmpi.transport import wire
 from healmpi.transport.wire import WireError
 
-HEAD = [1, 0, "a", "hash", 2, 3, 4, 5, 6, True, 7, ["b"], {"c": "d"}, 0, 8, 9, 10, 11]
+HEAD = [
+    1,
+    0,
+    "a",
+    "hash",
+    2,
+    3,
+    4,
+    5,
+    6,
+    True,
+    7,
+    ["b"],
+    {"c": "d"},
+    0,
+    8,
+    9,
+    10,
+    11,
+    12,
+    13,
+    14,
+    15,
+]
 
 FRAMES = [
     (messages.Hello(7, ["b"], {"": "x"}), "hash", 0, [7, ["b"], {"": "x"}]),
@@ -129,7 +152,7 @@ def test_texts_that_a_frame_lacks_are_empty():
 
 def test_the_header_surrounds_the_fields_of_the_message():
     envelope = deserialize(framed(HEAD))
-    assert envelope.header == ("a", "hash", 2, 3, 4, 5, 6, True, 8, 9, 10, 11)
+    assert envelope.header == ("a", "hash", 2, 3, 4, 5, 6, True, 8, 9, 10, 11, 12, 13, 14, 15)
     assert bytes_of(envelope) == framed(HEAD)
 
 

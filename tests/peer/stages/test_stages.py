@@ -15,6 +15,7 @@ from support.launch import SUPPORT, wait_until
 from support.peer.peers import DEADLINE_S, Tally, Team
 
 import healmpi
+from healmpi.peer.launch.command_file import Command
 from healmpi.peer.launch.settings import VARIABLE, Launch
 from healmpi.peer.protocol.membership import other_stages
 from healmpi.peer.stages.numbering import forget
@@ -53,6 +54,7 @@ def start_command(team, tmp_path, monkeypatch):
     folders = {"checkpoint": str(tmp_path / "{peer}")}
     report = tmp_path / "report"
     launch = Launch("host", place, folders, None, True, str(tmp_path / "host.members"), str(report))
+    launch = launch._replace(command=Command("team", {}, {}))
     monkeypatch.setattr(Launch, "show_messages", lambda _: None)
 
     def start(**changes):

@@ -214,14 +214,16 @@ def test_wrapped_and_plain_models_form_one_team(team):
         assert torch.equal(net[1].weight, linear(seed + 10).weight)
 
 
-def test_a_layer_that_is_added_later_is_named_once_by_its_peer(team, caplog):
+def test_a_layer_that_is_added_later_reaches_a_newcomer(team, caplog):
     net = nn.Sequential(linear(0))
     peer = team.add(0, model=net)
-    net.append(linear(1))
-    team.until(lambda: warnings_of(caplog))
-    peer.close()
-    (warning,) = warnings_of(caplog)
-    assert "1.weight" in warning
+    net.append(nn.BatchNorm1d(2))
+    net[1].running_mean += 7
+    peer.step()
+    other = nn.Sequential(linear(0), nn.BatchNorm1d(2))
+    team.add(1, [0], other, stage=1)
+    assert other[1].running_mean.tolist() == [7, 7]
+    assert not warnings_of(caplog)
 
 
 def test_the_global_model_of_a_peer_that_only_watches_follows_the_team(team):

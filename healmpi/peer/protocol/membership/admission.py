@@ -76,6 +76,8 @@ class Admission:
         self._request: _Request | None = None
         self._timeout = PIECE_TIMEOUT_TICKS
         self._outranked_until = 0
+        self._begins_stage_at = 2 * FOUND_AFTER_TICKS
+        self._rivals: set[int] = set()
         self._source: Contact | None = None  # of the last piece, while it is connected
         self._download: Download | None = None
         self._newcomer: Newcomer | None = None  # for the team of the download
@@ -94,7 +96,7 @@ class Admission:
             return self.new_team(start)
         is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
         begins_stage = self._replica.begins_later_stage and not transport.is_rank
-        found_after = 2 * FOUND_AFTER_TICKS if begins_stage else self._replica.model.found_after
+        found_after = self._begins_stage_at if begins_stage else self._replica.model.found_after
         if now >= CONNECT_TIMEOUT_TICKS and self._replica.model.has_first_ended():
             if not (start.progress or begins_stage or self.is_downloading(now)):
                 raise UsageError(FIRST_HAS_ENDED)
@@ -108,6 +110,13 @@ class Admission:
                 start.progress,
             )
         return self.new_team(start)
+
+    def note_rival(self, rival: Contact, now: int) -> None:
+        """Another member has no team either. If both began a stage at once, one would lose steps."""
+        if rival.id not in self._rivals:
+            self._rivals.add(rival.id)
+            turns = 3 if rival.id < self._peer_table.id else 2
+            self._begins_stage_at = max(self._begins_stage_at, now + turns * FOUND_AFTER_TICKS)
 
     def new_team(self, snapshot: Snapshot) -> Entry:
         team = self._environment.wall_ticks()

@@ -460,6 +460,8 @@ class Member:
     def _choose_team(self, envelope: Envelope, sender: Contact) -> None:
         if self.runner is None and isinstance(envelope.body, messages.Invitation):
             self._admission.is_awaited = True
+        if self.runner is None and not envelope.header.team:
+            self._admission.note_rival(sender, self._now)
         if envelope.header.team not in (0, self.replica.team):
             self._consider(envelope, sender)
 

@@ -391,7 +391,10 @@ class BorrowedModel:
         names = self.names()
         known_ids = {id(names.tensors[name]) for name in self._known if name in names.tensors}
         unknown = distinct(names.tensors, but=known_ids)
-        if not unknown:
+        # With a trained parameter, the next stage takes them in.
+        if not unknown or any(
+            name in names.parameters and tensor.requires_grad for name, tensor in unknown.items()
+        ):
             return
         saved = names.saved_buffers()
         added = [

@@ -132,37 +132,17 @@ def test_a_parameter_that_is_resized_later_is_named():
         model.read()
 
 
-def test_a_frozen_parameter_that_is_trained_later_is_named():
-    net = normed()
-    net[0].requires_grad_(False)
-    model = BorrowedModel(net)
-    net.requires_grad_(True)
-    with pytest.raises(UsageError, match=r"0\.weight was frozen when the Peer was made"):
-        model.read()
-
-
-def test_tensors_that_are_added_later_are_named_once_within_a_second_of_steps(caplog):
+def test_buffers_that_are_added_later_are_named_once_within_a_second_of_steps(caplog):
     net = normed()
     model = BorrowedModel(net)
     model.after_step()
-    net.append(nn.BatchNorm1d(3))
+    net.append(nn.BatchNorm1d(3, affine=False))
     deadline = time.monotonic() + 1.5
     while not caplog.records and time.monotonic() < deadline:
         model.after_step()
-    assert "2.running_mean, 2.running_var, 2.weight, 2.bias. Make the Peer after" in caplog.text
+    assert "2.running_mean, 2.running_var. Make the Peer after" in caplog.text
     model.close()
     assert [record.name for record in caplog.records] == ["healmpi.peer"]
-
-
-def test_an_added_parameter_is_named_at_the_end_if_it_has_been_thawed(caplog):
-    net = normed()
-    model = BorrowedModel(net)
-    net.late = nn.Parameter(torch.ones(1), requires_grad=False)
-    model.after_step()
-    assert not caplog.records
-    net.late.requires_grad_(True)
-    model.close()
-    assert "made: late. " in caplog.text
 
 
 def test_additions_that_are_not_meant_to_be_averaged_cause_no_warning(caplog):

@@ -8,7 +8,6 @@ import torch
 from torch import nn
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
-from healmpi.settings import UsageError
 
 
 def network():
@@ -97,14 +96,3 @@ def test_autograd_notices_the_change(rebases):
             model.load(ones)
     with pytest.raises(RuntimeError, match="modified by an inplace operation"):
         loss.backward()
-
-
-def test_the_first_span_after_a_step_names_a_thawed_parameter():
-    net = network()
-    net[1].requires_grad_(False)
-    with after_a_step(net) as model:
-        model.read((0, 2))
-        net.requires_grad_(True)
-        model.after_step()
-        with pytest.raises(UsageError, match=r"1\.weight was frozen"):
-            model.read((0, 2))
