@@ -181,6 +181,22 @@ with healmpi.Peer(model, optimizer=optimizer) as peer:
     assert done.err.splitlines()[-1].startswith("healmpi: steps = 0 is not allowed")
 
 
+def test_a_usage_error_in_a_spawned_process_is_not_restarted(tmp_path):
+    script = """
+import healmpi, torch
+
+def train(rank):
+    with healmpi.Peer(torch.nn.Linear(2, 1)) as peer:
+        peer.every(0)
+
+if __name__ == "__main__":
+    torch.multiprocessing.spawn(train)
+"""
+    done = launch(tmp_path, script)
+    assert done.code == 2 and "restart" not in done.err
+    assert done.err.splitlines()[-1].startswith("healmpi: steps = 0 is not allowed")
+
+
 @pytest.mark.slurm
 def test_the_tasks_of_srun_are_the_peers_of_one_team(tmp_path):
     # Without a plugin, Lightning looks for Slurm and MPI.

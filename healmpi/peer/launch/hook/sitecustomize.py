@@ -68,9 +68,11 @@ def _wrap(owner: type, name: str, library: str) -> None:
 
 def _report_error() -> None:
     """Python keeps the error that has ended a program, whoever has replaced `sys.excepthook`."""
-    settings = sys.modules.get("healmpi.peer.launch.settings")
-    if settings and hasattr(sys, "last_value") and (launch := settings.launched()):
-        launch.tell_of(sys.last_value)
+    if "healmpi" in sys.modules and hasattr(sys, "last_value"):
+        from healmpi.peer.launch.settings import launched
+
+        if launch := launched():
+            launch.tell_of(sys.last_value)
 
 
 def _run_hidden_file() -> None:
