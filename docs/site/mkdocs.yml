@@ -45,6 +45,7 @@ nav:
       - Will it pay?: docs/pays.md
       - Trainer, Lightning, DDP: docs/sites.md
       - Failures and restarts: docs/restarts.md
+      - Several trainings in one script: docs/stages.md
       - Firewalls: docs/firewalls.md
       - Security and keys: docs/security.md
       - Monitoring: docs/monitoring.md
