@@ -1,14 +1,21 @@
 """A launched script does what it does alone: on one machine, over kills, and in a team of two."""
 
+# ruff: noqa: E402
 import random
 
 import pytest
 
 pytest.register_assert_rewrite("support.peer.launch")
 
-from support.peer.launch import script_checks as checks  # noqa: E402
-from support.peer.launch import script_soak as soak  # noqa: E402
-from support.peer.launch.script_runs import SCRIPTS, SHELL_SCRIPT, Machine, finish_all  # noqa: E402
+from support.peer.launch import script_checks as checks
+from support.peer.launch import script_soak as soak
+from support.peer.launch.script_runs import (
+    SCRIPTS,
+    SHELL_SCRIPT,
+    WITH_OWN_BEST,
+    Machine,
+    finish_all,
+)
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -48,6 +55,16 @@ def test_after_kills_it_repeats_no_training_and_goes_on_in_the_open_one(tmp_path
 def test_a_team_ends_each_training_with_one_model_and_draws_alike(tmp_path, program, alone):
     lags = [[], [random.Random(program).choice(soak.moments_of(alone))]]
     soak.in_a_team(tmp_path, program, alone, soak.beginnings_of(alone), lags)
+
+
+@pytest.mark.parametrize("script", WITH_OWN_BEST)
+def test_a_slow_machine_that_misses_the_best_evaluation_ends_with_the_same_model(tmp_path, script):
+    alone = run_alone(tmp_path / "alone", script)
+    meetings = soak.beginnings_of(alone)
+    machines = soak.run_team(tmp_path, script, meetings, lags=[[[meetings[0][0], 1]], []])
+    lives = [machine.lives[0] for machine in machines]
+    checks.check_one_history(lives)
+    checks.check_best(lives)
 
 
 @pytest.mark.parametrize("comes", ["joins", "returns"])

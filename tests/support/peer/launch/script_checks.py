@@ -11,6 +11,9 @@ import pytest
 
 KILLED = 128 + signal.SIGKILL
 
+LOAD_THE_BEST = "trainer.best_model/best", "trainer.early_stopping/model"
+"""A stage without steps follows these trainings, in which a team agrees on the best model."""
+
 
 @dataclass
 class Training:
@@ -55,8 +58,10 @@ def trainings_of(life):
 
 def stages_of(alone):
     """For each stage, the name of its training."""
-    trainings = trainings_of(alone)
-    return [name for name in trainings for _ in (0, *trainings[name].changes)]
+    stages = []
+    for name, training in trainings_of(alone).items():
+        stages += [name] * (1 + len(training.changes)) + [None] * (name in LOAD_THE_BEST)
+    return stages
 
 
 def notes_of(life, kind):
@@ -102,14 +107,16 @@ def check_course(lives, alone):
         assert made == {*range(len(training.steps))}, name
 
 
-def check_one_history(lives):
-    """All lives end each training with the same model and generators, and draw the same splits."""
-    ends = defaultdict(list)
-    for life in lives:
-        for name, training in trainings_of(life).items():
-            ends[name] += [training.result] if training.result else []
-    for name, (first, *others) in ends.items():
-        assert others == [first] * len(others), name
+def check_one_history(lives, own=()):
+    """All lives end each training with the same model and generators, and draw the same splits.
+
+    - own: the names of tensors that may differ end with one of these
+    """
+    ends = {}
+    for row in (row for life in lives for row in life.rows if row["kind"] == "result"):
+        weights = {name: bits for name, bits in row["weights"].items() if not name.endswith(own)}
+        end = weights, row["generators"]
+        assert end == ends.setdefault(row["training"], end), row["training"]
     draws = [notes_of(life, "draw") for life in lives]
     for drawn in draws:
         assert drawn == max(draws, key=len)[: len(drawn)]
@@ -123,6 +130,12 @@ def check_beginnings(lives, alone):
                 assert training.steps[0]["weights"] == training.given["weights"], name
 
 
+def check_best(lives):
+    """Each model that a Trainer has loaded as the best is that of one machine's best checkpoint."""
+    for answers in zip(*(notes_of(life, "is best") for life in lives), strict=True):
+        assert any(answers)
+
+
 def check_restarts(lives, alone):
     """The lives of one machine without a team. The last has ended well."""
     assert lives[0].rows == alone.rows[: len(lives[0].rows)]
@@ -131,6 +144,8 @@ def check_restarts(lives, alone):
     check_beginnings(lives, alone)
     for count in range(1, len(lives)):
         _check_continued(lives[count], lives[:count], alone)
+    for life in lives:
+        check_best([life])
     assert lives[-1].code == 0, lives[-1].err
     assert lives[-1].files == alone.files
 
@@ -173,10 +188,12 @@ def check_team(machines, alone, has_all_files=True):
     """has_all_files: each has also those of the trainers, as it has been in each training."""
     lives = [life for machine in machines for life in machine.lives]
     check_course(lives, alone)
-    check_one_history(lives)
+    check_one_history(lives, own=("num_batches_tracked",))  # integers are not averaged
     check_beginnings(lives, alone)
+    check_best([machine.lives[-1] for machine in machines])
     models = {f"{name}.pt" for name in trainings_of(alone)}
     for machine in machines:
+        check_one_history(machine.lives)
         last = machine.lives[-1]
         assert last.code == 0, last.err
         assert last.files == alone.files if has_all_files else last.files >= models

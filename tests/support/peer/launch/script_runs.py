@@ -48,7 +48,7 @@ SCRIPTS = (
 """A *program* is one or several of them, with spaces between, or SHELL_SCRIPT."""
 
 WITH_OWN_BEST = ("trainer.best_model", "trainer.early_stopping", "lightning.early_stopping")
-"""Each machine keeps its own best checkpoint, so a team has one model only with --wait."""
+"""A slow machine evaluates at other steps. So these keep to the run alone only with --wait."""
 
 IMPORTS = {
     "own_loop": "torch._dynamo",  # an optimizer imports it

@@ -62,9 +62,15 @@ def restarted(folder, program, alone, kills, *options, delay_s=0):
 
 
 def in_a_team(folder, program, alone, meetings, lags, *options, kill=None):
-    """lags: each machine's moments of a pause. kill: a machine's number, a moment and a delay."""
     if any(script in program for script in WITH_OWN_BEST):
         options = *options, "--wait"
+    machines = run_team(folder, program, meetings, lags, *options, kill=kill)
+    is_always_there = meetings == beginnings_of(alone) and not kill
+    checks.check_team(machines, alone, has_all_files=is_always_there)
+
+
+def run_team(folder, program, meetings, lags, *options, kill=None):
+    """lags: each machine's moments of a pause. kill: a machine's number, a moment and a delay."""
     with Machine(folder / "first", program) as first, Machine(folder / "second", program) as second:
         machines = first, second
 
@@ -82,8 +88,6 @@ def in_a_team(folder, program, alone, meetings, lags, *options, kill=None):
             assert life.code == checks.KILLED, life.err
             launch(victim)
         finish_all(*machines)
-    is_always_there = meetings == beginnings_of(alone) and not kill
-    checks.check_team(machines, alone, has_all_files=is_always_there)
     return machines
 
 

@@ -112,9 +112,8 @@ def _train_to_the_best(name, model, *callbacks):
     train(name, trainer)
     checkpoint = Path(trainer.state.best_model_checkpoint)
     witness.note("fact", [checkpoint.name, trainer.state.best_metric])
-    torch.testing.assert_close(
-        model.state_dict(), load_file(checkpoint / "model.safetensors"), rtol=0, atol=0
-    )
+    saved = load_file(checkpoint / "model.safetensors")
+    witness.note("is best", all(one.equal(saved[key]) for key, one in model.state_dict().items()))
 
 
 def best_model():

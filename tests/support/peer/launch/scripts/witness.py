@@ -71,7 +71,7 @@ def step(optimizers, batch):
 
 
 def note(what, value):
-    """what: "draw" for what all machines must draw alike, "fact" for what all runs have alike."""
+    """what: such as "draw", which all machines must have alike, or "fact", which all runs must."""
     _write(what, value=value, training=Path.cwd().name)
 
 
