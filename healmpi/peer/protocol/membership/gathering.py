@@ -34,10 +34,11 @@ class Gathering:
     def is_due(self, now: int) -> bool:
         return self.is_waiting and now >= self._next_count
 
-    def count(self, trainers: Sequence[Row], now: int) -> None:
+    def count(self, trainers: Sequence[Row], finishers: int, now: int) -> None:
+        """finishers: peers whose loops have ended. A short loop may end between two counts."""
         self._next_count = now + GATHER_POLL_TICKS
         expected = min(self._model.min_peers, self._model.most_peers())
-        count = min(len(trainers), self._shared.place.size)
+        count = min(len(trainers), self._shared.place.size) + finishers
         if count >= expected:
             self.end()
         elif now >= self._deadline or self._shared.steps:

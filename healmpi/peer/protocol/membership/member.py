@@ -224,7 +224,7 @@ class Member:
         self._gossip.write_row(self._now)
         self.progress.review(self._now)
         self._list_members(runner)
-        self._gathering.count(self.progress.trainers, self._now)
+        self._gathering.count(self.progress.trainers, self.progress.finished_gatherers, self._now)
 
     def _end_loop(self, runner: Runner, linger: int) -> None:
         self._advance(Event.LOOP_ENDED)

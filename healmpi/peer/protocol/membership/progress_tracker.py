@@ -170,6 +170,13 @@ class ProgressTracker:
         """The present members that draw samples."""
         return [row for row, _ in self.present if not _draws_no_samples(row)]
 
+    @property
+    def finished_gatherers(self) -> int:
+        """How many of the present members have had `min_peers`, and have finished."""
+        return sum(
+            bool(row.flags & GATHERS and row.flags & HAS_FINISHED) for row, _ in self.present
+        )
+
     def unseen(self) -> list[str]:
         """The members that have not finished, and with which this one can have no connection."""
         if is_reachable(self._name):

@@ -136,3 +136,15 @@ def test_the_wait_ends_with_a_warning_and_a_latecomer_does_not_wait(gathering, c
     assert "begins with 1 of the 3 peers" in caplog.text
     team.add(1, [0])
     team.until(lambda: team.members[1].shared.steps, "it trains", seconds=3)
+
+
+def test_nobody_waits_for_a_peer_that_has_come_and_has_finished_at_once(gathering):
+    team = gathering
+    team.add(0)
+    team.add(1, [0])
+    team.until(lambda: team.members[1].replica.runner, "it has the model")
+    team.close(1, linger_s=100)
+    team.run(10)
+    assert not team.members[0].shared.steps
+    team.add(2, [0])
+    team.until(lambda: all(team.members[n].shared.steps for n in (0, 2)), "they train", seconds=5)
