@@ -97,6 +97,7 @@ class Peer:
     """
 
     _for_trainer: ClassVar[bool] = False
+    _resumed_stages: Any = ()
 
     def __init__(
         self,
@@ -142,6 +143,7 @@ class Peer:
             min_peers=min_peers,
             stage=stage,
             for_trainer=self._for_trainer,
+            resumed_stages=self._resumed_stages,
         )
         self._schedulers = Schedulers(scheduler)
         if (launch := launched()) is not None:
@@ -403,9 +405,17 @@ class Peer:
 
 
 class TrainerPeer(Peer):
-    """The Peer of a callback. Its trainer goes on after `close`, so it calls `course.end` itself."""
+    """The Peer of a callback. Its trainer goes on after `close`, so it calls `course.end` itself.
+
+    - resumed_stages: of the trainer's checkpoint, the first stage of its training and its own. If
+      this is that training, the peer begins in the second
+    """
 
     _for_trainer = True
+
+    def __init__(self, model: nn.Module, resumed_stages: Sequence[int] = (), **arguments: Any):
+        self._resumed_stages = resumed_stages
+        super().__init__(model, **arguments)
 
     @property
     def course(self) -> Course:

@@ -92,6 +92,7 @@ class Arguments(NamedTuple):
 
     - launch: the settings of `healmpi launch`, if that has started the process
     - for_trainer: a callback has made the Peer
+    - resumed_stages: as in TrainerPeer
     """
 
     optimizer: Any
@@ -113,6 +114,7 @@ class Arguments(NamedTuple):
     stage: Any = None
     launch: Launch | None = None
     for_trainer: bool = False
+    resumed_stages: Any = ()
 
     def completed_by(self, launch: Launch) -> Arguments:
         """The user's own arguments stay. A key belongs to its addresses."""

@@ -2,34 +2,29 @@
 
 from __future__ import annotations
 
-import math
+import contextlib
+from functools import partial
 from typing import Any
 
 from healmpi.peer.checkpoint.migrations import with_global_step, without_phases
 from healmpi.peer.integrations.sites.process_group import default_group
-from healmpi.peer.integrations.trainers.lightning_data import (
-    LightningData,
-    counted_position,
-    epochs_of,
-    max_steps_of,
-)
+from healmpi.peer.integrations.trainers import lightning_counters as counters
+from healmpi.peer.integrations.trainers.lightning_data import Passes, loaders_of
+from healmpi.peer.integrations.trainers.lightning_loop import TeamLoop, last_epoch_of
 from healmpi.peer.integrations.trainers.lightning_names import (
     Callback,
     LightningModule,
     Trainer,
+    callbacks_of,
     extract_batch_size,
-    weight_averagings,
+    replacing,
 )
-from healmpi.peer.integrations.trainers.lightning_schedule import LightningSchedule
 from healmpi.peer.integrations.trainers.position import Position
 from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
-from healmpi.peer.integrations.trainers.schedule import (
-    PROGRESS,
-    check_following,
-)
-from healmpi.peer.integrations.trainers.training import Training
+from healmpi.peer.integrations.trainers.reseeding import generator_states
+from healmpi.peer.integrations.trainers.schedule import PROGRESS, check_following
+from healmpi.peer.integrations.trainers.training import Training, counts_at
 from healmpi.peer.peer import Peer
-from healmpi.peer.training.model.steps.schedulers import before_first_step
 
 
 class PeerCallback(Callback):
@@ -39,7 +34,7 @@ class PeerCallback(Callback):
     samples, and records what the module logs. The peer closes in the last planned step, so the
     validation and the checkpoint after that have the last average.
 
-    Lightning's checkpoints keep the team's counts of steps, and the site's position in its data.
+    Each `fit` is a training (docs/stages.md). Lightning's checkpoints keep the team's counts of steps, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
     then stops as usual. Once the training has begun, it runs before all other callbacks, since
     these may put other weights than the trained ones into the model.
@@ -52,141 +47,155 @@ class PeerCallback(Callback):
     - peer: None until the training begins
     """
 
-    _trainings: Training
-
     def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
         check_following(follow_team, count)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
-        self._steps = 0
-        self._samples = 0
-        self._is_training = False
-        self._loaded_counts: dict[str, int] = {}  # until a peer has begun with them
-        self._loaded_position: Position | None = None
         self._count = count
-        self._data: LightningData | None = None
-        self._schedule: LightningSchedule | None = None
-        self._followed_step: int | None = None  # as in LightningSchedule, which it outlives
+        self._loaded: dict[str, Any] = {}  # until a peer has begun with it
+        self._replacements = contextlib.ExitStack()
+        self._first_states = ""
+        self._training: Training | None = None
+        self._loop: TeamLoop | None = None
+        self._first_stage = 0
+        self._samples = 0
         self._recorded: dict[str, Any] = {}
 
-    @property
-    def _counts(self) -> dict[str, int]:
-        """The team's, as arguments of Peer."""
-        if self._loaded_counts:
-            return self._loaded_counts
-        if self.peer is None:
-            return {"progress": 0, "global_step": 0}
-        return {"progress": self.peer.progress, "global_step": self.peer.global_step}
-
-    @property
-    def _position(self) -> Position:
-        return Position() if self.peer is None else self._trainings.position
-
     def state_dict(self) -> dict[str, Any]:
-        state: dict[str, Any] = {**self._counts}
-        if self._followed_step is not None:
-            state["followed_step"] = self._followed_step
-        position = self._loaded_position or self._position
-        if position.steps:
-            state["position"] = position._asdict()
+        training = self._training
+        if self._loaded or training is None:
+            return self._loaded or {"progress": 0, "global_step": 0}
+        peer, position = training.peer, training.position
+        counts = {"progress": peer.progress, "global_step": peer.global_step}
+        stages = [self._first_stage, training.course.session.standing.number]
+        state: dict[str, Any] = counts | {"stages": stages, "position": position._asdict()}
+        if stages[1] > stages[0]:  # Lightning does not unfreeze them when it resumes
+            parameters = training.model.named_parameters()
+            state["trained"] = [name for name, tensor in parameters if tensor.requires_grad]
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        state_dict = without_phases(with_global_step(state_dict))
-        self._loaded_counts = {name: state_dict[name] for name in ("progress", "global_step")}
-        self._followed_step = state_dict.get("followed_step")
-        self._loaded_position = Position.parse(state_dict.get("position"))
+        if self._loop is None:  # or else a finder undoes its steps
+            self._loaded = without_phases(with_global_step(state_dict))
 
-    def on_train_start(self, trainer: Trainer, module: LightningModule) -> None:
+    def setup(self, trainer: Any, pl_module: LightningModule, stage: str) -> None:
+        if stage == "fit":
+            loop = trainer.fit_loop
+            for name, method in (
+                ("run", self._fit),
+                ("_load_combined_loader_states", self._note_states),
+            ):
+                replacement = partial(method, trainer, getattr(loop, name))
+                self._replacements.enter_context(replacing(loop, name, replacement))
+
+    def _note_states(self, trainer: Trainer, usual: Any) -> None:
+        """Lightning is about to make its loader's iterator."""
+        usual()
+        if self._loop is None:
+            self._first_states = generator_states(loaders_of(trainer))
+
+    def _fit(self, trainer: Any, usual: Any) -> None:
+        usual()
+        if self not in trainer.callbacks:  # these were a finder's steps
+            return
+        if self._loop is None:  # Lightning had nothing to do, but a restart must count alike
+            self.on_train_start(trainer, trainer.lightning_module)
+            self._close(trainer)
+        self._end(trainer)
+
+    def on_train_start(self, trainer: Any, module: LightningModule) -> None:
         """Join the team. The trainer has loaded its checkpoint by now."""
-        defaults = {"process_group": default_group(module)}
-        # Lightning has a placeholder if `configure_optimizers` returns nothing.
-        if any(optimizer.param_groups for optimizer in trainer.optimizers):
-            defaults["optimizer"] = trainer.optimizers
-        resumed = None
-        if trainer.global_step:
-            # A checkpoint that was written without this callback has only the trainer's count.
-            counts = self._counts
-            defaults |= counts if counts["progress"] else {"progress": trainer.global_step}
-            loaded = self._loaded_position if trainer.ckpt_path else None
-            resumed = loaded or counted_position(trainer, Position())
-        self._trainings = Training(module, self._count, defaults, self.arguments, resumed)
-        self.peer = self._trainings.peer
-        self._trainings.plan(min(trainer.estimated_stepping_batches, 2**40), is_shared=False)
-        self._loaded_counts = {}
-        self._loaded_position = None
+        loaded, self._loaded = self._loaded if trainer.ckpt_path else {}, {}
+        trained = [module.get_parameter(name) for name in loaded.get("trained", ())]
+        thawed = [tensor.requires_grad_() for tensor in trained if not tensor.requires_grad]
+        counted = counters.counted_position(trainer)
+        defaults = self._defaults(trainer, loaded, counted.steps)
+        self._training = Training(module, self._count, defaults, self.arguments, counted)
+        self.peer = self._training.peer
+        stage = self._training.course.session.standing.number
+        self._first_stage, saved_stage = loaded.get("stages", (stage, stage))
+        position = loaded.get("position")
+        if saved_stage != stage:  # the checkpoint is only the beginning that this training is given
+            self._first_stage, position = stage, None
+            for tensor in thawed:
+                tensor.requires_grad_(False)
+        self._loop = TeamLoop(trainer, self._training, self)
+        self._loop.scheduled_step = loaded.get("followed_step", 0)
+        self._resume(trainer, position)
+        self._replacements.enter_context(self._loop.in_place())
         self._samples = 0
-        self._is_training = True
         self._recorded = dict(trainer.callback_metrics)
         _move_to_front(self, trainer)
 
-        if resumed is None or not self.follow_team:
-            self._followed_step = None
-        self._catch_up(trainer)
-        self._steps = trainer.global_step
-        self._close_if_finished(trainer)
+    def _defaults(self, trainer: Any, loaded: dict[str, Any], steps: int) -> dict[str, Any]:
+        """The arguments of the peer that follow from the trainer and its checkpoint."""
+        group = default_group(trainer.lightning_module)
+        defaults = {"process_group": group, "resumed_stages": loaded.get("stages", ())}
+        # Lightning has a placeholder if `configure_optimizers` returns nothing.
+        if any(optimizer.param_groups for optimizer in trainer.optimizers):
+            defaults["optimizer"] = trainer.optimizers
+        if not steps:
+            return defaults
+        # The count that the trainer follows is its own, also if the team was further.
+        saved = Position(progress=loaded.get("progress", 0))
+        if self._count == PROGRESS and trainer.max_steps >= 0:
+            saved = Position(global_step=loaded.get("global_step", 0))
+        return defaults | counts_at(self._count, saved, max(steps, loaded.get("followed_step", 0)))
 
-    def _catch_up(self, trainer: Any) -> None:
-        """Skip to the first step and its batch."""
-        trainings = self._trainings
-        epochs = epochs_of(trainer, trainings.follows_fastest)
-        start = trainings.position
-        schedule = None
+    def _resume(self, trainer: Any, fields: Any) -> None:
+        """Find the site's position. fields: those of the position in the trainer's checkpoint."""
+        training, loop = self._training, self._loop
+        assert training is not None and loop is not None
+        counted = training.position
+        training.position = start = Position.parse(fields) or counted
+        loop.plan()
         if self.follow_team:
-            schedule = LightningSchedule(trainer, self._followed_step, trainings.follows_fastest)
-        self._schedule = schedule
-        with before_first_step():
-            if schedule is not None and not schedule.obstacle:
-                trainings.restore(epochs)
-                schedule.move(start, trainings.position)
-            else:
-                cause = schedule.obstacle if schedule else "follow_team is False"
-                trainings.begin_again(epochs, cause)
-            self._follow_team()
-        self._data = LightningData(trainer, trainings, trainings.position.reach > start.reach)
-
-    def _close_if_finished(self, trainer: Any) -> None:
-        has_made_epochs = 0 <= trainer.max_epochs <= self._trainings.position.epoch
-        if trainer.global_step >= self._end(trainer) or has_made_epochs:
-            self._close(trainer)
-
-    def _end(self, trainer: Any) -> float:
-        return max_steps_of(trainer) if self._schedule is None else self._schedule.end
-
-    def _follow_team(self) -> None:
-        if self._schedule is not None:
-            self._schedule.follow(self._trainings.team_step)
-            self._followed_step = self._schedule.followed_step
+            training.restore(loop.epochs)
+        else:
+            training.begin_again(loop.epochs, "follow_team is False")
+        has_moved = training.position.reach > start.reach
+        loaders = loaders_of(trainer)
+        has_state = trainer.ckpt_path and any(hasattr(one, "load_state_dict") for one in loaders)
+        is_as_alone = training.course.keeps_generators and not (fields and start.batches)
+        if has_moved or not is_as_alone:
+            counters.stand_at(trainer, counted)
+            loop.first_batch = counted.batches
+        loader_resumes = bool(has_state and not has_moved and not is_as_alone)
+        loop.passes = Passes(trainer, training, self._first_states, loader_resumes)
 
     def on_train_epoch_start(self, trainer: Any, module: LightningModule) -> None:
         self._record(trainer)
-        if _only_renews_statistics(trainer):
+        if trainer.current_epoch > last_epoch_of(trainer):
             self._close(trainer)
+
+    def on_train_batch_start(self, trainer: Trainer, *_: Any, **__: Any) -> None:
+        assert self._loop is not None
+        if trainer.current_epoch <= last_epoch_of(trainer):
+            self._loop.begin_batch()
 
     def on_train_batch_end(
         self, trainer: Trainer, module: LightningModule, outputs: Any, batch: Any, index: int
     ) -> None:
-        assert self.peer is not None
-        if _only_renews_statistics(trainer):
+        training, loop = self._training, self._loop
+        assert training is not None and loop is not None
+        if trainer.current_epoch > last_epoch_of(trainer):
             return
-        if self.peer.needs_samples:
+        if training.peer.needs_samples:
             self._samples += extract_batch_size(batch)
-        if trainer.global_step > self._steps:  # not while gradients accumulate
-            self._trainings.step(
-                self._samples, trainer.global_step, index + 1, trainer.is_last_batch
-            )
-            self._steps = trainer.global_step
-            self._samples = 0
-            self._after_step(trainer)
-
-    def _after_step(self, trainer: Any) -> None:
-        self._follow_team()
-        is_last = trainer.global_step >= self._end(trainer) or _ends_last_epoch(trainer)
+        step = counters.step_of(trainer)
+        if step == loop.step_before_batch:  # gradients accumulate
+            return
+        position = training.position
+        for left in range(step - loop.step_before_batch, 0, -1):  # one for each optimizer
+            samples = -(-self._samples // left)
+            self._samples -= samples
+            training.position = position
+            training.step(samples, step, loop.passes.batches, loop.passes.has_ended)
         interval = trainer.log_every_n_steps
-        if is_last or (interval and trainer.global_step % interval == 0):
+        if loop.is_last or (interval and trainer.global_step % interval == 0):
             self._record(trainer)
-        if is_last:
+        if loop.is_last:
             self._close(trainer)
 
     def on_validation_end(self, trainer: Trainer, module: LightningModule) -> None:
@@ -196,13 +205,38 @@ class PeerCallback(Callback):
     def on_train_end(self, trainer: Trainer, module: LightningModule) -> None:
         self._record(trainer)
         self._close(trainer, stops_early=trainer.should_stop)
-        self._trainings.end([])
-        self._release_trainer()
+        for averaging in callbacks_of(trainer, "WeightAveraging"):
+            if not averaging._average_model.n_averaged and self._loop and self._loop.has_skipped:
+                averaging._average_model.update_parameters(module)  # it has the first weights
+
+    def _end(self, trainer: Any) -> None:
+        training, loop = self._training, self._loop
+        assert training is not None and loop is not None
+        if training.course.is_over and (summary := training.course.summary):
+            counters.set_global_step(trainer, summary["global_step"])
+        loop.monitors.end(loop.has_skipped)
+        summary = {
+            "step": counters.step_of(trainer),
+            "global_step": trainer.global_step,
+            "epoch": trainer.current_epoch,
+            "metrics": loop.monitors.notes["metrics"],
+        }
+        training.end(loaders_of(trainer), summary)
+        self._release()
 
     def on_exception(self, trainer: Trainer, module: LightningModule, error: BaseException) -> None:
-        self._release_trainer()
-        if self.peer is not None:
-            self.peer.__exit__(type(error))
+        if self._loop is not None and self._training is not None:
+            self._training.release()
+            self._training.peer.__exit__(type(error))
+        self._release()
+
+    def teardown(self, trainer: Trainer, pl_module: LightningModule, stage: str) -> None:
+        if stage == "fit":
+            self._release()
+
+    def _release(self) -> None:
+        self._replacements.close()
+        self._loop = None
 
     def _record(self, trainer: Trainer) -> None:
         """Record the metrics that are new. Lightning keeps showing the last value of each."""
@@ -217,17 +251,9 @@ class PeerCallback(Callback):
             self._recorded = metrics
 
     def _close(self, trainer: Trainer, stops_early: bool = False) -> None:
-        if self.peer is not None and self._is_training:
-            self._is_training = False
-            with naming_cause(stops_early, self.follow_team and math.isinf(self._end(trainer))):
-                self.peer.close()
-
-    def _release_trainer(self) -> None:
-        for part in self._schedule, self._data:
-            if part is not None:
-                part.close()
-        self._schedule = None
-        self._data = None
+        assert self.peer is not None and self._loop is not None
+        with naming_cause(stops_early, self.follow_team and self._loop.epochs.limit is not None):
+            self.peer.close()
 
 
 def _address_of(metric: Any) -> int:
@@ -235,15 +261,6 @@ def _address_of(metric: Any) -> int:
     return metric.data_ptr() if hasattr(metric, "data_ptr") else id(metric)
 
 
-def _ends_last_epoch(trainer: Any) -> bool:
-    return trainer.current_epoch + 1 == trainer.max_epochs and trainer.is_last_batch
-
-
 def _move_to_front(callback: Callback, trainer: Any) -> None:
     """Make a callback the first, in a new list: the trainer is iterating over the present one."""
     trainer.callbacks = sorted(trainer.callbacks, key=lambda other: other is not callback)
-
-
-def _only_renews_statistics(trainer: Any) -> bool:
-    """Whether this is the epoch that SWA adds to run BatchNorm with its own weights."""
-    return any(0 <= swa.swa_end < trainer.current_epoch for swa in weight_averagings(trainer))

@@ -80,6 +80,8 @@ class Stage:
         number = None if given.stage is None else count_in("stage", given.stage, "a whole number")
         self._numbering = Numbering(given, trial)
         self._count = self._numbering.begin(model.module, number)
+        if given.resumed_stages and self._count.number == given.resumed_stages[0]:
+            self._count = self._count._replace(number=given.resumed_stages[1])
         self.id = StageId(trial, self._count.number)
         self.own = model_info_of(model, plan, self.id)
         self.store: Store | None = None

@@ -263,9 +263,11 @@ def test_lightning_resumes_with_the_progress_of_its_checkpoint(tmp_path, had_pee
     plain = pytest.importorskip("lightning").Callback()
     earlier = peer_callback(**arguments, progress=50) if had_peer else plain
     checkpoint = tmp_path / "own.ckpt"
-    fit(earlier, lambda module: module.global_step == 4, tmp_path).save_checkpoint(checkpoint)
+    fit(earlier, lambda module: module.global_step == progress - 4, tmp_path).save_checkpoint(
+        checkpoint
+    )
     later = peer_callback(**arguments)
-    fit(later, lambda module: module.global_step == 8, tmp_path, checkpoint)
+    fit(later, lambda module: module.global_step == progress, tmp_path, checkpoint)
     assert later.peer.progress == progress
 
 

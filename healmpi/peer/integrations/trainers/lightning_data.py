@@ -1,6 +1,7 @@
-"""Begins the epochs of a Lightning trainer at the site's position.
+"""A site's passes over Lightning's loader.
 
-After a restart Lightning keeps its count of batches, but reads its loader from the beginning.
+A pass is an epoch unless the epochs follow a team. Then it goes on over an epoch's end, so that a
+slow site too gets to its last samples. After a restart, it goes on at the site's position.
 """
 
 from __future__ import annotations
@@ -12,103 +13,106 @@ from typing import Any
 from torch.utils.data import DataLoader, IterableDataset
 
 from healmpi.peer.integrations.trainers.lightning_names import is_instance
-from healmpi.peer.integrations.trainers.position import Epochs, Position, warn_of_lost_position
+from healmpi.peer.integrations.trainers.position import Epochs, warn_of_lost_position
 from healmpi.peer.integrations.trainers.reseeding import is_shuffled
 from healmpi.peer.integrations.trainers.training import Training
 
 
+def loaders_of(trainer: Any) -> list[Any]:
+    combined = trainer.fit_loop._combined_loader
+    return [] if combined is None else [*combined.flattened]
+
+
 def epochs_of(trainer: Any, follows_fastest: bool) -> Epochs:
     """follows_fastest: epochs of a known length then stand for their steps."""
-    are_steps = follows_fastest and math.isfinite(trainer.num_training_batches)
+    batches = math.inf if _draws_own_batches(trainer) else trainer.num_training_batches
+    are_steps = follows_fastest and math.isfinite(batches)
     counts_epochs = trainer.max_steps < 0 <= trainer.max_epochs and not are_steps
     return Epochs(
-        batches=trainer.num_training_batches,
+        batches=batches,
         accumulation=trainer.accumulate_grad_batches,
         limit=trainer.max_epochs if counts_epochs else None,
-        is_shuffled=is_shuffled(_loaders_of(trainer)),
+        is_shuffled=is_shuffled(loaders_of(trainer)),
     )
 
 
-def max_steps_of(trainer: Any) -> float:
-    """Infinite where Lightning has -1."""
-    return trainer.max_steps if trainer.max_steps >= 0 else math.inf
+class Passes:
+    """The passes of one call of `fit`.
 
-
-def counted_position(trainer: Any, last: Position) -> Position:
-    """The position by Lightning's own counters."""
-    epochs = trainer.fit_loop.epoch_progress.current
-    batches = trainer.fit_loop.epoch_loop.batch_progress
-    if batches.is_last_batch or epochs.processed >= epochs.started:
-        return last.at(trainer.global_step, epochs.started)
-    return last.at(trainer.global_step, epochs.processed, batches.current.processed)
-
-
-class LightningData:
-    """Seeds and skips the batches of one call of `fit`, until `close`.
-
-    - has_moved: the site's position is further than the trainer's checkpoint
+    - states: those of the generators before Lightning made its first iterator
+    - loader_resumes: Lightning has restored the loader itself, at the site's position
     """
 
-    def __init__(self, trainer: Any, trainings: Training, has_moved: bool):
+    def __init__(self, trainer: Any, training: Training, states: str, loader_resumes: bool):
         self._trainer = trainer
-        self._trainings = trainings
-        self._is_first_epoch = True
-        has_state = any(hasattr(loader, "load_state_dict") for loader in _loaders_of(trainer))
-        self._loader_resumes = has_state and trainer.ckpt_path is not None and not has_moved
-        if trainings.position.reach > (0, 0, 0) and not self._loader_resumes:
-            self._stand_before(trainings.position.epoch)
-        self._loop = trainer.fit_loop.epoch_loop
-        self._on_run_start = self._loop.on_run_start
-        self._loop.on_run_start = self._begin_epoch
+        self._training = training
+        self._states = states
+        self._loader_resumes = loader_resumes
+        self._fetcher: Any = None
 
-    def close(self) -> None:
-        del self._loop.on_run_start
+    @property
+    def has_ended(self) -> bool:
+        """Whether the next batch needs a new pass. A reloaded loader has a new fetcher."""
+        return self._fetcher is not self._trainer.fit_loop._data_fetcher or self._fetcher.done
 
-    def _stand_before(self, epoch: int) -> None:
-        """Let Lightning begin this epoch as if it had never stopped."""
-        fit_loop = self._trainer.fit_loop
-        for loop in fit_loop, fit_loop.epoch_loop, fit_loop.epoch_loop.val_loop:
-            loop.on_iteration_done()
-        batches = fit_loop.epoch_loop.batch_progress.total
-        if batches.completed < batches.processed:  # it was saved before the loggers' step had risen
-            fit_loop.epoch_loop._batches_that_stepped += 1
-        set_count(batches, batches.processed)
-        set_count(fit_loop.epoch_progress.total, epoch)
-        set_count(fit_loop.epoch_progress.current, epoch)
+    @property
+    def batches(self) -> int:
+        """How many the site has had in this pass."""
+        return self._fetcher.fetched - len(getattr(self._fetcher, "batches", ()))
 
-    def _begin_epoch(self, fetcher: Any) -> None:
-        trainer = self._trainer
-        loaders = _loaders_of(trainer)
+    def end(self) -> None:
+        if self._fetcher is not None:
+            self._fetcher.done = True
+
+    def begin(self) -> int:
+        """Begin a pass, and return how many of its batches the site has had before a restart."""
+        trainer, training = self._trainer, self._training
+        is_first = self._fetcher is None
+        is_new = self._fetcher is not trainer.fit_loop._data_fetcher
+        self._fetcher = fetcher = trainer.fit_loop._data_fetcher
+        number = training.position.epoch + (not is_first and training.position.batches > 0)
+        loaders = loaders_of(trainer)
+        for loader in loaders:
+            _set_epoch(loader, number)
         sizes = " and ".join(str(getattr(loader, "batch_size", None)) for loader in loaders)
-        epochs = epochs_of(trainer, self._trainings.follows_fastest)
-        done = self._trainings.begin_epoch(trainer.current_epoch, epochs, loaders, sizes)
-        starts_loaders = self._is_first_epoch and not self._loader_resumes
-        self._is_first_epoch = False
-        if starts_loaders and all(map(_can_restart, loaders)):
+        epochs = epochs_of(trainer, training.follows_fastest)
+        loop = trainer.fit_loop.epoch_loop
+        is_resuming = self._loader_resumes or trainer.fit_loop.is_resuming or loop.restarting
+        resumes = is_new and is_resuming
+        has_iterator = resumes or (is_first and trainer.current_epoch == 0)  # as in Lightning
+        read = training.position.batches if self._loader_resumes else loop.batch_idx + 1
+        self._loader_resumes = False
+        states = self._states if has_iterator and is_first else ""
+        done = training.begin_epoch(number, epochs, loaders, sizes, states)
+        if resumes:
+            fetcher.fetched += read
+            return read
+        is_reseeded = done > 0 or not training.course.keeps_generators
+        if is_first and is_reseeded and all(map(_can_restart, loaders)):
             fetcher.teardown()  # its workers have drawn from the old seeds
-            if trainer.current_epoch == 0:  # in later ones, Lightning does this
-                iter(fetcher)
-        self._on_run_start(fetcher)
-        if starts_loaders and done:
-            self._skip(done, fetcher)
+            has_iterator = False
+        if not has_iterator:
+            iter(fetcher)
+        return self._skip(done)
 
-    def _skip(self, batches: int, fetcher: Any) -> None:
-        if is_instance(fetcher, "_DataLoaderIterDataFetcher"):
+    def _skip(self, batches: int) -> int:
+        if batches and _draws_own_batches(self._trainer):
             cause = "`training_step` draws its own batches"
             warn_of_lost_position(cause, "it begins this epoch again")
-            return
-        skipped = sum(1 for _ in itertools.islice(iter(fetcher.__next__, None), batches))
-        set_count(self._loop.batch_progress.current, skipped)
+            return 0
+        return sum(1 for _ in itertools.islice(iter(self._fetcher.__next__, None), batches))
 
 
-def set_count(tracker: Any, count: int) -> None:
-    """Set each stage of one of Lightning's counters, such as `ready` and `completed`."""
-    for stage in tracker.state_dict():
-        setattr(tracker, stage, count)
+def _set_epoch(loader: Any, epoch: int) -> None:
+    """As Lightning does with its own epoch."""
+    batch_sampler = getattr(loader, "batch_sampler", None)
+    for sampler in getattr(loader, "sampler", None), getattr(batch_sampler, "sampler", None):
+        if hasattr(sampler, "set_epoch"):
+            sampler.set_epoch(epoch)
 
 
-def _loaders_of(trainer: Any) -> list[Any]:
-    return [*trainer.fit_loop._combined_loader.flattened]
+def _draws_own_batches(trainer: Any) -> bool:
+    return is_instance(trainer.fit_loop._data_fetcher, "_DataLoaderIterDataFetcher")
 
 
 def _can_restart(loader: Any) -> bool:

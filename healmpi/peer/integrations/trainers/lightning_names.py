@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -19,5 +21,15 @@ def is_instance(value: Any, class_name: str) -> bool:
     return any(kind.__name__ == class_name for kind in type(value).__mro__)
 
 
-def weight_averagings(trainer: Any) -> list[Any]:
-    return [one for one in trainer.callbacks if is_instance(one, "StochasticWeightAveraging")]
+def callbacks_of(trainer: Any, *class_names: str) -> list[Any]:
+    return [one for one in trainer.callbacks if any(is_instance(one, n) for n in class_names)]
+
+
+@contextlib.contextmanager
+def replacing(owner: Any, method: str, replacement: Any) -> Iterator[None]:
+    """Inside, one of Lightning's objects has another method."""
+    setattr(owner, method, replacement)
+    try:
+        yield
+    finally:
+        delattr(owner, method)

@@ -108,7 +108,7 @@ class Training:
         self._stretched_step = 0
 
     @property
-    def _team_end(self) -> int:
+    def team_end(self) -> int:
         """A site that restarts may be the first, so its position keeps what it has heard."""
         if not self._shared_plan:
             return 0
@@ -118,7 +118,7 @@ class Training:
     @property
     def is_stretched(self) -> bool:
         """Whether the site makes more steps than it counts, since another has a longer plan."""
-        return self._team_end > self._shared_plan
+        return self.team_end > self._shared_plan
 
     @property
     def team_step(self) -> int:
@@ -126,14 +126,14 @@ class Training:
         steps = self.peer.global_step if self.follows_fastest else self.peer.progress
         if not self._shared_plan:
             return steps
-        stretched = steps * self._shared_plan // self._team_end
+        stretched = steps * self._shared_plan // self.team_end
         self._stretched_step = max(self._stretched_step, stretched)  # the team's end can grow
         return self._stretched_step
 
     def follow_model(self, step: int) -> None:
         """Call this before each forward pass. step: how many the trainer's callbacks have seen."""
         if self._shared_plan:
-            step = math.ceil(step * self._team_end / self._shared_plan)
+            step = math.ceil(step * self.team_end / self._shared_plan)
         self.course.follow_model(min(step, self.peer.global_step) if self.follows_fastest else None)
 
     # The position.
@@ -235,7 +235,7 @@ class Training:
     def step(self, samples: int | None, steps: int, batches: int, ends_epoch: bool) -> None:
         """Make the peer's step. steps, batches: as in the Position after it."""
         position = self.position._replace(
-            steps=steps, batches=batches, plan=self._shared_plan, team_end=self._team_end
+            steps=steps, batches=batches, plan=self._shared_plan, team_end=self.team_end
         )
         if ends_epoch:
             position = position.at(steps, position.epoch + 1)

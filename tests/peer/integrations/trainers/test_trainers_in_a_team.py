@@ -19,7 +19,6 @@ from torch.optim import lr_scheduler
 from torch.utils.data import DataLoader, IterableDataset
 
 from healmpi import UsageError
-from healmpi.peer.integrations.trainers.position import Position
 
 pytestmark = pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")
 
@@ -187,8 +186,8 @@ def test_lightning_resumes_from_the_middle_of_a_teams_training(run_of, callback_
 
     saving = partial(ModelCheckpoint, every_n_train_steps=4, save_top_k=-1)
     run_of(callback_of(progress=5), saving()).train()
-    run = run_of(callback_of(), saving()).train(last_checkpoint(tmp_path, 4))
-    assert run.each("rate") == pytest.approx(FALLING[5 + 4 :])
+    run = run_of(callback_of(), saving()).train(last_checkpoint(tmp_path, 8))
+    assert run.each("rate") == pytest.approx(FALLING[8:])
 
 
 def test_a_peer_of_a_finished_team_makes_no_step(run_of, callback_of, tmp_path, warned):
@@ -282,19 +281,6 @@ def test_without_follow_team_a_site_makes_its_own_steps(run_of, callback_of):
     assert run.each("rate") == pytest.approx(FALLING)
     with pytest.raises(UsageError, match=r"follow_team.*True or False"):
         callback_of(follow_team="no")
-
-
-@only_lightning
-@pytest.mark.parametrize("reason", ["StochasticWeightAveraging", "itself"])
-def test_lightning_says_why_it_cannot_follow(run_of, callback_of, warned, reason):
-    from lightning.pytorch.callbacks import StochasticWeightAveraging
-
-    others = [StochasticWeightAveraging(0.1)] if reason == "StochasticWeightAveraging" else []
-    run = run_of(callback_of(progress=5), *others, max_epochs=1, max_steps=10)
-    run.module.automatic_optimization = reason != "itself"
-    assert len(run.train().steps) == 10
-    (warning,) = warned()
-    assert reason in warning
 
 
 @only_transformers
@@ -488,10 +474,14 @@ def test_two_sites_with_one_script_draw_other_batches_and_save_one_model(library
 
 
 @only_lightning
-def test_a_callbacks_state_of_0_5_0_goes_on_from_its_progress(callback_of):
-    position = Position(progress=30, steps=10)._asdict()
-    del position["global_step"]
+def test_a_callbacks_state_of_0_5_0_goes_on_from_its_progress(run_of, callback_of, tmp_path):
+    run_of(max_steps=-1, max_epochs=1).train()
+    checkpoint = torch.load(last_checkpoint(tmp_path, 10))
+    position = {"trial": 0, "phase": 0, "phase_start": 0, "progress": 30, "steps": 10, "epoch": 1}
+    position |= {"batches": 0, "seed": -1, "batching": "", "site": "a"}
+    checkpoint["callbacks"]["PeerCallback"] = {"progress": 32, "position": position}
+    torch.save(checkpoint, tmp_path / "old.ckpt")
     callback = callback_of()
-    callback.load_state_dict({"progress": 32, "position": position})
-    expected = {"progress": 32, "global_step": 32, "position": position | {"global_step": 30}}
-    assert callback.state_dict() == expected
+    run = run_of(callback, max_steps=-1, max_epochs=2).train(tmp_path / "old.ckpt")
+    assert run.each("rate") == pytest.approx(FALLING[10:])
+    assert callback.peer.progress == 42

@@ -46,7 +46,7 @@ class Schedulers:
 class _Scheduler:
     def __init__(self, given: Any):
         self._scheduler, self._calls_in_step = _unwrapped(given)
-        self._counter = _counter_in(self._scheduler)
+        self._counter = counter_in(self._scheduler)
         if isinstance(self._counter, ReduceLROnPlateau):
             why = "it follows a metric; step it yourself, and give Peer only those that count steps"
             raise UsageError("scheduler", type(given).__name__, why)
@@ -100,7 +100,7 @@ def _unwrapped(given: Any) -> tuple[Any, int]:
     return given.scheduler, PartialState().num_processes if is_multiplied else 1
 
 
-def _counter_in(scheduler: Any) -> Any:
+def counter_in(scheduler: Any) -> Any:
     """The scheduler whose `last_epoch` counts the steps of this one."""
     while isinstance(scheduler, ChainedScheduler):
         scheduler = scheduler._schedulers[0]
