@@ -6,7 +6,25 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from torch.nn.modules import module as modules
+
 from healmpi.peer.training.model.vector.plain_names import PlainNames
+
+CALLS_BETWEEN_LOOKS = 100
+"""`insert` registers nothing. This counts no time, since the ranks of a site must look together."""
+
+_registrations = 0
+"""How many layers and parameters this process has given to modules. Comparing all layers of a
+large model in each step would take a millisecond."""
+
+
+def _count_registration(*_: object) -> None:
+    global _registrations
+    _registrations += 1
+
+
+modules.register_module_module_registration_hook(_count_registration)
+modules.register_module_parameter_registration_hook(_count_registration)
 
 
 class TrainedTensors:
@@ -14,11 +32,13 @@ class TrainedTensors:
 
     def __init__(self, model: Any, local: Sequence[str]):
         self._model = model
+        self._registrations = _registrations
         self._names = PlainNames(model)
         self._local = self._names.check_patterns(local)
         parameters = self._names.parameters
         self._averaged = {name for name, tensor in parameters.items() if tensor.requires_grad}
         self._others = self._not_averaged()
+        self._calls = 0
 
     def _not_averaged(self) -> dict[str, Any]:
         local_ids = self._names.matching_ids(self._local)
@@ -30,9 +50,12 @@ class TrainedTensors:
 
     def further(self) -> list[str]:
         """The names of the trained parameters that are not averaged."""
-        if not self._names.is_current():
-            self._names = PlainNames(self._model)
-            self._others = self._not_averaged()
+        self._calls += 1
+        if _registrations != self._registrations or self._calls % CALLS_BETWEEN_LOOKS == 0:
+            self._registrations = _registrations
+            if not self._names.is_current():
+                self._names = PlainNames(self._model)
+                self._others = self._not_averaged()
         return [name for name, tensor in self._others.items() if tensor.requires_grad]
 
     @contextlib.contextmanager
