@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from functools import partial
 from typing import Any
 
@@ -30,11 +31,12 @@ from healmpi.peer.peer import Peer
 class PeerCallback(Callback):
     """A callback that makes all processes of a Lightning trainer one peer.
 
-    It takes the arguments of `healmpi.Peer` except the model. It gives the peer its own order of
-    samples, and records what the module logs. The peer closes in the last planned step, so the
-    validation and the checkpoint after that have the last average.
+    It takes the arguments of `healmpi.Peer` except the model. Each `fit` is a training. It gives the
+    peer its own order of samples, and records what the module logs. The peer closes in the last
+    planned step, so the validation and the checkpoint after that have the last average. Stages
+    without steps then give all sites one average of weights, and one best checkpoint for a metric.
 
-    Each `fit` is a training (docs/stages.md). Lightning's checkpoints keep the team's counts of steps, and the site's position in its data.
+    Lightning's checkpoints keep the team's counts of steps, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
     then stops as usual. Once the training has begun, it runs before all other callbacks, since
     these may put other weights than the trained ones into the model.
@@ -222,6 +224,11 @@ class PeerCallback(Callback):
             "metrics": loop.monitors.notes["metrics"],
         }
         training.end(loaders_of(trainer), summary)
+        if math.isinf(training.peer.epsilon):  # a private site sends no weights without noise
+            if callbacks_of(trainer, "WeightAveraging", "StochasticWeightAveraging"):
+                training.share_model(loop.made_steps)
+            loop.monitors.share(training)
+        loop.monitors.close()
         self._release()
 
     def on_exception(self, trainer: Trainer, module: LightningModule, error: BaseException) -> None:

@@ -30,6 +30,7 @@ class Course:
 
     - open_stage: makes the stage for the arguments of a Peer
     - session: the present stage
+    - tensors: those that it averages
     - position: `Peer.position`, as JSON
     - notes: what `keep_notes` was last given, also before a restart; at first None
     - trainers: after `close`, how many peers have ended the training together
@@ -54,7 +55,7 @@ class Course:
 
     def _open(self, given: Arguments) -> None:
         self.session = self._open_stage(given)
-        self._tensors = TrainedTensors(self._model, self.session.local)
+        self.tensors = TrainedTensors(self._model, self.session.local)
         saved = self.session.status.restart.position
         self.note_position(self.position if saved == NO_POSITION else saved)
 
@@ -118,7 +119,7 @@ class Course:
             return
         if self._given.is_managed and not self._given.for_trainer:
             self._part_generators()
-        while not self.is_over and (names := self._tensors.further()):
+        while not self.is_over and (names := self.tensors.further()):
             if self.session.unit != NONE:
                 why = "a private peer averages only what was trained when it was made"
                 raise UsageError(f"the loop has begun to train {listed(names)}, but {why}")
@@ -140,7 +141,7 @@ class Course:
         end = End(*fields)
         number = session.standing.number + 1
         given = self._given._replace(stage=number, progress=end.progress, global_step=end.change_at)
-        with self._tensors.all_thawed():
+        with self.tensors.all_thawed():
             self._open(given)
         self.plan(*self._plan)
 

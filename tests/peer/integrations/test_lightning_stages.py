@@ -275,8 +275,7 @@ def test_a_restart_goes_on_with_the_scripts_epochs_and_rates_and_then_makes_no_s
     third = run(script, start())
     assert len(third.steps) == {"batch end": 1, "swa": 5}.get(script, 0)  # SWA's only go forward
     assert (third.current_epoch, third.global_step) == (alone.current_epoch, alone.global_step)
-    if script != "swa":
-        assert_same_model(third, second)
+    assert_same_model(third, second)
 
 
 @pytest.mark.parametrize("loading", [{}, {"num_workers": 1, "persistent_workers": True}])
@@ -522,9 +521,30 @@ def test_a_script_that_resumes_its_last_checkpoint_passes_its_stages(start):
     assert_same_model(first[0], second[0])
 
 
-def test_an_ended_training_does_not_return_the_first_weights_as_their_average(start):
-    fit(Net(), start(), usual.WeightAveraging())
-    assert_same_model(fit(Net(), start(), usual.WeightAveraging()), fit(Net(), start()))
+def test_an_ended_training_returns_its_average_of_weights(start):
+    alone = fit(Net(), usual.WeightAveraging())
+    for _ in range(2):
+        assert_same_model(fit(Net(), start(), usual.WeightAveraging()), alone)
+
+
+def test_all_sites_get_the_best_checkpoint_of_the_one_that_has_validated_most(start):
+    """The second site comes in the fourth epoch, and has missed the best."""
+    fit(Net().stop_at(17), start(), usual.ModelCheckpoint("a", monitor="error"))
+    expected = Net.load_from_checkpoint("a/epoch=1-step=10.ckpt")
+    callbacks = [start(site, linger=DEADLINE_S) for site in (0, 1)]
+    best = [usual.ModelCheckpoint(name, monitor="error") for name in "ab"]
+    first, late = Net(), Net()
+    wait_at(first, {18: lambda: late.steps})
+
+    def join():
+        wait_until(lambda: first.steps, DEADLINE_S, "the first site is back")
+        fit(late, callbacks[1], best[1])
+
+    together(partial(fit, first, callbacks[0], best[0]), join)
+    assert_same_model(first, late)
+    assert first.head.bias != expected.head.bias
+    for saving in best:
+        assert_same_model(Net.load_from_checkpoint(saving.best_model_path), expected)
 
 
 def test_a_state_of_0_6_0_goes_on_where_its_schedulers_were(start):

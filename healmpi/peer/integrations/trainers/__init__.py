@@ -9,6 +9,7 @@ lightning_loop.py          runs its epochs at the team's pace
 lightning_manual.py        keeps the pace of a module that steps its optimizers itself
 lightning_data.py          the site's passes over its loader
 lightning_monitors.py      keeps its best checkpoints and early stopping over a restart
+lightning_best.py          gives all sites one best checkpoint
 transformers_data.py       begins the Trainer's epochs at the site's position
 schedule.py                what both trainers need to follow the team
 transformers_schedule.py   keeps the Trainer's `global_step` at the team's step

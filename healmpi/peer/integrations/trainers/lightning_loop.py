@@ -62,6 +62,7 @@ class TeamLoop:
         self.first_batch = 0
         self.scheduled_step = 0
         self.has_skipped = False
+        self.made_steps = 0
         self.epochs = epochs_of(trainer, training.follows_fastest)
         self._follows_epochs = training.follows_fastest and math.isfinite(self.epochs.batches)
         self._first_step = self.step_before_batch = self._step
@@ -254,6 +255,7 @@ class TeamLoop:
             return
         self._has_batch = self._is_unvalidated = True
         self._trained_step = self._trainer.global_step
+        self.made_steps += self._step - self.step_before_batch
         if not self._is_extra:
             self._planned_steps += self._step - self.step_before_batch
             loop.on_advance_end(fetcher)

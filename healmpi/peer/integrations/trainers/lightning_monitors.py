@@ -14,8 +14,10 @@ from typing import Any
 
 import torch
 
+from healmpi.peer.integrations.trainers.lightning_best import share_best
 from healmpi.peer.integrations.trainers.lightning_counters import step_of
 from healmpi.peer.integrations.trainers.lightning_names import callbacks_of, replacing
+from healmpi.peer.integrations.trainers.training import Training
 from healmpi.peer.stages.course import Course
 
 SAVED = ("_last_global_step_saved", "_last_checkpoint_saved")
@@ -37,8 +39,15 @@ class Monitors:
         self._checkpoints = callbacks_of(trainer, "ModelCheckpoint")
         self._stoppers = callbacks_of(trainer, "EarlyStopping")
         self._is_new = course.notes is None
-        empty = {"callbacks": {}, "metrics": {}, "plateaus": {}, "validated": -1, "stop": None}
-        self.notes: dict[str, Any] = course.notes or empty | {"has_ended": False}
+        self.notes: dict[str, Any] = course.notes or {
+            "callbacks": {},  # the state of each, and the last step that has changed it
+            "metrics": {},
+            "plateaus": {},  # the metrics that they follow, for each epoch
+            "validations": 0,
+            "validated": -1,  # the step of the last
+            "stop": None,  # the step of an early stop
+            "has_ended": False,
+        }
         self._judged: dict[str, int] = {}  # the last step of each callback before the restart
         self._validated = self.notes["validated"]
         self._has_batch = False
@@ -116,8 +125,9 @@ class Monitors:
     def end_step(self, has_batch: bool, is_validated: bool, has_news: bool) -> None:
         trainer = self._trainer
         self._has_batch |= has_batch
-        if is_validated:
-            self.notes["validated"] = max(self.notes["validated"], step_of(trainer))
+        if is_validated and step_of(trainer) > self.notes["validated"] and not self._has_ended:
+            self.notes["validated"] = step_of(trainer)
+            self.notes["validations"] += 1
         has_saved = any(
             one._last_global_step_saved == trainer.global_step for one in self._checkpoints
         )
@@ -162,11 +172,22 @@ class Monitors:
             if lacks_best and self._is_new and not self._has_batch:
                 metrics = checkpoint._monitor_candidates(trainer)
                 checkpoint._save_none_monitor_checkpoint(trainer, metrics)
+        for checkpoint in self._checkpoints:
             for path in checkpoint.best_model_path, checkpoint.last_model_path:
                 if not self._exists(checkpoint, path):
                     trainer.save_checkpoint(path, checkpoint.save_weights_only)
                     _STAND_INS.add(path)
         self.note()
+
+    def share(self, training: Training) -> None:
+        """After the training's end, give all sites the best checkpoint of each metric."""
+        for checkpoint in self._checkpoints:
+            if checkpoint.monitor is not None and checkpoint.save_top_k:
+                path = checkpoint.best_model_path
+                writes = not self._has_ended or path in _STAND_INS
+                share_best(self._trainer, training, path, self.notes["validations"], writes)
+
+    def close(self) -> None:
         self._course.keep_notes(self.notes | {"has_ended": True})
 
 

@@ -87,6 +87,21 @@ class Training:
         self.release()
         self.course.end(summary, generators_of(loaders))
 
+    def share_model(self, rank: int) -> bool:
+        """After `end`, give all sites one model, in a stage without steps. Says if it is this one's.
+
+        - rank: the highest wins
+        """
+        skipped = "optimizer", "log", "stage", "resumed_stages"
+        arguments = {name: one for name, one in self.arguments.items() if name not in skipped}
+        arguments |= {"progress": rank, "global_step": 0, "min_peers": self.course.trainers}
+        with self.course.tensors.all_thawed():
+            peer = TrainerPeer(self.model, **arguments)
+            peer.close()
+            is_own = peer.course.keeps_generators
+            peer.course.end()
+        return is_own
+
     @property
     def _site(self) -> str:
         name, *_ = self.exchange(str(self.arguments.get("listen") or socket.gethostname()))

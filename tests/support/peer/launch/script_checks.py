@@ -11,7 +11,11 @@ import pytest
 
 KILLED = 128 + signal.SIGKILL
 
-LOAD_THE_BEST = "trainer.best_model/best", "trainer.early_stopping/model"
+LOAD_THE_BEST = (
+    "trainer.best_model/best",
+    "trainer.early_stopping/model",
+    "lightning.early_stopping/stopped",
+)
 """A stage without steps follows these trainings, in which a team agrees on the best model."""
 
 
