@@ -299,7 +299,7 @@ class Stage:
             plan=max(self._plan, shared.plan),
             change_at=shared.change_at,
             is_common=not shared.leaves_early,
-            has_steps=snapshot.progress > (self._given.progress or 0),
+            has_steps=session.global_step > 0,
             epsilon=None if self.unit == NONE else session.status.epsilon,
             generators=[] if shared.had_company else generators or [],
             summary=summary,

@@ -136,11 +136,11 @@ class Store:
             LOG.warning("the end of the training cannot be saved in %s (%s)", self.folder, error)
 
     def open_again(self) -> None:
-        """Undo the end of the stage, if it has one."""
+        """Undo the end of the stage. After a signal it has none, but may have a sequel."""
+        if sequel := self._idle_sequel(self.first):
+            (self.folder / GIVEN_UP).mkdir(exist_ok=True)
+            sequel.rename(self.folder / GIVEN_UP / f"{sequel.name}-{secrets.token_hex(4)}")
         if (self.folder / END).exists():
-            if sequel := self._idle_sequel(self.first):
-                (self.folder / GIVEN_UP).mkdir(exist_ok=True)
-                sequel.rename(self.folder / GIVEN_UP / f"{sequel.name}-{secrets.token_hex(4)}")
             (self.folder / END).unlink()
 
     def served(self, stage: StageId) -> StoredResult | None:

@@ -321,6 +321,8 @@ class Admission:
             return ""
         old = self._replica
         new = entry.snapshot
+        if old.stage.number and not (old.progress.global_step or old.progress.has_learnt):
+            return ""  # it has only offered the weights from which a later stage may begin
         steps = old.progress.total
         team = f"the team of {entry.through}, which has {new.progress}"
         if (
