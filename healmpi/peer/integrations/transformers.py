@@ -87,7 +87,7 @@ class PeerCallback(TrainerCallback):
         self._replacements.close()
         self._trainer = trainer = _calling_trainer()
         model, loader = objects["model"], objects["train_dataloader"]
-        batch_size = trainer._train_batch_size
+        batch_size = getattr(trainer, "_train_batch_size", args.train_batch_size)
         was_broken_off = self._is_training  # the Trainer tells no callback of an exception
         has_shrunk = was_broken_off and batch_size < self._data.batch_size
         resumed = self._resumed_position(epochs_of(args, loader, self._count == GLOBAL_STEP))
@@ -225,7 +225,7 @@ class PeerCallback(TrainerCallback):
         training.end([self._data.loader], self._notes.summary())
         # A best model has steps without noise, which a private site must not send.
         if self._trainer.args.load_best_model_at_end and math.isinf(training.peer.epsilon):
-            share_best_model(training, self._trained, state)
+            share_best_model(training, self._trainer, self._trained, not self._notes.has_ended)
         self._notes.keep(state.global_step, has_ended=True)
 
 

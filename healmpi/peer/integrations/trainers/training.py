@@ -11,6 +11,7 @@ from typing import Any
 from torch import nn
 
 from healmpi.peer.checkpoint.migrations import in_first_training
+from healmpi.peer.checkpoint.resume import LONGEST_POSITION
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.trainers.position import (
     NO_SEED,
@@ -31,6 +32,9 @@ from healmpi.settings import plural
 
 LOG = logging.getLogger("healmpi.peer")
 
+LONGEST_STATES = LONGEST_POSITION - 2000
+"""Those of a dozen generators. With more, a restart does not repeat the order of its epoch."""
+
 
 def counts_at(count: str, saved: Position, steps: int) -> dict[str, int]:
     """The arguments of Peer for a trainer's checkpoint with so many steps."""
@@ -45,7 +49,8 @@ class Training:
     """Making it joins the team of the next stage. All ranks of a site make the same calls.
 
     - count: that of the callback
-    - defaults, given: the arguments of Peer from the trainer and from the user
+    - defaults, given: the arguments of Peer from the trainer and from the user. `end` removes from
+      `given` those that hold for one training only
     - resumed: the position that the trainer has restored
     """
 
@@ -54,13 +59,14 @@ class Training:
         model: nn.Module,
         count: str,
         defaults: Mapping[str, Any],
-        given: Mapping[str, Any],
+        given: dict[str, Any],
         resumed: Position | None,
     ):
         counts = "progress", "global_step"
         if any(name in given for name in counts):  # the two belong together
             defaults = {name: value for name, value in defaults.items() if name not in counts}
         self.arguments = {**defaults, **given}
+        self._given = given
         self.model = model
         self.follows_fastest = count == GLOBAL_STEP
         self.position = resumed or Position()
@@ -86,6 +92,8 @@ class Training:
     def end(self, loaders: Sequence[Any], summary: Any = None) -> None:
         self.release()
         self.course.end(summary, generators_of(loaders))
+        for name in "progress", "global_step", "stage":
+            self._given.pop(name, None)
 
     def share_model(self, rank: int) -> bool:
         """After `end`, give all sites one model, in a stage without steps. Says if it is this one's.
@@ -237,11 +245,14 @@ class Training:
             seed, states = before.seed, ""
         elif has_order and not (is_founder and states):
             states = before.generators
+            self.release()
             set_generator_states(loaders, states)
         else:
             states = (states or generator_states(loaders)) if is_founder else ""
         if not states:
             self._reseeding.reseed(loaders, (seed, epoch), self.exchange, ranks)
+        elif len(states) > LONGEST_STATES:
+            seed, states = NO_SEED, ""
         self.position = before._replace(
             epoch=epoch, batches=batches, seed=seed, generators=states, batching=batching, site=site
         )

@@ -119,6 +119,7 @@ class TrainerSchedule:
         """Go to the goal, or to the step before it if a kill has cut off what was due there."""
         goal = self._goal
         is_due = any(goal % steps == 0 for steps in self._intervals("eval", "save"))
+        is_due &= self._training.position.steps > 0
         is_cut_off = (is_due or goal == self._last_step) and goal > self._notes.done_step
         is_cut_off |= self._course.change_at is not None and not self._follows
         self._has_left_own_steps |= self._follows and goal != self._training.position.steps
@@ -139,9 +140,8 @@ class TrainerSchedule:
         arguments = [given[name] for name in names]
         self._do_what_is_due = partial(self._log_save_evaluate, trainer._tr_loss, None, *arguments)
         self.catch_up()
-        is_between_passes = not (self._has_team_epochs or self._training.position.batches)
-        if is_between_passes or trainer.control.should_training_stop:
-            self._end_epoch()  # that of a step which was cut off
+        if trainer.control.should_training_stop:
+            self._end_epoch()
             self._report()
         checkpoint = given["resume_from_checkpoint"]
         while not trainer.control.should_training_stop:
@@ -297,8 +297,12 @@ class TrainerSchedule:
 
     def _finish_step(self) -> None:
         self._report()
-        is_whole = self._state.global_step % self._data.epochs.steps == 0
-        if self._has_team_epochs and is_whole and not self._in_step:
+        if self._has_team_epochs:
+            ends_epoch = self._state.global_step % self._data.epochs.steps == 0
+        else:  # the Trainer ends its own passes, unless a kill has cut that off
+            position = self._training.position
+            ends_epoch = not self._has_caught_up and position.steps > 0 and not position.batches
+        if ends_epoch and not self._in_step:
             self._end_epoch()
             self._report()
 

@@ -180,8 +180,7 @@ def test_a_site_that_stops_after_each_step_makes_its_epochs(library, callback_of
         site.live(callback_of(checkpoint=tmp_path / "team"), stops_after=1)
     site.assert_whole_epochs()
     assert site.schedule == [*range(9)]
-    (warning,) = warned()
-    assert "already made its epochs" in warning
+    assert not warned()
 
 
 def test_with_other_batches_the_epoch_begins_again(library, callback_of, tmp_path, warned):

@@ -80,7 +80,6 @@ def test_a_restart_goes_on_and_a_finished_team_does_not_train(
     assert not warned()
     third = life()[1].train()
     assert not third.steps and third.weight.item() == pytest.approx(plain.weight.item())
-    assert "40 of 40 steps" in warned()[0]
 
 
 def test_the_trainers_own_checkpoint_keeps_both_counts(run_of, callback_of, tmp_path):

@@ -49,6 +49,20 @@ def visit(team, run, callback, steps_at):
     run.before_step = before_step
 
 
+@pytest.fixture
+def joiner_of(team, callback_of):
+    """Makes a callback that joins a new team, whose founder has so many steps and makes none."""
+
+    def joiner_of(progress=0):
+        number = len(team.models) + 1
+        team.add(
+            number, model=torch.nn.ParameterDict({"weight": torch.zeros(1)}), progress=progress
+        )
+        return callback_of(listen=free_address(), join=team.addresses[number], linger=0)
+
+    return joiner_of
+
+
 def epochs(library, count):
     return {"max_steps": -1, "max_epochs" if library == "lightning" else "num_train_epochs": count}
 
@@ -70,16 +84,19 @@ def saved_weight(path):
 
 @pytest.mark.parametrize("workers", [0, 1])
 @pytest.mark.parametrize("resumes", [False, True])
-def test_each_start_has_its_own_order_and_noise(run_of, callback_of, tmp_path, workers, resumes):
+def test_the_founder_has_the_scripts_order_and_noise_and_each_other_start_its_own(
+    run_of, callback_of, joiner_of, tmp_path, workers, resumes
+):
     checkpoint = None
     if resumes:
         run_of(max_steps=10).train()
         checkpoint = last_checkpoint(tmp_path, 10)
-    plain, again, first, second = (
-        run_of(*callbacks, workers=workers).train(checkpoint)
-        for callbacks in ([], [], [callback_of()], [callback_of()])
+    plain = run_of(workers=workers).train(checkpoint)
+    assert run_of(callback_of(), workers=workers).train(checkpoint).steps == plain.steps
+    progress = 10 if resumes else 0
+    first, second = (
+        run_of(joiner_of(progress), workers=workers).train(checkpoint) for _ in range(2)
     )
-    assert plain.steps == again.steps
     assert sorted(np.ravel(first.each("samples")[:10])) == [*range(40)]
     for name in "samples", "augmentation", "torch", "numpy", "python":
         assert first.steps[0][name] != second.steps[0][name]
@@ -87,13 +104,13 @@ def test_each_start_has_its_own_order_and_noise(run_of, callback_of, tmp_path, w
 
 
 @only_lightning
-def test_loaders_that_lightning_makes_anew_get_an_order_of_their_own(run_of, callback_of):
+def test_loaders_that_lightning_makes_anew_get_an_order_of_their_own(run_of, joiner_of):
     def seeded_loader():
         return DataLoader(Samples(), 4, shuffle=True, generator=torch.Generator().manual_seed(0))
 
     orders = set()
     for _ in range(2):
-        run = run_of(callback_of(), reload_dataloaders_every_n_epochs=1)
+        run = run_of(joiner_of(), reload_dataloaders_every_n_epochs=1)
         run.loader = None
         run.module.train_dataloader = seeded_loader
         orders |= {*map(tuple, np.reshape(run.train().each("samples"), (2, 40)))}
@@ -195,9 +212,7 @@ def test_a_peer_of_a_finished_team_makes_no_step(run_of, callback_of, tmp_path, 
     late = run_of(callback_of(checkpoint=tmp_path / "state")).train()
     assert not late.steps
     assert late.weight.item() == pytest.approx(FALLING.sum())
-    (warning,) = warned()
-    assert "20 of 20 steps" in warning
-    assert "raise `max_steps`" in warning
+    assert not warned()
 
 
 @pytest.mark.parametrize("keeps_team", [False, True])
@@ -209,7 +224,7 @@ def test_a_further_training_with_one_callback_has_all_its_steps(
         run = run_of(callback)
         run.weight.data += phase * FALLING.sum()
         assert run.train().each("rate") == pytest.approx(FALLING)
-    assert callback.peer.progress == (60 if keeps_team else 20)
+        assert callback.peer.progress == 20
 
 
 @pytest.mark.parametrize("has_numbers", [False, True])
@@ -227,32 +242,21 @@ def test_each_trial_begins_with_its_new_model_and_resumes_its_own(
             assert run.weight.item() == pytest.approx(FALLING.sum() - trial, abs=1e-5)
 
 
-def test_a_new_trial_is_refused_by_the_team_of_the_last(team, run_of, callback_of):
-    team.add(1, model=torch.nn.ParameterDict({"weight": torch.zeros(1)}))
-    callback = callback_of(join=team.addresses[1], linger=0)
-    run_of(callback).train()
-    with pytest.raises(UsageError, match="trial or fold is 1 here and 0 there"):
-        run_of(callback).train()
-
-
-def test_a_new_callback_says_that_an_earlier_training_replaces_its_model(
-    run_of, callback_of, tmp_path, warned
-):
-    for steps in 10, 20:
-        run_of(callback_of(checkpoint=tmp_path / "state"), max_steps=steps).train()
-    (warning,) = warned()
-    assert "your new model is replaced" in warning
-
-
 @pytest.mark.parametrize("counts_epochs", [False, True])
 def test_without_follow_team_a_restarted_site_makes_all_its_steps_and_says_so(
     library, run_of, callback_of, tmp_path, counts_epochs, warned
 ):
-    for _ in range(2):
+    def life():
         callback = callback_of(checkpoint=tmp_path / "state", follow_team=False)
         spawned = pickle.loads(pickle.dumps(callback))
-        run = run_of(spawned, **epochs(library, 2) if counts_epochs else {})
-        assert run.train().each("rate") == pytest.approx(FALLING)
+        return spawned, run_of(spawned, **epochs(library, 2) if counts_epochs else {})
+
+    callback, first = life()
+    first.before_step = lambda number: 1 / (number - 7)
+    with pytest.raises(ZeroDivisionError):
+        first.train()
+    callback.peer.__exit__(ZeroDivisionError)
+    assert life()[1].train().each("rate") == pytest.approx(FALLING)
     assert "begins its schedule and its data again" in warned()[0]
 
 
@@ -285,10 +289,11 @@ def test_without_follow_team_a_site_makes_its_own_steps(run_of, callback_of):
 
 @only_transformers
 @pytest.mark.parametrize(
-    ("strategy", "own_steps"), [("steps", [3, 11, 21]), ("epoch", [10, 20, 21])]
+    ("strategy", "own_steps", "steps"),
+    [("steps", [3, 11, 21], [10, 20, 30]), ("epoch", [10, 20, 21], [19, 29, 30])],
 )
 def test_the_trainers_intervals_count_the_teams_steps_or_the_sites_epochs(
-    team, run_of, callback_of, tmp_path, strategy, own_steps
+    team, run_of, callback_of, tmp_path, strategy, own_steps, steps
 ):
     settings = {}
     for action in "logging", "eval", "save":
@@ -297,7 +302,8 @@ def test_the_trainers_intervals_count_the_teams_steps_or_the_sites_epochs(
     run = run_of(callback, max_steps=30, **settings)
     visit(team, run, callback, {3: 9})
     history = run.train().trainer.state.log_history
-    means = {last + 9: (before + 1 + last) / 2 for before, last in pairwise([0, *own_steps])}
+    losses = [(before + 1 + last) / 2 for before, last in pairwise([0, *own_steps])]
+    means = dict(zip(steps, losses, strict=True))
     assert {row["step"]: row["loss"] for row in history if "loss" in row} == means
     assert history[-1]["train_loss"] == 11
     assert [10 * row["epoch"] for row in history if "eval_loss" in row] == pytest.approx(own_steps)
@@ -383,17 +389,6 @@ def test_early_stopping_warns_if_the_team_trains_on(
     assert len(run.train().steps) == 4
     closing.shutdown()
     assert sum("early stopping" in warning for warning in warned()) == (partner == "trains on")
-
-
-@only_transformers
-@pytest.mark.parametrize("last_is_best", [False, True])
-def test_loading_the_best_model_warns_unless_it_is_the_last(
-    run_of, callback_of, warned, last_is_best
-):
-    settings = {"eval_strategy": "epoch", "save_strategy": "epoch", "load_best_model_at_end": True}
-    run = run_of(callback_of(), greater_is_better=last_is_best, **settings).train()
-    assert run.weight.item() == pytest.approx(FALLING[: 20 if last_is_best else 10].sum())
-    assert ["checkpoint-10" in warning for warning in warned()] == ([] if last_is_best else [True])
 
 
 def test_the_callback_needs_no_global_hook(run_of, callback_of):

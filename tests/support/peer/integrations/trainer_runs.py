@@ -22,6 +22,8 @@ import torch
 from support.launch import wait_until
 from torch.utils.data import DataLoader, Dataset
 
+from healmpi.peer.stages.numbering import forget
+
 DEADLINE_S = 280
 
 
@@ -38,6 +40,8 @@ def falling(optimizer):
 
 
 def peer_callback(library, **arguments):
+    """A callback as of a new process, whose first training is stage 0."""
+    forget()
     module = importlib.import_module(f"healmpi.peer.integrations.{library}")
     return module.PeerCallback(**arguments)
 
