@@ -37,6 +37,8 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
         "Byzantine); not for a folder"
     )
     export.add_argument("--node", type=int, metavar="N", help=text)
+    text = "export the model of this stage (default: the last that has a checkpoint); only for a folder"
+    export.add_argument("--stage", type=int, metavar="N", help=text)
     export.add_argument("--force", action="store_true", help="replace an existing file")
     add_edited(export)
 
@@ -46,11 +48,29 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.finished_runs.model_export import export
 
     arguments = options.file, options.out, options.node, options.force
-    print(_export_team(*arguments) if options.file.is_dir() else export(*arguments, options.edited))
+    if options.file.is_dir():
+        print(_export_team(*arguments, options.stage))
+    elif options.stage is not None:
+        raise UsageError("--stage", options.stage, "expected it only with the folder of a team")
+    else:
+        print(export(*arguments, options.edited))
     return VALID
 
 
-def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
+def _chosen_stage(first: Path, stage: int | None) -> tuple[Path, str]:
+    """The folder of a stage, and the words that name it among others. Raises UsageError."""
+    from healmpi.peer.stages.store import saved_stages_in, stage_folder
+
+    saved = saved_stages_in(first) or [0]
+    if stage is None:
+        stage = saved[-1]
+    elif stage not in saved:
+        why = f"expected a stage that has a checkpoint: {', '.join(map(str, saved))}"
+        raise UsageError("--stage", stage, why)
+    return stage_folder(first, stage), "" if saved == [0] else f", in stage {stage}"
+
+
+def _export_team(first: Path, out: Path, node: int | None, force: bool, stage: int | None) -> str:
     """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
     from healmpi.learning.models import files
     from healmpi.peer.checkpoint.folder import read_latest
@@ -64,6 +84,7 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
 
+    folder, in_stage = _chosen_stage(first, stage)
     snapshot = read_latest(folder, "FOLDER")
     schema = snapshot.schema
     progress = snapshot.progress
@@ -81,7 +102,7 @@ def _export_team(folder: Path, out: Path, node: int | None, force: bool) -> str:
     del snapshot  # its vectors take twice the model's memory, and the writer makes copies
     unfit = [] if out.suffix in files.TORCH else model.keep_real_tensors()
     local = schema.options.get("model", {}).get("local")
-    lines = [f"wrote {out}: the team's model after {progress} steps"]
+    lines = [f"wrote {out}: the team's model after {progress} steps{in_stage}"]
     if not out.suffix:
         frozen = [] if pretrained.ADAPTER_CONFIG in configs else model.absent
         _check_folder(out, configs, lacking=listed([*frozen, *unfit, *(local or ())]))

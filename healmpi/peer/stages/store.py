@@ -51,10 +51,31 @@ def stage_folder(first: Path, number: int) -> Path:
     return first / f"stage-{number}" if number else first
 
 
+def _stages_in(first: Path) -> list[int]:
+    names = (STAGE_NAME.fullmatch(path.name) for path in first.glob("stage-*"))
+    return sorted([0, *(int(name[1]) for name in names if name)])
+
+
 def last_stage_in(first: Path) -> int:
     """The last stage that has a folder."""
-    names = (STAGE_NAME.fullmatch(path.name) for path in first.glob("stage-*"))
-    return max((int(name[1]) for name in names if name), default=0)
+    return _stages_in(first)[-1]
+
+
+def saved_stages_in(first: Path) -> list[int]:
+    """The stages that have a checkpoint, in their order. Raises OSError."""
+    folders = {number: stage_folder(first, number) for number in _stages_in(first)}
+    return [number for number, path in folders.items() if path.is_dir() and checkpoints_in(path)]
+
+
+def served_from(folder: Path) -> StoredResult | None:
+    """What another member may take from a stage's folder. Nothing is raised."""
+    with contextlib.suppress(OSError, ValueError):
+        end = _end_in(folder)
+        if end and end.is_common and (paths := checkpoints_in(folder)):
+            with paths[0].open("rb") as file:
+                checkpoint = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+            return StoredResult(end.as_json(), checkpoint)
+    return None
 
 
 class Store:
@@ -145,14 +166,7 @@ class Store:
 
     def served(self, stage: StageId) -> StoredResult | None:
         """What another member may take of any stage. Any thread may ask, and nothing is raised."""
-        folder = stage_folder(self._first_of(stage.trial, self._address), stage.number)
-        with contextlib.suppress(OSError, ValueError):
-            end = _end_in(folder)
-            if end and end.is_common and (paths := checkpoints_in(folder)):
-                with paths[0].open("rb") as file:
-                    checkpoint = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-                return StoredResult(end.as_json(), checkpoint)
-        return None
+        return served_from(stage_folder(self._first_of(stage.trial, self._address), stage.number))
 
     def notes(self) -> Any:
         return _parsed(self.folder / NOTES, parse_json)
