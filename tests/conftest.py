@@ -45,6 +45,9 @@ def _first_stage():
     """Let each test count its trainings from 0, as a new process would."""
     if numbering := sys.modules.get("healmpi.peer.stages.numbering"):
         numbering.forget()
+    yield
+    if interlude := sys.modules.get("healmpi.peer.stages.interlude"):
+        interlude.stop_serving()
 
 
 @pytest.fixture(autouse=True)

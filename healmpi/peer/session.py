@@ -40,6 +40,7 @@ from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import UNKNOWN
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
+from healmpi.peer.stages.interlude import free_port
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.accumulation import Accumulation
 from healmpi.peer.training.initial_state import count_in, steps_in
@@ -235,6 +236,7 @@ class Session:
         fingerprint = "" if key is None else fingerprint_of(key)
         if given.launch is not None:  # an ended stage must not wait for a team that has gone
             stage.locate(given.launch.name, fingerprint)
+            free_port(given.launch)
         self._ranks = _ranks(given, timeout) if given.are_ranks else None
         transport = self._ranks or _tcp_transport(given, plan, key, largest)
         self._transport = transport
@@ -278,6 +280,7 @@ class Session:
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._event_log = None if log is None else EventLog(log, transport.address)
         environment = real_environment(transport, writer, self._event_log)
+        environment = environment._replace(settles_for=stage.settles_for)
         if store is not None:
             environment = environment._replace(results=store.served)
         self.shared = environment.shared
@@ -381,7 +384,8 @@ class Session:
         present = self._member.progress.present
         accesses = self._member.access_log.summaries()
         address = self._transport.address
-        return status_of(address, self.status.progress, self._runner.round, present, accesses)
+        figures = self.status.progress, self._runner.round, present, accesses
+        return status_of(address, *figures, stage=self._member.replica.stage.number)
 
     @property
     def common(self) -> np.ndarray:

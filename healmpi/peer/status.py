@@ -46,6 +46,7 @@ class TeamStatus(dict[str, Any]):
     """The dictionary of `Peer.status` and `healmpi status --json`. `print` shows a table.
 
     - address: the member that has answered
+    - stage, has_ended: its stage, and whether it has ended that and not begun the next one
     - global_step, progress, round, steps_per_s: the figures of the team
     - members: a list of at most 1,024; empty until the member is in a team
     - access_log: the last 100 entries of the member that has answered. Each has `kind` ("download",
@@ -84,13 +85,17 @@ class TeamStatus(dict[str, Any]):
 
     def __str__(self) -> str:
         members = self["members"]
+        stage = f", in stage {self['stage']}" if self["stage"] else ""
         if not members:
-            return "\n".join([f"{self['address']} is not in a team yet", *self._accesses()])
+            state = f"is not in a team yet{stage}"
+            if self["has_ended"]:
+                state = f"has ended stage {self['stage']}, and has not begun another"
+            return "\n".join([f"{self['address']} {state}", *self._accesses()])
         count = "1 member" if len(members) == 1 else f"{len(members)} members"
         head = (
             f"{self['address']} knows {count}: {self['progress']:,} steps, "
             f"{self['steps_per_s']:.1f} steps/s, round {self['round']:,}, "
-            f"global step {self['global_step']:,}"
+            f"global step {self['global_step']:,}{stage}"
         )
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -127,9 +132,13 @@ def status_of(
     rounds: int,
     present: list[AgedRow],
     accesses: Sequence[access_log.Summary] = (),
+    stage: int = 0,
+    has_ended: bool = False,
 ) -> TeamStatus:
     return TeamStatus(
         address=address,
+        stage=stage,
+        has_ended=has_ended,
         global_step=progress_table.global_step_in(present),
         progress=progress,
         round=rounds,
@@ -292,7 +301,10 @@ class Inquiry:
         except (WireError, ValueError):
             raise UsageError("ADDRESS", self._address, description.OTHER_PROTOCOL) from None
         sender = description.printable(header.sender)
-        return status_of(sender, progress, header.round, progress_table.present(rows), accesses)
+        has_ended = header.schema_hash == NO_SCHEMA and header.team != 0  # stages/interlude.py
+        figures = header.progress if has_ended else progress, header.round
+        present = progress_table.present(rows)
+        return status_of(sender, *figures, present, accesses, header.stage, has_ended)
 
     def close(self) -> None:
         self._hang_up()

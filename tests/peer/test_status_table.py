@@ -44,6 +44,8 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
     assert status.pop("access_log") == []
     assert status == {
         "address": "a:7460",
+        "stage": 0,
+        "has_ended": False,
         "global_step": 0,
         "progress": 2001,
         "round": 7,

@@ -116,6 +116,7 @@ class Environment(NamedTuple):
     - wall_ticks: returns the time of day, which becomes the id of a new team
     - cpu_ticks: returns the processor time of the member, given the bytes that it has moved
     - results: returns that of a stage, if the member has it
+    - settles_for: whether it takes one that is not final, given the `end` and its own progress
     """
 
     transport: MemberTransport
@@ -126,3 +127,4 @@ class Environment(NamedTuple):
     writer: CheckpointWriter | None = None
     event_log: EventLog | None = None
     results: Callable[[StageId], StoredResult | None] = no_result
+    settles_for: Callable[[str, int], bool] = lambda end, progress: False

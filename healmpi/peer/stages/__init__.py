@@ -6,6 +6,7 @@ stored with its last model. Whoever comes to an ended stage takes that *result*,
 course.py       one training on all ranks: a stage, and further ones if it trains further tensors
 stage.py        one stage in one process: a Session with its team, or else its result
 ended.py        what stands in for the Session of an ended stage
+interlude.py    serves results between two stages
 numbering.py    which stage comes next
 call_sites.py   notices that a restarted script leaves some out
 store.py        the folders of stages, and the results in them

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.peer.checkpoint.resume import Restart
+from healmpi.peer.protocol.description import StageId
 from healmpi.peer.session import SEED_BITS, Status
 from healmpi.peer.shared_state import NO_POSITION, Place
 from healmpi.peer.shutdown import SHUTDOWN
@@ -87,7 +88,10 @@ class EndedStage:
         )
 
     def team_status(self) -> TeamStatus:
-        return status_of(socket.gethostname(), self._progress, self.result.snapshot.round, [])
+        snapshot = self.result.snapshot
+        stage = StageId.of(snapshot.schema.description).number
+        figures = self._progress, snapshot.round
+        return status_of(socket.gethostname(), *figures, [], stage=stage, has_ended=True)
 
     @property
     def common(self) -> np.ndarray:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
-from healmpi.peer.checkpoint.file_format import Damaged, read_snapshot
+from healmpi.peer.checkpoint.file_format import Damaged, LaterVersion, read_snapshot
 from healmpi.peer.checkpoint.folder import read_latest_head
 from healmpi.peer.checkpoint.resume import check_fit
 from healmpi.peer.options import Plan
@@ -21,6 +21,7 @@ from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.stages.end import End, Result
 from healmpi.peer.stages.ended import EndedStage
+from healmpi.peer.stages.interlude import serve_results
 from healmpi.peer.stages.numbering import Numbering
 from healmpi.peer.stages.store import Store
 from healmpi.peer.training.initial_state import count_in, model_info_of
@@ -138,6 +139,14 @@ class Stage:
                 self.store.keep(result)
             raise _Found(result)
 
+    def settles_for(self, record: str, progress: int) -> bool:
+        """Whether a member with so many steps takes a result that is not final. Any thread may ask."""
+        with contextlib.suppress(ValueError):  # the sender is faulty
+            end = End.from_json(record)
+            trains_on = self._trains_on or self._plan > end.plan or self.unit == SAMPLE
+            return self._given.is_managed and progress <= end.progress and not trains_on
+        return False
+
     def _take(self, result: Result, reached: int = 0) -> None:
         self._part = EndedStage(self._model, result, self._given.optimizer, reached)
         if not self._is_site:
@@ -150,11 +159,11 @@ class Stage:
         try:
             end = End.from_json(passed.end)._replace(epsilon=passed.epsilon)
             snapshot = read_snapshot(io.BytesIO(passed.checkpoint))
-        except (ValueError, Damaged) as error:
+        except (ValueError, Damaged, LaterVersion) as error:
             why = f"has a damaged result of stage {self.id.number} ({error})"
             raise UsageError(f"the peer at {passed.sender} {why}") from None
         check_fit(snapshot, self.own)
-        result = Result(snapshot._replace(position=None), end, is_final=True)
+        result = Result(snapshot._replace(position=None), end, passed.is_final)
         self._take(result, reached)
         self._count = self._count._replace(trainers=1)  # the others are ahead, and do not wait
         if self.store:
@@ -280,6 +289,8 @@ class Stage:
             return None
         training = result.snapshot.training.id
         self._numbering.note(count._replace(training=training, has_ended=True))
+        if self.store and not self._makes_change:
+            serve_results(self._given, self.store, self.id, result)
         return result.end, training
 
     def _has_ended_for_all(self, session: Session) -> bool:

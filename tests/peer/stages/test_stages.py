@@ -32,11 +32,12 @@ def team(tmp_path):
 @pytest.fixture
 def peer_of(team, tmp_path):
     """Makes the next Peer of a machine. The machines after the first call that one."""
+    first = team.addresses[0]  # threads that ask for it at once would each draw one
 
     def make(model, machine=0, **arguments):
         usual = {
             "listen": team.addresses[machine],
-            "join": [team.addresses[0]] if machine else [],
+            "join": [first] if machine else [],
             "key": team.key,
             "checkpoint": tmp_path / f"machine-{machine}",
             "timeout": DEADLINE_S,

@@ -59,6 +59,7 @@ class Admission:
 
     - is_awaited: another member wants this one's model
     - served_at: when it has last sent a part of that
+    - expects_hub: a seed without a loop has answered. It will follow to this stage, and invite
     - may_pull: false for a watcher, which gets all from one member
     """
 
@@ -72,6 +73,7 @@ class Admission:
         self.refusals = Refusals(replica, peer_table, send)
         self.is_awaited = False
         self.served_at = 0
+        self.expects_hub = False
         self.may_pull = True
         self._request: _Request | None = None
         self._timeout = PIECE_TIMEOUT_TICKS
@@ -96,7 +98,9 @@ class Admission:
             return self.new_team(start)
         is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
         begins_stage = self._replica.begins_later_stage and not transport.is_rank
-        found_after = self._begins_stage_at if begins_stage else self._replica.model.found_after
+        found_after = self._replica.model.found_after
+        if begins_stage:
+            found_after = max(self._begins_stage_at, found_after if self.expects_hub else 0)
         if now >= CONNECT_TIMEOUT_TICKS and self._replica.model.has_first_ended():
             if not (start.progress or begins_stage or self.is_downloading(now)):
                 raise UsageError(FIRST_HAS_ENDED)

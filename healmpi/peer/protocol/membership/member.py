@@ -258,9 +258,9 @@ class Member:
         }
         self.shared.finishers = 1 + len(agreement.finished - hubs)
         self.shared.had_company = agreement.had_company or agreement.is_agreed
-        self.shared.leaves_early = not all(
-            contact.has_finished for contact in self.peer_table.live()
-        )
+        live = self.peer_table.live()
+        is_unseen_at_work = bool(live and self.progress.unseen()) and not agreement.is_agreed
+        self.shared.leaves_early = is_unseen_at_work or not all(one.has_finished for one in live)
         self.shared.final_warning = missing
         self.shared.has_ended.set()
 
@@ -316,6 +316,7 @@ class Member:
         shown = agreement.digests
         all_ranks_finished = self.environment.transport.finish()
         unseen = self.progress.unseen()
+        agreement.finished.update(self.progress.unseen(have_finished=True))
         missing = agreement.missing(
             self._now, runner, live, self._detector.lost, all_ranks_finished, unseen
         )
@@ -412,15 +413,22 @@ class Member:
 
     def _handle(self, envelope: Envelope, sender: Contact) -> Arrival | None:
         """Handle a message from anybody."""
-        match envelope.body:
+        theirs, body = envelope
+        match body:
             case messages.AddressRequest(called):
                 self._send(sender, messages.AddressReply(called))
             case messages.AddressReply(called):
+                self._admission.expects_hub |= theirs.has_finished
                 if self.peer_table.rename(called, sender, self._now):
                     self._greet([sender])
+            case messages.PieceRequest() if theirs.schema_hash == NO_SCHEMA:
+                serve_result(envelope, sender, self.environment, self._send)
+            case messages.Piece() if theirs.schema_hash == NO_SCHEMA:
+                ours = self.replica.with_start(self._header())
+                self._result.take_between_stages(body, theirs, sender, ours, self._now)
             case _ if self._is_in_other_stage(envelope):
                 self._handle_other_stage(envelope, sender)
-            case _ if envelope.header.schema_hash != self.replica.schema_hash:
+            case _ if theirs.schema_hash != self.replica.schema_hash:
                 self._admission.refusals.handle_other_schema(envelope, sender, self._header())
             case _:
                 self._choose_team(envelope, sender)
@@ -446,7 +454,7 @@ class Member:
             theirs, sender, self.replica.with_start(ours)
         ):
             return
-        if is_same_trial and theirs.team and theirs.stage > ours.stage:
+        if is_same_trial and theirs.team and theirs.stage > ours.stage and not self._is_dedicated:
             self._result.note_later_team(sender, self._now, may_give_up=not ours.team)
         if isinstance(body, messages.Piece):
             self._result.take(body, sender, self._now)

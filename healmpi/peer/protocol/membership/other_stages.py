@@ -2,6 +2,9 @@
 
 A member offers the result of each stage that it has stored to whoever is still in that stage. It
 travels like a carried state (download.py). Once it has arrived, the receiver ends with StagePassed.
+
+Two messages name no schema: the pieces of a peer between two stages (peer/stages/interlude.py), and
+the requests of a hub that collects the results of earlier ones (result_fetch.py).
 """
 
 from __future__ import annotations
@@ -13,8 +16,9 @@ from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.download import Download, Upload
 from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact
-from healmpi.peer.protocol.messages import Envelope, Hello, HelloReply, Piece, PieceRequest
+from healmpi.peer.protocol.messages import Envelope, Header, Hello, HelloReply, Piece, PieceRequest
 from healmpi.peer.protocol.schema import Schema
+from healmpi.peer.protocol.training_history import are_unrelated
 from healmpi.peer.protocol.wire_format import LONGEST_HEAD
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
@@ -30,14 +34,16 @@ OFFER_TIMEOUT_TICKS = 20 * TICKS_IN_S
 class StagePassed(Exception):
     """The team has left this member's stage. end, checkpoint: its result, as in StoredResult.
 
+    - is_final: a later stage has begun
     - epsilon: what the receiver has spent, if it is private
     """
 
-    def __init__(self, sender: str, end: str, checkpoint: bytes):
+    def __init__(self, sender: str, end: str, checkpoint: bytes, is_final: bool):
         super().__init__(f"the peer at {sender} has left this stage")
         self.sender = sender
         self.end = end
         self.checkpoint = checkpoint
+        self.is_final = is_final
         self.epsilon: float | None = None
 
 
@@ -64,6 +70,7 @@ class ResultDownload:
         self._stage = StageId.of(schema.description)
         self._most_bytes = 2 * 4 * schema.size + schema.longest_carried + 4 * LONGEST_HEAD
         self._shared = environment.shared
+        self._settles_for = environment.settles_for
         self._send = send
         self._download: Download | None = None
         self._end = ""
@@ -86,7 +93,20 @@ class ResultDownload:
                 "`checkpoint`. To join a later stage directly, give Peer stage=NUMBER"
             )
 
-    def take(self, piece: Piece, sender: Contact, now: int) -> None:
+    def take_between_stages(
+        self, piece: Piece, theirs: Header, sender: Contact, ours: Header, now: int
+    ) -> None:
+        """Take a piece from a peer that is in no stage. Raises StagePassed and UsageError."""
+        if are_unrelated(theirs, ours):
+            return
+        is_final = (theirs.trial, theirs.stage) > self._stage
+        end = piece.end or self._end
+        # A member that has finished is about to agree with the same team.
+        if is_final or (not ours.has_finished and self._settles_for(end, ours.progress)):
+            self.note_later_team(sender, now, may_give_up=not ours.team)
+            self.take(piece, sender, now, is_final)
+
+    def take(self, piece: Piece, sender: Contact, now: int, is_final: bool = True) -> None:
         """Raises StagePassed."""
         if (
             piece.origin != json.dumps(self._stage)
@@ -111,4 +131,4 @@ class ResultDownload:
         for index in wanted:
             self._send(sender, PieceRequest(index))
         if download.is_complete:
-            raise StagePassed(sender.address, self._end, download.result()[1])
+            raise StagePassed(sender.address, self._end, download.result()[1], is_final)

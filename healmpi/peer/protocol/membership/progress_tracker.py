@@ -24,6 +24,7 @@ from healmpi.peer.protocol.membership.progress_table import (
     RATE_PARTS,
     SPEED_PERIOD_S,
     STEP_PARTS,
+    WATCHES,
     AgedRow,
     ProgressTable,
     Row,
@@ -177,12 +178,13 @@ class ProgressTracker:
             bool(row.flags & GATHERS and row.flags & HAS_FINISHED) for row, _ in self.present
         )
 
-    def unseen(self) -> list[str]:
-        """The members that have not finished, and with which this one can have no connection."""
+    def unseen(self, have_finished: bool = False) -> list[str]:
+        """The members that train, or else have finished, and that this one cannot connect to."""
         if is_reachable(self._name):
             return []
-        names = (heard.row.name for heard in self.present if not heard.row.flags & HAS_FINISHED)
-        return [name for name in names if name != self._name and not is_reachable(name)]
+        wanted = HAS_FINISHED if have_finished else 0
+        rows = (row for row, _ in self.present if row.flags & (HAS_FINISHED | WATCHES) == wanted)
+        return [row.name for row in rows if row.name != self._name and not is_reachable(row.name)]
 
 
 def _draws_no_samples(row: Row) -> bool:

@@ -168,7 +168,8 @@ class Replica:
 
     def header(self, now: int, has_finished: bool) -> Header:
         if (runner := self.runner) is None:
-            return self.plain_header._replace(has_finished=has_finished)
+            header = self.plain_header._replace(has_finished=has_finished)
+            return self.with_start(header) if self.stage.number else header
         change_at = self._shared.change_at
         return Header(
             self._address,
@@ -198,7 +199,7 @@ class Replica:
             shared.note_change(header.changes_in - 1)
 
     def with_start(self, header: Header) -> Header:
-        """The header with the fields that a member without a team does not send."""
+        """The header with the fields that a member without a team does not send in stage 0."""
         if self.start is None:
             return header
         return header._replace(
