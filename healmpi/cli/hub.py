@@ -20,8 +20,8 @@ MOST_VALUES = 10**9
 def add_parser(commands: argparse._SubParsersAction) -> None:
     text = (
         "Is a member of a team of healmpi.Peer that averages and remembers, without data, torch or "
-        "the code of the model. It learns the model and the options from the first peer, and runs "
-        "until a signal such as Ctrl-C ends it. If its last save fails, the exit code is 1."
+        "the code of the model. It learns the model and the options from the first peer, follows "
+        "its team from stage to stage, and runs until a signal such as Ctrl-C ends it. If its last save fails, the exit code is 1."
     )
     hub = commands.add_parser("hub", help="average for a team of peers", description=text)
     text = "HOST:PORT at which it accepts connections"

@@ -16,6 +16,7 @@ shutdown.py        delays SIGTERM and other signals until the last steps are sav
 event_log.py       writes the HDF5 log
 status.py          `Peer.status` and `healmpi status`
 serve.py           `healmpi hub`; hub_limits.py says which teams it can serve
+hub_folders.py     its checkpoints and results of all stages
 
 stages/            counts the trainings of a script, and keeps the result of each
 protocol/          messages, membership and averaging, without threads, clocks, sockets or torch

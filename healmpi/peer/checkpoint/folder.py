@@ -88,8 +88,7 @@ class Folder:
         """
         self._check_open()
         older = checkpoints_in(self.path)
-        number = _number_of(older[0]) + 1 if older else 1
-        path = self.path / _name_of(number)
+        path = next_checkpoint_in(self.path)
         self._write(snapshot, path)
         self._keep_last_good(older)
         self._last_saved = _stamp_of(path)
@@ -210,6 +209,11 @@ def checkpoints_in(folder: Path) -> list[Path]:
     """The checkpoint files in a folder, the newest first."""
     paths = [path for path in folder.iterdir() if NAME.fullmatch(path.name)]
     return sorted(paths, key=_number_of, reverse=True)
+
+
+def next_checkpoint_in(folder: Path) -> Path:
+    """The path that the newest checkpoint gets."""
+    return folder / _name_of(1 + max(map(_number_of, checkpoints_in(folder)), default=0))
 
 
 def _name_of(number: int) -> str:

@@ -10,6 +10,8 @@ joining         admission.py             founds or joins a team; precedence.py s
                 download.py              gets the carried state, and for a watcher the model
                 gathering.py             waits for a number of peers
                 refusals.py              keeps out other models and trainings
+stages          other_stages.py          brings a result to a member that is behind
+                reception.py             answers while an address has no member
 keys            roles.py                 what a member accepts from each role
                 watcher.py               a member that may only download
                 access_log.py            records downloads, refusals and revocations
@@ -23,5 +25,7 @@ leaving         final_agreement.py       all end with one model, and the values 
                 replica_versions.py      asks whether others have them
 `healmpi hub`   hub_bootstrap.py         learns what the team trains
                 dedicated_hub.py         a member without a loop
+                following.py             when it goes to another stage
+                result_fetch.py          collects the results of earlier ones
                 carried_refresh.py       fetches the state that is not averaged
 """

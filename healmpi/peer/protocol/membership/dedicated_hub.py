@@ -2,28 +2,41 @@
 
 It cannot found a team with a model of its own, so it invites one peer to do that. Once its peers are
 gone, it takes its state for a team of its own. So it is never merged with those who return: the
-further state wins, as after a restart.
+further state wins, as after a restart. It serves one stage; peer/serve.py makes another for the next.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import ClassVar
 
-from healmpi.peer.failure_times import HEARTBEAT_TICKS
 from healmpi.peer.options import Plan
 from healmpi.peer.protocol.averaging.runner import Arrival, Runner
 from healmpi.peer.protocol.description import schema_hash_of, with_other_steps
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership.carried_refresh import CarriedRefresh
 from healmpi.peer.protocol.membership.final_agreement import MODEL_DIGEST, vouched
+from healmpi.peer.protocol.membership.following import TEAM_TIMEOUT_TICKS, Following, goes_with
 from healmpi.peer.protocol.membership.member import REVIEW_INTERVAL_TICKS, Member
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.membership.replica import Entry
 from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions
+from healmpi.peer.protocol.membership.result_fetch import ResultFetch, Shelf, stage_of
 from healmpi.peer.protocol.membership.states import MemberState
-from healmpi.peer.protocol.messages import Envelope, Goodbye, Hello, Invitation, Piece
+from healmpi.peer.protocol.messages import (
+    NO_SCHEMA,
+    AddressReply,
+    AddressRequest,
+    Envelope,
+    Goodbye,
+    Header,
+    Hello,
+    HelloReply,
+    Invitation,
+    Piece,
+    PieceRequest,
+)
 from healmpi.peer.protocol.model_info import FOUND_AFTER_TICKS, ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED
@@ -33,9 +46,6 @@ LOG = logging.getLogger("healmpi.peer")
 
 INVITE_INTERVAL_TICKS = 3 * TICKS_IN_S
 
-TEAM_TIMEOUT_TICKS = 10 * HEARTBEAT_TICKS
-"""After this time without a peer, the team is over."""
-
 MODEL_TIMEOUT_TICKS = 2 * TEAM_TIMEOUT_TICKS
 """A hub that has a schema but no model forgets the schema after this time without a peer."""
 
@@ -44,12 +54,24 @@ CATCH_UP_TIMEOUT_TICKS = 3 * TICKS_IN_S
 
 
 class DedicatedHub(Member):
-    """A member without a training loop. start: its checkpoint, if it has one."""
+    """A member without a training loop.
+
+    - start: its checkpoint, if it has one
+    - shelf: keeps the results of earlier stages
+    - leader: the member that it has followed to this stage
+    - following: says when it must go to another one
+    """
 
     _is_dedicated: ClassVar[bool] = True
 
     def __init__(
-        self, plan: Plan, model: ModelInfo, start: Snapshot | None, environment: Environment
+        self,
+        plan: Plan,
+        model: ModelInfo,
+        start: Snapshot | None,
+        environment: Environment,
+        shelf: Shelf | None = None,
+        leader: Header | None = None,
     ):
         refresh = CarriedRefresh(
             model, environment.shared, self._send, start.digests if start else {}
@@ -60,6 +82,9 @@ class DedicatedHub(Member):
         )
         super().__init__(plan, model, start, environment)
         self._refresh = refresh
+        self._leader = leader
+        self.following = Following(may_go_back=leader is not None)
+        self._fetch = shelf and ResultFetch(shelf, environment, self._send)
         self._model_digest = ""  # of the last model, once it can vouch for it
         self._peers: set[int] = set()  # the contacts that have had a loop in this team
         self._peer_seen_at: int | None = None
@@ -86,7 +111,10 @@ class DedicatedHub(Member):
             LOG.info("all peers are gone; the hub keeps their model")
             self.runner.part(now)
             self._enter(self._admission.new_team(self.replica.snapshot()))
-        return super().tick(now)
+        wake = super().tick(now)
+        if self._fetch:
+            self._fetch.review(self.peer_table.live, now)
+        return wake
 
     def request_stop(self) -> None:
         super().request_stop()
@@ -123,12 +151,57 @@ class DedicatedHub(Member):
         super()._enter(entry)
 
     def _handle(self, envelope: Envelope, sender: Contact) -> Arrival | None:
+        header, body = envelope
+        is_about_address = isinstance(body, AddressRequest | AddressReply)
+        if not (self.runner or is_about_address or goes_with(header, self._leader)):
+            return None
+        if isinstance(body, Piece) and self._is_of_result(header, body):
+            self._take_result(header, body, sender)
+            return None
         if self.replica.keeps_mean and not sender.only_watches:
-            self._take_step_options(envelope.header.schema_hash)
+            self._take_step_options(header.schema_hash)
         arrival = super()._handle(envelope, sender)
-        if envelope.header.schema_hash == self.replica.schema_hash:
+        if header.schema_hash == self.replica.schema_hash:
             self._watch_peers(envelope, sender)
+        self._forget_plans_if_alone()
         return arrival
+
+    def _live_peers(self) -> Iterator[Contact]:
+        contacts = filter(None, map(self.peer_table.get, self._peers))
+        return (contact for contact in contacts if contact.is_live)
+
+    def _forget_plans_if_alone(self) -> None:
+        """A hub only passes these on. Later peers may run another script."""
+        if not any(self._live_peers()):
+            self.shared.plan = 0
+            self.shared.change_at = None
+
+    # Other stages.
+
+    def _is_of_result(self, header: Header, piece: Piece) -> bool:
+        return header.schema_hash != self.replica.schema_hash or stage_of(piece) is not None
+
+    def _take_result(self, theirs: Header, piece: Piece, sender: Contact) -> None:
+        if stage_of(piece) == self.replica.stage:
+            self._hear_other_stage(theirs, sender, has_result=True)
+        elif self._fetch:
+            self._fetch.take(piece, sender, self._now)
+
+    def _handle_other_stage(self, envelope: Envelope, sender: Contact) -> None:
+        theirs, body = envelope
+        if isinstance(body, Hello | HelloReply) and self._hear_other_stage(theirs, sender):
+            return  # an answer might refuse the sender, or end its stage
+        ours = self._header()
+        if isinstance(body, Hello) and theirs.trial == ours.trial and theirs.stage > ours.stage:
+            self._send(sender, PieceRequest(0), ours._replace(schema_hash=NO_SCHEMA))
+        super()._handle_other_stage(envelope, sender)
+
+    def _hear_other_stage(self, theirs: Header, sender: Contact, has_result: bool = False) -> bool:
+        ours = self.replica.with_start(self._header())
+        peers = [peer for peer in self._live_peers() if peer is not sender]
+        return self.following.consider(theirs, ours, peers, has_result, self._now)
+
+    # Its own stage.
 
     def _take_step_options(self, schema_hash: str) -> None:
         """Take those of the first peer. A hub's moves follow its trainers' profiles."""
@@ -147,11 +220,13 @@ class DedicatedHub(Member):
         if sender.is_live and not header.has_finished:
             self._peers.add(sender.id)
             self._peer_seen_at = self._now
+            self.following.note_loop(self._now)
         match body:
             case Hello() if not (header.team or header.has_finished):
                 self._applicants[sender.id] = sender
             case Goodbye() if header.team == self.replica.team and sender.id in self._peers:
                 self._refresh.take_final(body.final_digests)
+                self.following.has_ended = header.has_finished
             case Piece() if sender.is_live:
                 self._refresh.take_piece(body, sender, self._now)
 
@@ -166,6 +241,7 @@ class DedicatedHub(Member):
             if self.environment.writer:
                 self.environment.writer.hurry()
         self._peers = {contact.id for contact in peers}
+        self._forget_plans_if_alone()
         if peers:
             self._peer_seen_at = self._now
             self._refresh.review(peers, self._now)

@@ -13,66 +13,57 @@ from healmpi.peer.options import Plan
 from healmpi.peer.protocol import messages
 from healmpi.peer.protocol.description import OTHER_PROTOCOL, printable, protocol
 from healmpi.peer.protocol.environment import Environment
-from healmpi.peer.protocol.membership.endpoint import Endpoint
-from healmpi.peer.protocol.membership.failure_detector import FailureDetector
-from healmpi.peer.protocol.membership.member import REVIEW_INTERVAL_TICKS
-from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
-from healmpi.peer.protocol.messages import NO_SCHEMA, Body, Envelope, Header
+from healmpi.peer.protocol.membership.following import goes_with
+from healmpi.peer.protocol.membership.peer_table import Contact
+from healmpi.peer.protocol.membership.reception import STAND_IN_TEAM, Reception
+from healmpi.peer.protocol.messages import Body, Header
 from healmpi.peer.protocol.schema import Schema
 
 LOG = logging.getLogger("healmpi.peer")
-
-STAND_IN_TEAM = 1
-"""Newcomers give way only to a team, so a hub that refuses poses as one."""
 
 
 class HubBootstrap:
     """Waits for the first schema that a hub can serve. Times are ticks.
 
     - accept: returns the plan for a schema, or raises a ValueError that says why there is none
+    - leader: the member that the hub follows to another stage (following.py)
+    - heard_at: when a member that it listens to has last spoken
     """
 
-    def __init__(self, environment: Environment, accept: Callable[[Schema], Plan]):
-        transport = environment.transport
+    def __init__(
+        self,
+        environment: Environment,
+        accept: Callable[[Schema], Plan],
+        leader: Header | None = None,
+    ):
         self._accept = accept
-        self._peer_table = PeerTable(transport)
-        self._detector = FailureDetector(transport, self._peer_table)
-        self._endpoint = Endpoint(environment, self._peer_table)
-        self._header = Header(transport.address, NO_SCHEMA)
-        self._now = 0
-        self._next_review = 0
+        self._leader = leader
+        self._reception = Reception(environment)
+        self._reception.header = self._reception.header._replace(has_finished=True)
         self._last_warning = ""
+        self.heard_at = 0
 
     def tick(self, now: int) -> tuple[Schema, Plan] | None:
         """Handle messages, and call the seeds. Returns a schema once it has accepted one."""
-        self._now = now
-        for envelope in self._endpoint.receive(now):
-            if accepted := self._handle(envelope):
-                for contact in self._peer_table:
-                    self._peer_table.disconnect(contact)
+        reception = self._reception
+        for (header, body), sender in reception.receive(now):
+            if not goes_with(header, self._leader):
+                continue
+            self.heard_at = now
+            if accepted := self._handle(body, sender):
+                reception.hang_up()
                 return accepted
-        if now >= self._next_review:
-            self._next_review = now + REVIEW_INTERVAL_TICKS
-            self._detector.review(now)
-            self._endpoint.access_log.review(now)
-            for seed in self._peer_table.seeds:
-                self._send(seed, messages.SchemaRequest(protocol()))
+        if reception.review(now):
+            for seed in reception.peer_table.seeds:
+                reception.send(seed, messages.SchemaRequest(protocol()))
         return None
 
-    def _handle(self, envelope: Envelope) -> tuple[Schema, Plan] | None:
-        header, body = envelope
-        if isinstance(body, messages.StatusRequest):
-            self._endpoint.send_status(header.sender, self._header, self._now)
-            return None
-        if (sender := self._peer_table.add(header.sender, self._now)) is None:
-            return None
+    def _handle(self, body: Body, sender: Contact) -> tuple[Schema, Plan] | None:
         match body:
             case messages.SchemaReply(text):
                 return self._judge(text, sender)
-            case messages.AddressRequest(called):
-                self._send(sender, messages.AddressReply(called))
             case messages.Hello():
-                self._send(sender, messages.Refusal(protocol()), STAND_IN_TEAM)
+                self._refuse(sender, messages.Refusal(protocol()))
             case messages.Refusal() | messages.SchemaRejection():
                 self._warn(sender, OTHER_PROTOCOL)
         return None
@@ -84,7 +75,7 @@ class HubBootstrap:
         except ValueError as error:
             why = printable(str(error))
             self._warn(sender, why)
-            self._send(sender, messages.SchemaRejection(why), STAND_IN_TEAM)
+            self._refuse(sender, messages.SchemaRejection(why))
             return None
 
     def _warn(self, sender: Contact, why: str) -> None:
@@ -93,5 +84,5 @@ class HubBootstrap:
             self._last_warning = warning
             LOG.warning("%s", warning)
 
-    def _send(self, to: Contact, body: Body, team: int = 0) -> None:
-        self._endpoint.send(to, Envelope(self._header._replace(team=team), body), self._now)
+    def _refuse(self, to: Contact, body: Body) -> None:
+        self._reception.send(to, body, self._reception.header._replace(team=STAND_IN_TEAM))
