@@ -57,12 +57,17 @@ class Result(NamedTuple):
     is_final: bool
 
 
+def _is_epsilon(value: Any) -> bool:
+    is_count = type(value) is int and 0 <= value <= LARGEST
+    return value is None or is_count or (type(value) is float and value >= 0)
+
+
 def _is_allowed(end: End) -> bool:
     counts = end.progress, end.global_step, end.plan, 0 if end.change_at is None else end.change_at
     return (
         all(type(count) is int and 0 <= count <= LARGEST for count in counts)
         and type(end.is_common) is type(end.has_steps) is bool
-        and (end.epsilon is None or type(end.epsilon) in (int, float))
+        and _is_epsilon(end.epsilon)
         and type(end.generators) is list
         and all(type(states) is list for states in end.generators)
         and all(type(state) is str for states in end.generators for state in states)

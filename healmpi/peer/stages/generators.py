@@ -11,6 +11,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from healmpi.settings import UsageError
+
 SEED_LIMIT = 2**31
 
 Exchange = Callable[[Any], list[Any]]
@@ -29,11 +31,22 @@ def states_of(generators: Sequence[torch.Generator] = ()) -> list[str]:
 
 
 def restore(states: Sequence[str], generators: Sequence[torch.Generator] = ()) -> None:
-    """Set what `states_of` has returned."""
+    """Set what `states_of` has returned. Raises UsageError."""
+    try:
+        _restore(states, generators)
+    except (ValueError, TypeError, LookupError, OverflowError, RuntimeError) as error:
+        why = f"the random numbers that are stored with a stage's end are damaged ({error})"
+        raise UsageError(f"{why}; restore a copy of its end.json, or remove that file") from None
+
+
+def _restore(states: Sequence[str], generators: Sequence[torch.Generator]) -> None:
     of_python, of_numpy, *of_torch = states
     version, words, gauss = json.loads(of_python)
     random.setstate((version, tuple(words), gauss))
-    np.random.set_state(tuple(json.loads(of_numpy)))
+    name, keys, place, *rest = json.loads(of_numpy)
+    if not 0 <= place <= len(keys):  # numpy would read beyond them
+        raise ValueError("numpy's state has no such place")
+    np.random.set_state((name, keys, place, *rest))
     for generator, state in zip((torch.default_generator, *generators), of_torch, strict=False):
         generator.set_state(torch.frombuffer(bytearray.fromhex(state), dtype=torch.uint8))
 

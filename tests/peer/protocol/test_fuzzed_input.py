@@ -29,6 +29,18 @@ def test_damaged_files_and_notes_of_members_are_rejected_or_prove_nothing_new(na
     getattr(peer_fuzz, name)(random.Random(0))
 
 
+def test_damaged_ends_of_stages_are_rejected_or_can_be_used():
+    peer_fuzz.ends(random.Random(0))
+
+
+def test_odd_pieces_of_a_result_do_not_hold_up_a_peer_for_good():
+    peer_fuzz.results_for_peers(random.Random(0))
+
+
+def test_odd_pieces_of_a_result_give_a_hub_no_wrong_one():
+    peer_fuzz.results_for_hubs(random.Random(0))
+
+
 @pytest.mark.parametrize("seed", range(15))
 def test_members_outlive_well_formed_envelopes_with_odd_contents(seed):
     peer_fuzz.contents(random.Random(seed))

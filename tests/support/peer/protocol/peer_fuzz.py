@@ -19,6 +19,7 @@ from support.peer.checkpoint.checkpoint_fuzz import folders
 from support.peer.peers import DEADLINE_S, free_address
 from support.peer.protocol.key_fuzz import key_files, notes, revocation_files, team_files
 from support.peer.protocol.peer_network import SIZE, Network
+from support.peer.protocol.result_fuzz import ends, results_for_hubs, results_for_peers
 from support.peer.training.observed_models import Odd
 
 from healmpi.messages import LOST, Message
@@ -28,7 +29,15 @@ from healmpi.peer.protocol.membership import access_log, progress_table
 from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.origin import are_alike
 from healmpi.peer.protocol.schema import Schema
-from healmpi.peer.protocol.serializer import HISTORY, TEXT, VERSIONS, deserialize, serialize
+from healmpi.peer.protocol.serializer import (
+    END,
+    HISTORY,
+    ORIGIN,
+    TEXT,
+    VERSIONS,
+    deserialize,
+    serialize,
+)
 from healmpi.peer.protocol.wire_format import Code, Frame
 from healmpi.peer.round import messages as round_messages
 from healmpi.peer.status import status_of
@@ -46,7 +55,8 @@ JSON = (*NUMBERS, 10**400, 0.5, float("nan"), None, True, "", "\ud800", [], [[]]
 
 def everything(seed: int) -> None:
     of_keys = key_files, team_files, revocation_files, notes, access_logs
-    for fuzz in (envelopes, pieces, contents, progress_tables, schema, folders, carried, *of_keys):
+    of_states = schema, folders, carried, ends, results_for_peers, results_for_hubs
+    for fuzz in (envelopes, pieces, contents, progress_tables, *of_states, *of_keys):
         try:
             fuzz(random.Random(seed))
         except Exception as error:
@@ -95,9 +105,11 @@ def envelopes(rng: random.Random, count: int = 1000) -> None:
         batch = _batch(rng) if code == Code.BATCH else ()
         has_message = code in (Code.ROUND, Code.PIECE)
         message = Message(1, 2, 3, 4, 5, _payload(rng), 6) if has_message else None
-        data = wire_format.encode(
-            Frame(code, Header("a", "hash"), addresses=["b"], message=message, batch=batch)
+        header = rng.choice(
+            (Header("a", "hash"), Header("a", "", 1, stage=2, plan=3, changes_in=4))
         )
+        texts = rng.choice(({}, {ORIGIN: "[0, 1]", END: "{}"}))
+        data = wire_format.encode(Frame(code, header, 0, ["b"], texts, 0, message, batch))
         assert wire_format.encode(wire_format.decode(data)) == data
         intact = 0
         if batch and rng.random() < 0.8:  # a batch begins like a frame, with a length and a list
@@ -275,6 +287,23 @@ def _odd_batch(
     return batch
 
 
+def _of_other_stage(frame: Frame, rng: random.Random) -> Frame:
+    """With an odd field about stages, and maybe as a piece of a result or a request for one."""
+    odd = {rng.choice(("trial", "stage", "plan", "changes_in")): rng.choice(NUMBERS)}
+    header = frame.header._replace(schema_hash=rng.choice((frame.header.schema_hash, "")), **odd)
+    texts = {ORIGIN: rng.choice(("[0, 0]", "[0, 1]", "")), END: rng.choice(("", "{}"))}
+    values = Message(
+        0, 0, 0, 0, 0, np.zeros(rng.choice((0, SIZE)), np.float32), rng.choice(NUMBERS)
+    )
+    return rng.choice(
+        (
+            frame._replace(header=frame.header._replace(**odd)),
+            Frame(Code.PIECE_REQUEST, header, part=rng.choice(COUNTS)),
+            Frame(Code.PIECE, header, texts=texts, part=rng.randrange(2), message=values),
+        )
+    )
+
+
 def _odd(frame: Frame, rng: random.Random) -> Frame:
     message = frame.message
     if frame.batch and rng.random() < 0.9:
@@ -282,6 +311,8 @@ def _odd(frame: Frame, rng: random.Random) -> Frame:
     if TEXT in frame.texts and frame.code != Code.SCHEMA and rng.random() < 0.5:
         text = json.dumps(_altered(json.loads(frame.texts[TEXT]), rng))
         return frame._replace(texts={TEXT: text, HISTORY: text, VERSIONS: text})
+    if rng.random() < 0.2:
+        return _of_other_stage(frame, rng)
     if message is None or rng.random() < 0.1:
         counts = "team", "age", "round", "cycle", "work", "stamp", "part", "progress", "speed"
         field = rng.choice((*counts, "training", "source", "sender", "addresses"))
