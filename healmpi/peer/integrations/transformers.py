@@ -21,7 +21,6 @@ from healmpi.peer.integrations.trainers.schedule import (
     warn_of_own_schedule,
 )
 from healmpi.peer.integrations.trainers.training import Training, counts_at
-from healmpi.peer.integrations.trainers.transformers_best import share_best_model
 from healmpi.peer.integrations.trainers.transformers_data import (
     TrainerData,
     epochs_of,
@@ -76,7 +75,6 @@ class PeerCallback(TrainerCallback):
         self.peer: Peer | None = None
         self._count = count
         self._scheduler: tuple[Any, TrainerState] | None = None  # of the last training
-        self._trained: set[Any] = set()  # the parameters that it has trained at some time
         self._is_training = False
         self._replacements = contextlib.ExitStack()
 
@@ -103,7 +101,6 @@ class PeerCallback(TrainerCallback):
         else:
             self._join(model, resumed)
         self._scheduler = trainer.lr_scheduler, state
-        self._trained = {one for one in model.parameters() if one.requires_grad}
         self._data = TrainerData(self._training, args, loader, batch_size)
         self._is_training = True
         self._catch_up(scheduled)
@@ -192,7 +189,6 @@ class PeerCallback(TrainerCallback):
     def _close(self) -> None:
         if self._is_training:
             self._is_training = False
-            self._trained |= {one for one in self._training.model.parameters() if one.requires_grad}
             state = self._trainer.state
             is_early = state.global_step < state.max_steps
             with naming_cause(is_early, self.follow_team and self._data.epochs.limit is not None):
@@ -225,8 +221,17 @@ class PeerCallback(TrainerCallback):
         training.end([self._data.loader], self._notes.summary())
         # A best model has steps without noise, which a private site must not send.
         if self._trainer.args.load_best_model_at_end and math.isinf(training.peer.epsilon):
-            share_best_model(training, self._trainer, self._trained, not self._notes.has_ended)
+            self._share_best_model()
         self._notes.keep(state.global_step, has_ended=True)
+
+    def _share_best_model(self) -> None:
+        """Each site has saved its own weights, and a slow or late one has missed evaluations."""
+        state = self._trainer.state
+        best = state.best_model_checkpoint
+        seen = sum(any(name.startswith("eval_") for name in row) for row in state.log_history)
+        is_own = self._training.share_model(rank=seen if best else 0)
+        if best and not (is_own or self._notes.has_ended):  # the script may load it from there
+            self._trainer.save_model(best, _internal_call=True)
 
 
 def _calling_trainer() -> Any:

@@ -14,6 +14,5 @@ transformers_data.py       begins the Trainer's epochs at the site's position
 schedule.py                what both trainers need to follow the team
 transformers_schedule.py   keeps the Trainer's `global_step` at the team's step
 transformers_notes.py      keeps its best checkpoint and early stopping over a restart
-transformers_best.py       gives all sites one best model
 reporting.py               the figures for the peer's log, and why a site ends before its team
 """

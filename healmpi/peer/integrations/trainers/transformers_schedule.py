@@ -81,7 +81,8 @@ class TrainerSchedule:
         self._first_step = 0
         self._scheduled = 0  # the steps that the scheduler has had before this call
         self._has_caught_up = False
-        self._has_left_own_steps = False
+        self._missed_change: int | None = None  # one that no callback has repeated
+        self._has_left_own_steps = False  # `global_step` no longer counts the site's batches
         self._is_held = False  # the present step does not count
         self._in_epoch = False  # as the callbacks have been told
         self._in_step = False
@@ -132,6 +133,7 @@ class TrainerSchedule:
         if not self._has_caught_up:
             self._follow_team()
             self._has_caught_up = True
+            self._missed_change = self._course.change_at
 
     def run_epochs(self, run_epoch: Callable[..., None], **given: Any) -> None:
         """Stands in for `_run_epoch`, and runs all epochs that are left."""
@@ -150,11 +152,8 @@ class TrainerSchedule:
             self._begin_epoch()
             run_epoch(**given | self._data.arguments_of_epoch(checkpoint))
             checkpoint = None
-            if (
-                self._data.epoch + 1 >= self._state.num_train_epochs
-                and not self._has_left_own_steps
-            ):
-                trainer.control.should_training_stop = True
+            is_last_pass = self._data.epoch + 1 >= self._state.num_train_epochs
+            trainer.control.should_training_stop |= is_last_pass and not self._has_left_own_steps
 
     def evaluate(self, evaluate: Callable[..., Any], *arguments: Any, **more: Any) -> Any:
         """Stands in for `_evaluate`. A restart does not repeat that of `eval_on_start`."""
@@ -218,6 +217,9 @@ class TrainerSchedule:
         """Stands in for `_maybe_log_save_evaluate`, which comes after each step and each epoch."""
         self._do_what_is_due = partial(do, *arguments, **more)
         self._finish_step()
+        if self._missed_change not in (None, self._course.change_at):
+            self._missed_change = self._course.change_at
+            self._skip()
         self._follow_team()
 
     # The steps of others.
@@ -252,18 +254,16 @@ class TrainerSchedule:
     def _count_step(self) -> None:
         scheduler = self._trainer.lr_scheduler
         self._jump_to(self._state.global_step + 1)
-        if self._state.global_step > self._scheduled and not isinstance(
-            scheduler, METRIC_SCHEDULERS
-        ):
+        counts_steps = not isinstance(scheduler, METRIC_SCHEDULERS)
+        if counts_steps and self._state.global_step > self._scheduled:
             with before_first_step():
                 scheduler.step()
 
     def _jump_to(self, step: int) -> None:
         # The Trainer divides its sums of losses by the steps since these two.
-        for name in {"_globalstep_last_logged", "_initial_global_step"} & vars(
-            self._trainer
-        ).keys():
-            vars(self._trainer)[name] += step - self._state.global_step
+        attributes = vars(self._trainer)
+        for name in {"_globalstep_last_logged", "_initial_global_step"} & attributes.keys():
+            attributes[name] += step - self._state.global_step
         self._state.global_step = step
         self._set_epoch()
 
@@ -348,7 +348,6 @@ class TrainerSchedule:
         was_stopped = control.should_training_stop
         self._do_what_is_due()
         if is_due:
-            self._notes.has_stopped |= (
-                self._trainer.control.should_training_stop and not was_stopped
-            )
+            is_stopped = self._trainer.control.should_training_stop
+            self._notes.has_stopped |= is_stopped and not was_stopped
             self._notes.keep(max(self._state.global_step, self._notes.done_step))

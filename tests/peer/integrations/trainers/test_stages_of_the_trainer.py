@@ -56,7 +56,7 @@ class Hooks(transformers.TrainerCallback):
             setattr(self, name, partial(self._call, name, functions.get(name, id)))
 
     def _call(self, name, function, args, state, control, **_):
-        self.events.append((name, state.global_step, pytest.approx(state.epoch)))
+        self.events.append((name, state.global_step, round(state.epoch, 6)))
         function(state)
 
 
@@ -257,6 +257,21 @@ def test_a_restart_repeats_a_change_without_a_step(run_of, restart_of, event, co
     assert best_of(third) == best_of(second)
 
 
+def test_a_change_in_the_forward_pass_is_repeated_in_a_step_that_is_dropped(run_of, restart_of):
+    def life():
+        hooks = Hooks()
+        run = run_of(restart_of(), hooks, **BEST)
+        run.module.backbone = torch.nn.Parameter(torch.ones(1), requires_grad=False)
+        state = lambda: run.trainer.state  # noqa: E731
+        run.before_step = lambda _: run.module.backbone.requires_grad_(state().global_step >= 10)
+        return run.train(), hooks
+
+    (first, _), (again, hooks) = life(), life()
+    assert len(again.steps) == 1 and not again.evaluated
+    assert best_of(again) == best_of(first)
+    assert not any(12 < step < 20 for _, step, _ in hooks.events)
+
+
 def test_a_resumed_trainer_repeats_the_change_of_its_ended_training(run_of, restart_of, tmp_path):
     first = adding_run(run_of, "on_step_end", restart_of()).train()
     again = adding_run(run_of, "on_step_end", restart_of()).train(tmp_path / "out/checkpoint-20")
@@ -326,7 +341,7 @@ def test_the_callbacks_of_a_slow_site_see_each_step_and_epoch_once(
 
     run.before_step = overtake
     assert len(run.train().steps) == 3 + 16
-    assert [(*event[:2], event[2].expected) for event in hooks.events] == alone.events
+    assert hooks.events == alone.events
     assert {path.name for path in (tmp_path / "out").iterdir()} == {
         f"checkpoint-{step}" for step in (20, 30, 40)
     }
@@ -360,7 +375,7 @@ def test_a_site_with_less_data_stretches_its_plan(run_of, restart_of, team, rest
     samples = [sample for one in runs for batch in one.each("samples") for sample in batch]
     assert sorted(samples) == sorted([*range(40)] * 6)
     assert sum(len(one.evaluated) for one in runs) == 2
-    assert restarts or [(*event[:2], event[2].expected) for event in hooks.events] == alone.events
+    assert restarts or hooks.events == alone.events
 
 
 # Random numbers.
