@@ -92,6 +92,7 @@ class Stage:
         self._trains_on = False
         self._makes_change = False
         self._has_closed = False
+        self._has_told_of_end = False
         self._open()
 
     def __getattr__(self, name: str) -> Any:
@@ -151,9 +152,19 @@ class Stage:
         self._part = EndedStage(self._model, result, self._given.optimizer, reached)
         if not self._is_site:
             SHUTDOWN.add(self._part)
-        if result.end.change_at is None:
-            text = "stage %d has ended at step %d, so this peer takes its model and does not train"
-            LOG.info(text, self.id.number, result.end.global_step)
+
+    def _tell_of_end(self) -> None:
+        """Not before the first step or the close, since the script's plan may open the stage again."""
+        if isinstance(self._part, Session) or self._has_told_of_end:
+            return
+        self._has_told_of_end = True
+        _, end, is_final = self._part.result
+        if end.has_steps and end.change_at is None:
+            text = (
+                "stage %d has ended at step %d, so this peer takes its model and does not train%s"
+            )
+            cure = "" if is_final else ". To train on, raise its steps or epochs"
+            LOG.info(text, self.id.number, end.global_step, cure)
 
     def _take_sent(self, passed: StagePassed, reached: int = 0) -> None:
         try:
@@ -229,6 +240,7 @@ class Stage:
     def step(self, samples: Any) -> None:
         with self._until_passed():
             self._part.step(samples)
+        self._tell_of_end()
 
     def turn(self) -> None:
         """Train on if the loop has outrun an ended stage. End a stage that another peer has ended."""
@@ -253,6 +265,7 @@ class Stage:
         with self._until_passed():
             self._part.close()
         self._part.leave()
+        self._tell_of_end()
         part = self._part
         step = part.shared.change_at if isinstance(part, Session) else part.result.end.change_at
         if (step is not None) != self._makes_change:
