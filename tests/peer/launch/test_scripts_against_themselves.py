@@ -57,6 +57,17 @@ def test_a_team_ends_each_training_with_one_model_and_draws_alike(tmp_path, prog
     soak.in_a_team(tmp_path, program, alone, soak.beginnings_of(alone), lags)
 
 
+@pytest.mark.parametrize(
+    ("script", "training", "step", "victim"),
+    [("lightning.backbone_finetuning", "model", 11, 0), ("trainer.adapter", "adapted", 3, 1)],
+)
+def test_a_team_outlives_a_kill_in_its_second_stage(tmp_path, script, training, step, victim):
+    program = f"{script} {soak.LAST_SCRIPT}"
+    alone = run_alone(tmp_path / "alone", program)
+    kill = victim, [f"{script}/{training}", step], 0
+    soak.in_a_team(tmp_path, program, alone, soak.beginnings_of(alone), [[], []], kill=kill)
+
+
 @pytest.mark.parametrize("script", WITH_OWN_BEST)
 def test_a_slow_machine_that_misses_the_best_evaluation_ends_with_the_same_model(tmp_path, script):
     alone = run_alone(tmp_path / "alone", script)

@@ -112,26 +112,29 @@ def check_course(lives, alone):
 
 
 def check_one_history(lives, own=()):
-    """All lives end each training with the same model and generators, and draw the same splits.
+    """All lives give each training the same weights, end it alike, and draw the same splits.
 
     - own: the names of tensors that may differ end with one of these
     """
-    ends = {}
-    for row in (row for life in lives for row in life.rows if row["kind"] == "result"):
+    known = {}
+    for row in (row for life in lives for row in life.rows if row["kind"] in ("given", "result")):
         weights = {name: bits for name, bits in row["weights"].items() if not name.endswith(own)}
-        end = weights, row["generators"]
-        assert end == ends.setdefault(row["training"], end), row["training"]
+        state = weights, row.get("generators")
+        moment = row["training"], row["kind"]
+        assert state == known.setdefault(moment, state), moment
     draws = [notes_of(life, "draw") for life in lives]
     for drawn in draws:
         assert drawn == max(draws, key=len)[: len(drawn)]
 
 
 def check_beginnings(lives, alone):
-    """Each training begins from the weights that the script gives it."""
-    for life in lives:
-        for name, training in trainings_of(life).items():
-            if numbers_of(life, name, alone)[:1] == [0]:
-                assert training.steps[0]["weights"] == training.given["weights"], name
+    """Each training begins from the weights that the script gives it.
+
+    A machine that joins may have a later model before it hears of the steps, so one is enough.
+    """
+    for name in trainings_of(alone):
+        firsts = [trainings_of(life)[name] for life in lives if 0 in numbers_of(life, name, alone)]
+        assert any(one.steps[0]["weights"] == one.given["weights"] for one in firsts), name
 
 
 def check_best(lives):
@@ -168,7 +171,7 @@ def _check_continued(life, earlier, alone):
         due = [*range(first, len(expected.steps))]
         assert counted == (due if training.result else due[: len(counted)]), name
 
-        if first and counted:
+        if counted:
             made = [row for one in before for row in one.steps]
             _check_weights(training.steps[numbers.index(first)], made, expected)
         if name.startswith("trainer.stream"):

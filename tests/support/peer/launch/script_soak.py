@@ -93,7 +93,7 @@ def run_team(folder, program, meetings, lags, *options, kill=None):
 
 def trial(seed, folder, only):
     rng = random.Random(seed)
-    kind = rng.choice(["restarts", "restarts", "team", "team with a kill"])
+    kind = rng.choice(["restarts", "team", "team with a kill"])
     scripts = [one for one in SCRIPTS if one.startswith(only)]
     if kind == "team with a kill":
         scripts = [one for one in scripts if one not in WITH_OWN_BEST]
