@@ -105,7 +105,7 @@ class Net(lightning.LightningModule):
 
 
 class Thawing(Net):
-    """It unfreezes its backbone in a hook, before step 10."""
+    """It unfreezes its backbone in a hook: before step 10, or in the middle of an epoch."""
 
     def __init__(self, hook):
         super().__init__()
@@ -127,10 +127,10 @@ class Thawing(Net):
         super().on_train_epoch_end()
 
     def on_train_batch_start(self, *_):
-        self.thaw("batch start", self.global_step == 10)
+        self.thaw("batch start", self.global_step == 4)
 
     def on_train_batch_end(self, *_):
-        self.thaw("batch end", self.global_step == 10)
+        self.thaw("batch end", self.global_step == 4)
 
 
 class Gan(Net):
@@ -386,7 +386,7 @@ def test_a_site_that_falls_behind_has_each_epochs_hooks_and_the_teams_rates(star
         if script == "gan":  # its first batch before an epoch's last shows its pace
             steps = steps[4:] if steps[0][1] % 10 == 8 else steps[2:]
         unusual = [step[1] for step in steps if step not in alone.steps]
-        assert unusual in ([], [9] if script == "batch end" else [])  # it is dropped
+        assert unusual in ([], [3] if script == "batch end" else [])  # it is dropped
         assert (site.current_epoch, site.global_step) == (alone.current_epoch, alone.global_step)
 
 

@@ -58,6 +58,8 @@ class Passes:
     @property
     def batches(self) -> int:
         """How many the site has had in this pass."""
+        if self._fetcher is None:
+            return 0
         return self._fetcher.fetched - len(getattr(self._fetcher, "batches", ()))
 
     def end(self) -> None:

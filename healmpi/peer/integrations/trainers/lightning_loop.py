@@ -43,6 +43,7 @@ class TeamLoop:
 
     - callback: it closes the peer. Lightning's finders run the loops without it
     - first_batch: of the first epoch
+    - has_skipped, made_steps: in this call of `fit`
     - scheduled_step: the schedulers have been stepped up to this one
     """
 
@@ -74,6 +75,7 @@ class TeamLoop:
         self._is_unvalidated = False
         self._has_team_steps = False
         self._repeated_change: int | None = None
+        self._stage = self._course.session.standing.number
 
     def plan(self) -> None:
         start, epochs = counters.counted_position(self._trainer), self.epochs
@@ -121,10 +123,6 @@ class TeamLoop:
         return self._course.summary
 
     @property
-    def _follows_global_step(self) -> bool:
-        return self._training.follows_fastest and self.epochs.limit is None
-
-    @property
     def _goal(self) -> tuple[int, int]:
         """The step to which the site skips, and the epoch, unless that follows from the step."""
         course, training = self._course, self._training
@@ -133,11 +131,11 @@ class TeamLoop:
         if not self._callback.follow_team and not course.is_over:
             return 0, 0
         step = training.position.steps
-        if self.epochs.limit is None or course.is_over:
-            step = training.peer.global_step if training.follows_fastest else training.peer.progress
-            step = max(step, course.change_at or 0)
-        elif course.change_at is not None and step >= course.change_at - 1:
+        has_own_epochs = self.epochs.limit is not None and not course.is_over
+        if course.change_at is not None and (step + 1 >= course.change_at or not has_own_epochs):
             step = course.change_at
+        elif not has_own_epochs:
+            step = training.peer.global_step if training.follows_fastest else training.peer.progress
         return step, training.position.epoch
 
     @property
@@ -174,10 +172,8 @@ class TeamLoop:
         loop.reset()
         loop.batch_progress.current.increment_by(self.first_batch)
         self.first_batch = 0
-        fetcher._start_profiler, fetcher._stop_profiler = (
-            loop._on_before_fetch,
-            loop._on_after_fetch,
-        )
+        fetcher._start_profiler = loop._on_before_fetch
+        fetcher._stop_profiler = loop._on_after_fetch
         self._has_batch = self._has_skipped_step = False
         self.epochs = epochs_of(self._trainer, self._training.follows_fastest)
         self._follow_model()
@@ -198,12 +194,16 @@ class TeamLoop:
                 break
             finally:
                 loop.on_iteration_done()
+        if not self._follows_epochs or self.passes.batches >= self.epochs.batches:
+            self.passes.end()  # Lightning may resume at an epoch's end, and fetch nothing
 
     def _follow_model(self) -> None:
-        change_at = self._course.change_at
-        self._course.follow_model(self._step if self._follows_global_step else None)
-        if self._callback.follow_team and change_at not in (None, self._course.change_at):
-            self._training.restore(self.epochs)  # the next stage has its own position
+        is_teams_step = self._training.follows_fastest and self.epochs.limit is None
+        self._course.follow_model(self._step if is_teams_step else None)
+        stage = self._course.session.standing.number
+        if self._callback.follow_team and stage != self._stage:
+            self._training.restore(self.epochs)  # it has its own position
+        self._stage = stage
 
     def _end_epoch(self, usual: Callable[[], None]) -> None:
         trainer, epoch = self._trainer, self._trainer.current_epoch
@@ -277,7 +277,8 @@ class TeamLoop:
         if self._is_behind or self._course.is_over:
             raise _Overtaken
         change_at = self._course.change_at
-        if change_at == self._step != self._repeated_change and not self._has_batch:
+        has_skipped_last = self._trained_step != self._trainer.global_step
+        if has_skipped_last and change_at == self._step != self._repeated_change:
             # No hook has made the change, so the script makes it in the step before.
             self._repeated_change = change_at
             self._is_extra = True
