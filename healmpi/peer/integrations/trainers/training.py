@@ -100,7 +100,8 @@ class Training:
 
         - rank: the highest wins
         """
-        LOG.info("the next stage has no steps: it gives all sites one model")
+        if self._ranks is None or self._ranks.is_first:
+            LOG.info("the next stage has no steps: it gives all sites one model")
         skipped = "optimizer", "log", "stage", "resumed_stages"
         arguments = {name: one for name, one in self.arguments.items() if name not in skipped}
         arguments |= {"progress": rank, "global_step": 0, "min_peers": self.course.trainers}
