@@ -39,7 +39,7 @@ from healmpi.peer.protocol.membership.watcher import Watcher
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import UNKNOWN
 from healmpi.peer.shared_state import Place
-from healmpi.peer.shutdown import SHUTDOWN
+from healmpi.peer.shutdown import SHUTDOWN, exiting_on_sigterm
 from healmpi.peer.stages.interlude import free_port
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.accumulation import Accumulation
@@ -193,7 +193,7 @@ class Session:
         self._remembered: tuple[str, ...] = ()
         if self._launch is not None:
             self._launch.tell(HAS_PEER)
-        with contextlib.ExitStack() as undo:
+        with exiting_on_sigterm(), contextlib.ExitStack() as undo:
             self._set_up(plan, given, stage, timeout, undo)
             self._steps = LastSteps(self._loop, self._thread, access, self.unit)
             undo.pop_all()
@@ -204,10 +204,11 @@ class Session:
             self._ranks.before_finalize(self.leave)
         if given.launch is not None and given.timeout is None:  # the others may be between stages
             timeout = TEAM_TIMEOUT_S
+        longest_s = max(timeout, FOUNDER_TIMEOUT_S) if self._transport.may_found else timeout
         try:
-            if not self._steps.join(
-                max(timeout, FOUNDER_TIMEOUT_S) if self._transport.may_found else timeout
-            ):
+            with exiting_on_sigterm():
+                has_joined = self._steps.join(longest_s)
+            if not has_joined:
                 raise UsageError("join", given.join, self._why_alone(timeout))
         except StagePassed as passed:
             self.give_up(passed)

@@ -238,6 +238,28 @@ class Shutdown:
         self._uninstall()
 
 
+@contextlib.contextmanager
+def exiting_on_sigterm() -> Iterator[None]:
+    """Inside, SIGTERM ends the program after the user's handler.
+
+    That may only set a flag for the loop, as Lightning's does, and so would end no wait for a team.
+    """
+    handler = signal.getsignal(signal.SIGTERM)
+    if not (callable(handler) and _is_main_thread()) or isinstance(handler, _Handler):
+        yield
+        return
+
+    def exit_after_handler(number: int, frame: FrameType | None) -> None:
+        handler(number, frame)
+        raise SystemExit(128 + number)
+
+    signal.signal(signal.SIGTERM, exit_after_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, handler)
+
+
 def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
 

@@ -6,7 +6,9 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
+import traceback
 
 import pytest
 import torch
@@ -16,6 +18,7 @@ from support.peer.peers import DEADLINE_S, Tally, Team, free_address
 import healmpi
 from healmpi.peer.checkpoint.folder import read_latest
 from healmpi.peer.shutdown import SHUTDOWN
+from healmpi.peer.training.loop import Loop
 
 FORK = multiprocessing.get_context("fork")
 
@@ -171,3 +174,25 @@ def test_workers_and_the_program_after_the_peer_have_the_signal_as_it_was(team):
         worker.join(DEADLINE_S)
     assert worker.exitcode == 0
     assert signal.getsignal(signal.SIGTERM) == before
+
+
+def test_sigterm_ends_the_wait_for_a_team_although_the_handler_only_sets_a_flag(tmp_path):
+    def set_flag(*_):
+        flags.append("stop")
+
+    def stop():
+        def is_waiting():
+            frames = traceback.walk_stack(sys._current_frames()[main])
+            return any(frame.f_code is Loop.join.__code__ for frame, _ in frames)
+
+        wait_until(is_waiting, DEADLINE_S, "the peer waits")
+        signal.pthread_kill(main, signal.SIGTERM)
+
+    flags = []
+    main = threading.get_ident()
+    signal.signal(signal.SIGTERM, set_flag)
+    threading.Thread(target=stop).start()
+    with Team(tmp_path) as team, pytest.raises(SystemExit) as ending:
+        team.add(0, min_peers=2)
+    assert (ending.value.code, flags) == (128 + signal.SIGTERM, ["stop"])
+    assert signal.getsignal(signal.SIGTERM) is set_flag
