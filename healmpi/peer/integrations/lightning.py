@@ -177,7 +177,7 @@ class PeerCallback(Callback):
             self._loop.begin_batch()
 
     def on_train_batch_end(
-        self, trainer: Trainer, module: LightningModule, outputs: Any, batch: Any, index: int
+        self, trainer: Any, module: LightningModule, outputs: Any, batch: Any, index: int
     ) -> None:
         training, loop = self._training, self._loop
         assert training is not None and loop is not None

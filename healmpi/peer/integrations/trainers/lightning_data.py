@@ -109,7 +109,7 @@ def _set_epoch(loader: Any, epoch: int) -> None:
     """As Lightning does with its own epoch."""
     batch_sampler = getattr(loader, "batch_sampler", None)
     for sampler in getattr(loader, "sampler", None), getattr(batch_sampler, "sampler", None):
-        if hasattr(sampler, "set_epoch"):
+        if sampler is not None and hasattr(sampler, "set_epoch"):
             sampler.set_epoch(epoch)
 
 

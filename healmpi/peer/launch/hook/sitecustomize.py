@@ -68,11 +68,11 @@ def _wrap(owner: type, name: str, library: str) -> None:
 
 def _report_error() -> None:
     """Python keeps the error that has ended a program, whoever has replaced `sys.excepthook`."""
-    if "healmpi" in sys.modules and hasattr(sys, "last_value"):
+    if "healmpi" in sys.modules and (error := getattr(sys, "last_value", None)) is not None:
         from healmpi.peer.launch.settings import launched
 
         if launch := launched():
-            launch.tell_of(sys.last_value)
+            launch.tell_of(error)
 
 
 def _run_hidden_file() -> None:
