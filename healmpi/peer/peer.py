@@ -424,6 +424,11 @@ class TrainerPeer(Peer):
 
 def _joined(model: nn.Module, options: Any, group: Any, given: Arguments) -> Stage | Site:
     try:
+        if given.launch is not None and given.launch.place and SHUTDOWN.has_peers:
+            raise UsageError(
+                "a launched script has one Peer at a time, and its last one is still open. Close "
+                "that first, or put models that train together into one torch.nn.ModuleList"
+            )
         return _following_team(model, options, group, given)
     except UsageError as error:
         if given.launch is not None:

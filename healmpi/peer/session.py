@@ -418,12 +418,23 @@ class Session:
         self._steps.give_up()
         self.leave()
 
+    @property
+    def _ends_with_any_weights(self) -> bool:
+        """Whether weights that the loop has loaded last, such as its best ones, are the result.
+
+        A peer that is alone has no rounds, so a repeated script would get a much older model.
+        """
+        is_alone = self._launch is not None and len(self._member.members) <= 1
+        return is_alone and self.unit == NONE and not self.has_had_signal
+
     def close(self) -> None:
         if not self.is_open:
             return
         ranks = self._ranks
         try:
             self._model.after_step()
+            if self._ends_with_any_weights:
+                self._steps.accept()
             is_trained = self._steps.finish(self._linger, min(self._linger, SYNC_REQUEST_TIMEOUT_S))
             if missing := self._loop.take_last() if is_trained else self._loop.await_end():
                 LOG.warning("this peer's model may not be the team's last one: %s", missing)

@@ -103,8 +103,8 @@ class Course:
     def step(self, samples: Any) -> None:
         step = self.session.global_step
         self.follow_model()
-        if self.session.global_step > step:  # the next stage's model has replaced this step
-            return
+        if self.session.global_step > step and not self.is_over:
+            return  # the next stage's model has replaced this step
         self.session.step(samples)
         if self.session.standing.must_turn and self.session.is_open:
             self.session.on_first(Stage.turn)

@@ -27,6 +27,7 @@ class EndedStage:
 
     A loop that does not ask for the global step still runs. Each of its steps is undone.
 
+    - first: the global step at which the loop comes to this stage, as after unfreezing
     - reached: the global step of the loop so far
     - is_outrun: the loop has had more steps than the stage
     """
@@ -34,12 +35,14 @@ class EndedStage:
     shutdowns = 0
     place = Place()
 
-    def __init__(self, model: BorrowedModel, result: Result, optimizer: Any, reached: int = 0):
+    def __init__(
+        self, model: BorrowedModel, result: Result, optimizer: Any, first: int, reached: int
+    ):
         self._model = model
         self.result = result
         self._accumulation = Accumulation(optimizer)
         self._seed = secrets.randbits(SEED_BITS)
-        self._steps = 0
+        self._steps = first
         self.is_open = True
         change_at = result.end.change_at
         # The script may make its change at the end of the step before.

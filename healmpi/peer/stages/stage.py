@@ -24,7 +24,7 @@ from healmpi.peer.stages.ended import EndedStage
 from healmpi.peer.stages.interlude import serve_results
 from healmpi.peer.stages.numbering import Numbering
 from healmpi.peer.stages.store import Store
-from healmpi.peer.training.initial_state import count_in, model_info_of
+from healmpi.peer.training.initial_state import count_in, model_info_of, steps_in
 from healmpi.peer.training.last_steps import ModelAccess
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.samples import needs_samples
@@ -149,7 +149,8 @@ class Stage:
         return False
 
     def _take(self, result: Result, reached: int = 0) -> None:
-        self._part = EndedStage(self._model, result, self._given.optimizer, reached)
+        first = steps_in(self._given.global_step, "global_step") or 0
+        self._part = EndedStage(self._model, result, self._given.optimizer, first, reached)
         if not self._is_site:
             SHUTDOWN.add(self._part)
 

@@ -114,6 +114,24 @@ def test_a_loop_that_does_not_count_is_undone_and_only_further_steps_stay(start_
         assert train_uncounted(healmpi.Peer, 10.0, steps) == expected
 
 
+def test_a_loop_that_loads_its_best_weights_before_it_closes_has_them_as_its_result(start_command):
+    start_command()
+    model = Tally()
+    with healmpi.Peer(model) as peer:
+        for _ in peer.steps(9):
+            model.counts.data += 1
+            peer.step()
+        model.load_state_dict(Tally(start=4.0).state_dict())
+    start_command()
+    assert train(healmpi.Peer, 0.0, 9) == ([], 4)
+
+
+def test_a_launched_script_is_told_that_its_last_peer_is_still_open(start_command):
+    start_command()
+    with healmpi.Peer(Tally()), pytest.raises(UsageError, match="last one is still open"):
+        healmpi.Peer(Tally())
+
+
 def test_a_loop_that_has_stopped_early_stays_ended_unless_it_plans_more(start_command):
     start_command()
     model = Tally()
@@ -335,6 +353,18 @@ def test_further_tensors_begin_one_stage_which_a_restart_finds(peer_of, tmp_path
         assert train_layers(peer, model, change) == expected
         assert peer.global_step == 8
     assert [path.name for path in tmp_path.rglob("stage-*")] == ["stage-1"]
+
+
+def test_a_loop_that_does_not_count_trains_further_after_unfreezing(start_command):
+    for steps, expected in (8, 5), (8, 5), (11, 7):  # the step that outruns the stage is undone
+        start_command()
+        model = Layers()
+        with healmpi.Peer(model) as peer:
+            for step in range(steps):
+                unfreeze(model, step)
+                model.body.counts.data += model.body.counts.requires_grad
+                peer.step()
+        assert model.body.counts[0] == expected
 
 
 def test_a_slow_peer_comes_to_the_teams_change_or_gets_an_error(peer_of, tmp_path):
