@@ -122,4 +122,8 @@ class EndedStage:
             self._model.close()
             SHUTDOWN.remove(self)
 
-    close = leave
+    def close(self) -> None:
+        """Hooks may have changed the model without a step, say by pruning it once more."""
+        if self.is_open and self.result.end.change_at is None:
+            self._load()
+        self.leave()

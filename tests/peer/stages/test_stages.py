@@ -115,15 +115,17 @@ def test_a_loop_that_does_not_count_is_undone_and_only_further_steps_stay(start_
 
 
 def test_a_loop_that_loads_its_best_weights_before_it_closes_has_them_as_its_result(start_command):
-    start_command()
-    model = Tally()
-    with healmpi.Peer(model) as peer:
-        for _ in peer.steps(9):
-            model.counts.data += 1
-            peer.step()
-        model.load_state_dict(Tally(start=4.0).state_dict())
-    start_command()
-    assert train(healmpi.Peer, 0.0, 9) == ([], 4)
+    for _ in range(2):
+        start_command()
+        model, best = Tally(), Tally()
+        with healmpi.Peer(model) as peer:
+            for step in peer.steps(9):
+                model.counts.data += 1
+                peer.step()
+                if step == 3:
+                    best.load_state_dict(model.state_dict())
+            model.load_state_dict(best.state_dict())
+        assert model.counts[0] == 4
 
 
 def test_a_launched_script_is_told_that_its_last_peer_is_still_open(start_command):

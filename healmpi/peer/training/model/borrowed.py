@@ -193,7 +193,10 @@ class BorrowedModel:
         if tensor is not None and tensor.shape != shape:
             tensor = self.roles.stand_ins.get(name)
         if tensor is None:
-            raise self._refusal(f"{name} has been removed or resized since the Peer was made")
+            raise self._refusal(
+                f"{name} has been removed or resized since the Peer was made. End the training "
+                "before such a change, and begin another after it"
+            )
         return tensor
 
     def _cut(self, start: int, stop: int) -> dict[str, _Cut]:
