@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from healmpi.files.nesting import parse_json
 from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
 from healmpi.peer.checkpoint.writer import CheckpointWriter
+from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.protocol.snapshot import Snapshot
@@ -110,6 +111,8 @@ def _restart_from(own: Snapshot | None) -> Restart:
 def check_fit(saved: Snapshot | None, own: ModelInfo) -> None:
     if saved is not None and (why := misfit(saved, own)):
         expected = "expected a new folder, or one of this model"
+        if number := StageId.of(own.schema.description).number:
+            why += f". To begin only stage {number} anew, move that folder away on each machine"
         error = SchemaMismatch("checkpoint", str(saved.folder), f"{expected}, but {why}")
         raise error.between(own.schema.of_model, saved.schema.of_model)
 

@@ -184,6 +184,20 @@ def test_a_scripts_own_folder_of_another_team_is_refused_unless_it_resumes(
     assert train(healmpi.Peer, 0.0, 3, checkpoint=tmp_path / "machine-0") == ([2], 3)
 
 
+def test_a_mended_stage_with_another_model_begins_anew_as_the_refusal_says(start_command, tmp_path):
+    start_command()
+    for start in 10.0, 20.0:
+        train(healmpi.Peer, start, 2)
+    start_command(resumes=True)
+    train(healmpi.Peer, 0.0, 2)
+    with pytest.raises(UsageError, match=r"host/stage-1.*only stage 1 anew, move that folder"):
+        healmpi.Peer(Tally(7))
+    (tmp_path / "host/stage-1").rename(tmp_path / "host/old")
+    start_command(resumes=True)
+    assert train(healmpi.Peer, 0.0, 2) == ([], 12)
+    assert train(healmpi.Peer, 30.0, 2, size=7) == ([0, 1], 32)
+
+
 SKIPPING_SCRIPT = """
 results = []
 if "first" not in done:
