@@ -153,7 +153,8 @@ class Peer:
             process_group = default_group(model) if process_group is None else process_group
         self._course = Course(model, partial(_joined, model, options, process_group), given)
         self._step_before = self.global_step
-        self._schedulers.catch_up(self.global_step)
+        if not self._course.is_over:  # a loop that still runs steps its schedulers from 0
+            self._schedulers.catch_up(self.global_step)
 
     @property
     def _session(self) -> Stage | Site:
@@ -387,6 +388,8 @@ class Peer:
         """
         if self._session.is_open:
             self._course.close()
+            if self._course.is_over:
+                self._schedulers.catch_up(self.global_step)
             if not self._for_trainer:
                 self._course.end()
 

@@ -134,6 +134,22 @@ def test_a_launched_script_is_told_that_its_last_peer_is_still_open(start_comman
         healmpi.Peer(Tally())
 
 
+@pytest.mark.parametrize("counts", [False, True])
+def test_an_ended_stage_leaves_a_scheduler_at_its_end(start_command, counts):
+    for _ in range(2):
+        start_command()
+        model = Tally()
+        optimizer = torch.optim.SGD(model.parameters())
+        scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.1, total_steps=6)
+        with healmpi.Peer(model, optimizer=optimizer, scheduler=scheduler) as peer:
+            for _ in peer.steps(6) if counts else range(6):
+                model.counts.sum().backward()
+                optimizer.step()
+                scheduler.step()
+                peer.step()
+        assert scheduler.last_epoch == 6
+
+
 def test_a_loop_that_has_stopped_early_stays_ended_unless_it_plans_more(start_command):
     start_command()
     model = Tally()
