@@ -7,8 +7,10 @@ import pytest
 
 pytest.register_assert_rewrite("support.peer.launch")
 
+from support.launch import wait_until
 from support.peer.launch import script_checks as checks
 from support.peer.launch import script_soak as soak
+from support.peer.launch.launched import DEADLINE_S
 from support.peer.launch.script_runs import (
     SCRIPTS,
     SHELL_SCRIPT,
@@ -99,6 +101,24 @@ def test_a_machine_that_comes_in_a_later_stage_gets_each_earlier_result(tmp_path
     for name, training in checks.trainings_of(alone).items():
         if name != last[0]:
             assert {*checks.numbers_of(late.lives[-1], name, alone)} <= training.repeated
+
+
+def test_the_first_machine_returns_while_the_other_looks_for_a_team_in_the_next_stage(tmp_path):
+    program = f"own_loop.gan {soak.LAST_SCRIPT}"
+    alone = run_alone(tmp_path / "alone", program)
+    meetings = soak.beginnings_of(alone)
+    with (
+        Machine(tmp_path / "first", program) as first,
+        Machine(tmp_path / "next", program) as other,
+    ):
+        first.launch(partner=str(other.record), meetings=meetings, kill=["own_loop.gan/gan", 3])
+        first.invite(other)
+        other.launch(partner=str(first.record), meetings=meetings)
+        assert first.finish().code == checks.KILLED
+        wait_until((other.folder / "own_loop.gan/gan.pt").exists, DEADLINE_S, "the stage has ended")
+        first.launch(partner=str(other.record), meetings=meetings)
+        finish_all(first, other)
+    checks.check_team([first, other], alone)
 
 
 @pytest.mark.parametrize("script", ["trainer.epochs", "lightning.epochs"])

@@ -456,9 +456,11 @@ class Member:
             return
         if is_same_trial and theirs.team and theirs.stage > ours.stage and not self._is_dedicated:
             self._result.note_later_team(sender, self._now, may_give_up=not ours.team)
+        # A member that still looks for the team of its stage has left the earlier ones too.
+        may_serve = ours.team or (is_same_trial and theirs.stage < ours.stage)
         if isinstance(body, messages.Piece):
             self._result.take(body, sender, self._now)
-        elif ours.team and serve_result(envelope, sender, self.environment, self._send):
+        elif may_serve and serve_result(envelope, sender, self.environment, self._send):
             return
         elif not is_same_trial:
             refusals.handle_other_schema(envelope, sender, ours)
