@@ -4,6 +4,7 @@ The processes that train one model are a *team*. Its *members* are peers, which 
 dedicated hubs, which have none. Any of them may die. Begin with peer.py.
 
 peer.py            the class that users call
+arguments.py       what they give it
 session.py         one Peer in one team: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
 idle_cores.py      how many cores may help it

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.option_tables import File
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.checkpoint.resume import Restart, position_as_json
 from healmpi.peer.event_log import figures_of
 from healmpi.peer.integrations.site import Site
@@ -16,7 +17,6 @@ from healmpi.peer.integrations.sites.process_group import check_alone, default_g
 from healmpi.peer.launch.settings import REFUSED, launched
 from healmpi.peer.options import read_plan
 from healmpi.peer.protocol.schema import SchemaMismatch
-from healmpi.peer.session import Arguments
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.stages.course import Course

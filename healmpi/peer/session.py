@@ -12,12 +12,13 @@ import secrets
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE
 from healmpi.machine import launchers
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.lock import LEASE_S
 from healmpi.peer.checkpoint.resume import Restart, start_of
@@ -26,21 +27,24 @@ from healmpi.peer.checkpoint.writer import CheckpointWriter, interval_of
 from healmpi.peer.event_log import EventLog, path_for
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.launch.rendezvous import TEAM_TIMEOUT_S, transport_of
-from healmpi.peer.launch.settings import HAS_PEER, Launch
+from healmpi.peer.launch.settings import HAS_PEER
 from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_streamed
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.averaging.runner import Runner
+from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.download import largest_envelope
 from healmpi.peer.protocol.membership.member import Member
 from healmpi.peer.protocol.membership.other_stages import StagePassed
 from healmpi.peer.protocol.membership.watcher import Watcher
+from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
-from healmpi.peer.protocol.training_history import UNKNOWN
+from healmpi.peer.protocol.training_history import UNKNOWN, Training
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN, exiting_on_sigterm
 from healmpi.peer.stages.interlude import free_port
+from healmpi.peer.stages.store import Store
 from healmpi.peer.status import TeamStatus, status_of
 from healmpi.peer.training.accumulation import Accumulation
 from healmpi.peer.training.initial_state import count_in, steps_in
@@ -56,9 +60,6 @@ from healmpi.peer.transport.tcp import TcpTransport
 from healmpi.settings import UsageError
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Role, is_reachable
-
-if TYPE_CHECKING:
-    from healmpi.peer.stages.stage import Stage
 
 LOG = logging.getLogger("healmpi.peer")
 
@@ -88,53 +89,18 @@ SEED_BITS = 31
 """numpy and Lightning take 32 bits, and users add a rank or an epoch."""
 
 
-class Arguments(NamedTuple):
-    """The arguments of `Peer`, as the user has given them.
+class SessionStage(Protocol):
+    """What a Session needs of its stage. stages/stage.py describes these."""
 
-    - launch: the settings of `healmpi launch`, if that has started the process
-    - for_trainer: a callback has made the Peer
-    - resumed_stages: as in TrainerPeer
-    """
+    id: StageId
+    own: ModelInfo
+    store: Store | None
+    training: Training
+    most_awaited: int
 
-    optimizer: Any
-    listen: Any
-    join: Any
-    key: Any
-    timeout: Any
-    linger: Any
-    log: Any
-    spent: Any
-    advertise: Any
-    checkpoint: Any
-    checkpoint_every: Any
-    progress: Any
-    wait: Any
-    trial: Any = 0
-    global_step: Any = None
-    min_peers: Any = None
-    stage: Any = None
-    launch: Launch | None = None
-    for_trainer: bool = False
-    resumed_stages: Any = ()
+    def locate(self, address: str, key: str) -> None: ...
 
-    def completed_by(self, launch: Launch) -> Arguments:
-        """The user's own arguments stay. A key belongs to its addresses."""
-        given = self._asdict()
-        unset = {name for name, value in given.items() if value is None or value is False}
-        defaults = {name: value for name, value in launch.defaults.items() if name in unset}
-        if self.are_ranks:
-            return self._replace(launch=launch, **launch.place, **defaults)
-        key = launch.place["key"] if self.key is None else self.key
-        return self._replace(launch=launch._replace(place={}), key=key, **defaults)
-
-    @property
-    def is_managed(self) -> bool:
-        """Whether the script counts on healmpi for its restarts and its random numbers."""
-        return self.for_trainer or self.launch is not None
-
-    @property
-    def are_ranks(self) -> bool:
-        return self.listen is None and not self.join
+    def settles_for(self, record: str, progress: int) -> bool: ...
 
 
 class Status(NamedTuple):
@@ -168,7 +134,7 @@ class Session:
         model: BorrowedModel,
         plan: Plan,
         given: Arguments,
-        stage: Stage,
+        stage: SessionStage,
         access: ModelAccess | None = None,
     ):
         usual_timeout = TIMEOUT_OF_RANKS_S if given.are_ranks else TIMEOUT_S
@@ -221,7 +187,12 @@ class Session:
             SHUTDOWN.add(self)
 
     def _set_up(
-        self, plan: Plan, given: Arguments, stage: Stage, timeout: float, undo: contextlib.ExitStack
+        self,
+        plan: Plan,
+        given: Arguments,
+        stage: SessionStage,
+        timeout: float,
+        undo: contextlib.ExitStack,
     ) -> None:
         config = plan.config
         _check_wait(given.wait, plan)

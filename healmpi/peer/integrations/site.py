@@ -21,6 +21,7 @@ from typing import Any, cast
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.checkpoint.resume import Restart
 from healmpi.peer.integrations.sites.commands import CommandChannel, SiteModel
 from healmpi.peer.integrations.sites.parallelism import parallel_model_of
@@ -28,7 +29,7 @@ from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.integrations.sites.store_gather import ShardPublisher, gather
 from healmpi.peer.options import Plan
-from healmpi.peer.session import Arguments, Status
+from healmpi.peer.session import Status
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, SAVE_TIMEOUT_S, SHUTDOWN, SHUTDOWN_POLL_S
 from healmpi.peer.stages.stage import Stage, Standing

@@ -8,11 +8,11 @@ meet in the next stage, whose counts go on from that step.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from healmpi.learning.privacy.options import NONE
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.integrations.site import Site
-from healmpi.peer.session import Arguments
 from healmpi.peer.shared_state import NO_POSITION
 from healmpi.peer.stages import generators as sources
 from healmpi.peer.stages.end import End
@@ -20,9 +20,6 @@ from healmpi.peer.stages.stage import Stage
 from healmpi.peer.stages.tensors import TrainedTensors
 from healmpi.peer.training.model.vector.plain_names import listed
 from healmpi.settings import UsageError
-
-if TYPE_CHECKING:
-    import torch
 
 
 class Course:
@@ -150,11 +147,11 @@ class Course:
             self.session.close()
             self.trainers = self.session.standing.trainers
 
-    def end(self, summary: Any = None, generators: Sequence[torch.Generator] = ()) -> None:
+    def end(self, summary: Any = None, generators: Sequence[Any] = ()) -> None:
         """After `close`, store the end, and give all machines the same random numbers.
 
         - summary: a small value for JSON, which goes with the result
-        - generators: those of the script, beside the global ones
+        - generators: torch's of the script, beside the global ones
         """
         if self._has_ended:
             return

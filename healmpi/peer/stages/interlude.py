@@ -12,8 +12,9 @@ import os
 import threading
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.checkpoint.revocations import SavedRevocations
 from healmpi.peer.keys.keyring import Keyring
 from healmpi.peer.launch.settings import Launch
@@ -27,9 +28,6 @@ from healmpi.peer.stages.store import Store
 from healmpi.peer.transport.authentication import open_key
 from healmpi.peer.transport.tcp import TcpTransport
 from healmpi.settings import UsageError
-
-if TYPE_CHECKING:
-    from healmpi.peer.session import Arguments
 
 POLL_S = 0.05
 """Time after which the thread looks whether it must give up the port."""

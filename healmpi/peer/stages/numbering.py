@@ -14,16 +14,14 @@ import os
 import sys
 import weakref
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from healmpi.files.atomic import write_whole
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.training_history import UNKNOWN
 from healmpi.peer.stages.call_sites import checked_number
 from healmpi.settings import UsageError
-
-if TYPE_CHECKING:
-    from healmpi.peer.session import Arguments
 
 
 class Count(NamedTuple):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
+from healmpi.peer.arguments import Arguments
 from healmpi.peer.checkpoint.file_format import Damaged, LaterVersion, read_snapshot
 from healmpi.peer.checkpoint.folder import read_latest_head
 from healmpi.peer.checkpoint.resume import check_fit
@@ -16,7 +17,7 @@ from healmpi.peer.options import Plan
 from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.membership.other_stages import StagePassed
 from healmpi.peer.protocol.training_history import DECLARED, SAVED, UNKNOWN, Training
-from healmpi.peer.session import Arguments, Session
+from healmpi.peer.session import Session
 from healmpi.peer.shared_state import Place
 from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.stages.end import End, Result
