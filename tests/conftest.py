@@ -13,6 +13,7 @@ from testbed import launching
 from healmpi.plugins.finding import PREFIX
 
 pytest_plugins = ["support.choosing.plugin", "support.choosing.both_ends"]
+pytest.register_assert_rewrite("support.peer.launch.script_checks")
 
 for number in (signal.SIGINT, signal.SIGHUP):
     # A shell ignores these signals in background jobs, and processes started by tests would inherit

@@ -52,8 +52,12 @@ class Net(lightning.LightningModule):
 
     def __init__(self, batches=5, **loading):
         super().__init__()
-        torch.manual_seed(0)  # the backbone stands for a pretrained one
+        torch.manual_seed(0)
         self.backbone = nn.Sequential(nn.Linear(4, 4), nn.BatchNorm1d(4), nn.Dropout(0.3))
+        # It stands for a pretrained one. A site in another thread may draw from the global generator.
+        pretraining = torch.Generator().manual_seed(0)
+        for tensor in self.backbone[0].parameters():
+            nn.init.uniform_(tensor, -0.5, 0.5, pretraining)
         self.head = nn.Linear(4, 1)
         self.batches, self.loading = batches, {"shuffle": True} | loading
         self.batch_size, self.lr = 4, 0.05

@@ -198,13 +198,13 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slurm
-def test_the_tasks_of_srun_are_the_peers_of_one_team(tmp_path):
+def test_the_tasks_of_srun_are_the_peers_of_one_team(tmp_path, tmp_path_factory):
     # Without a plugin, Lightning looks for Slurm and MPI.
     script = UNEDITED.read_text().replace("None if devices > 1", "None if devices")
     (tmp_path / "script.py").write_text(script)
     launcher = [python(), "-m", "healmpi", "launch", "--listen", neighbouring_ports()]
     words = "--min-peers", "2", "script.py", "lightning.pytorch", "peer{peer}"
-    cluster = Cluster(tmp_path / "slurm")
+    cluster = Cluster(tmp_path_factory.mktemp("slurm"))  # PMIx needs a short path for its socket
     try:
         cluster.up(os.getpid())
         srun = ["srun", "--mpi=pmix", "--nodes=1", "--ntasks=2"]
@@ -212,5 +212,6 @@ def test_the_tasks_of_srun_are_the_peers_of_one_team(tmp_path):
     finally:
         cluster.down()
     assert done.code == 0 and "restart" not in done.err, done.err
+    assert len([*tmp_path.glob("*.pt")]) == 2, done.err
     first, second = (torch.load(tmp_path / f"peer{number}-0.pt") for number in (0, 1))
     torch.testing.assert_close(first, second, rtol=0, atol=0)

@@ -1,12 +1,8 @@
 """A launched script does what it does alone: on one machine, over kills, and in a team of two."""
 
-# ruff: noqa: E402
 import random
 
 import pytest
-
-pytest.register_assert_rewrite("support.peer.launch")
-
 from support.launch import wait_until
 from support.peer.launch import script_checks as checks
 from support.peer.launch import script_soak as soak
