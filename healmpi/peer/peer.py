@@ -387,7 +387,7 @@ class Peer:
         what is missing. If the last save fails, it logs an error that counts the unsaved steps.
         """
         if self._session.is_open:
-            self._course.close()
+            self._session.close()
             if self._course.is_over:
                 self._schedulers.catch_up(self.global_step)
             if not self._for_trainer:

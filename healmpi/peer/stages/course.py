@@ -30,7 +30,6 @@ class Course:
     - tensors: those that it averages
     - position: `Peer.position`, as JSON
     - notes: what `keep_notes` was last given, also before a restart; at first None
-    - trainers: after `close`, how many peers have ended the training together
     """
 
     def __init__(
@@ -43,7 +42,6 @@ class Course:
         self._team_end = 0
         self._has_ended = False
         self.position = NO_POSITION
-        self.trainers = 1
         self._open(given)
         self._was_founder: bool | None = None  # of the first stage, once that has ended
         self._has_own_generators = False
@@ -80,6 +78,11 @@ class Course:
     def team_end(self) -> int:
         """The longest of the plans that peers have shared."""
         return max(self._team_end, self.session.standing.team_end)
+
+    @property
+    def trainers(self) -> int:
+        """Once the peer is closed, how many peers have ended the training together."""
+        return self.session.standing.trainers
 
     @property
     def summary(self) -> Any:
@@ -142,13 +145,8 @@ class Course:
             self._open(given)
         self.plan(*self._plan)
 
-    def close(self) -> None:
-        if self.session.is_open:
-            self.session.close()
-            self.trainers = self.session.standing.trainers
-
     def end(self, summary: Any = None, generators: Sequence[Any] = ()) -> None:
-        """After `close`, store the end, and give all machines the same random numbers.
+        """Once the peer is closed, store the end, and give all machines the same random numbers.
 
         - summary: a small value for JSON, which goes with the result
         - generators: torch's of the script, beside the global ones

@@ -14,6 +14,7 @@ import torch
 from healmpi.settings import UsageError
 
 SEED_LIMIT = 2**31
+"""Samplers add the epoch to their seed, and numpy takes only 32 bits."""
 
 Exchange = Callable[[Any], list[Any]]
 """Gathers a value from each rank of a site."""

@@ -21,9 +21,7 @@ import torch
 from torch.utils.data import DataLoader
 
 from healmpi.peer.stages import generators
-
-SEED_LIMIT = 2**31
-"""Samplers add the epoch to their seed, and numpy takes only 32 bits."""
+from healmpi.peer.stages.generators import SEED_LIMIT
 
 INNER_PARTS = ("base_dataloader", "batch_sampler", "sampler")
 """The attributes under which the loaders and samplers of torch and accelerate wrap each other."""
