@@ -36,11 +36,14 @@ ENVIRONMENT = {
 PORT = 7460
 LINK_MBIT = 20
 STEPS = 150
-RATE = 0.03
 TOKENS = 16
 LETTERS = 100_000
 HELD_OUT_SAMPLES = 200
 LONGEST_PHASE_S = 800
+
+RATE = 0.007
+"""At this rate, an all-reduce of three batches gains 0.13 of loss, with a spread of 0.02 over seeds.
+At 0.03 even that stays on the plateau of 4.69, where chance decides the comparison."""
 
 RATE_TOLERANCE = 0.1
 """Of the first rate. A host learns of the fastest one's steps a little late."""
