@@ -185,7 +185,7 @@ def _dry_run(config: Config, ranks: Ranks) -> int:
         memory = memory_need.described(need, ranks.size)
     if ranks.rank == 0:
         print(config.to_toml())
-        print(f"# memory: {memory}")
         print(f"# data: {data}")
-        print(f"# configuration hash: {config.hash()}")
+        print(f"# configuration hash: {config.hash()}", flush=True)
+        process.say(f"memory: {memory}")  # it is measured, so it must stay out of a saved file
     return VALID

@@ -32,6 +32,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.parts import read_parts
 
 FLAVOURS = ["openmpi", "mpich"]
+ONLY_MEMORY = r"healmpi: memory: about \d+ MB in one process\n"
 SMALL = sets(
     "data.dataset=synthetic",
     "data.samples=200",
@@ -109,14 +110,14 @@ def test_commands_that_only_read_need_neither_torch_nor_mpi(tmp_path):
     ]  # fmt: skip
     program = [python(), "-c", IN_TURN, json.dumps(commands)]
     done = finish(start(program, tmp_path, **environment), 280)
-    assert (done.code, done.err) == (0, ""), done
+    assert done.code == 0 and re.fullmatch(ONLY_MEMORY, done.err), done
 
 
 def test_a_dry_run_prints_a_file_that_loads_back_to_the_same_configuration(tmp_path):
     done = healmpi(
         "run", "--dry-run", *SMALL, *sets("faults.plan=[{cycle=2, nodes=[1]}]"), cwd=tmp_path
     )
-    assert done.code == 0 and done.err == ""
+    assert done.code == 0 and re.fullmatch(ONLY_MEMORY, done.err), done
     (tmp_path / "again.toml").write_text(done.out)
     again = Config.load(str(tmp_path / "again.toml"))
     assert again.resolve() == again and again.run.nodes == 8 and again.topology.view_size == 7

@@ -85,7 +85,8 @@ def test_a_dry_run_refuses_it_too_unless_the_option_says_otherwise(tmp_path):
     refused = healmpi("run", "--dry-run", *sets(*HUGE), cwd=tmp_path)
     assert (refused.code, refused.out) == (2, "") and "GB of memory" in refused.err
     shown = healmpi("run", "--dry-run", *sets(*HUGE, "limits.check_memory=false"), cwd=tmp_path)
-    assert shown.code == 0 and re.search(r"# memory: about 4\d\d\.\d GB in one process", shown.out)
+    assert shown.code == 0 and re.search(r"memory: about 4\d\d\.\d GB in one process", shown.err)
+    assert "memory: about" not in shown.out, "two dry runs must print the same file"
 
 
 def test_a_dry_run_counts_the_parameters_of_a_custom_model(tmp_path):

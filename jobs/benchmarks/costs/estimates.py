@@ -57,7 +57,7 @@ def _measured(ranks: int, options: list[str]) -> dict[str, float]:
                 name: float(file[f"ranks/{name}_memory_bytes"][:].sum())
                 for name in ("expected", "peak")
             }
-    number, unit = re.findall(r"# memory: about ([\d.]+) (GB|MB)", shown.stdout)[0]
+    number, unit = re.findall(r"memory: about ([\d.]+) (GB|MB)", shown.stderr)[0]
     return found | {"dry": ranks * float(number) * (1e9 if unit == "GB" else 1e6)}
 
 
