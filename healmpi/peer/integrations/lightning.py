@@ -6,6 +6,7 @@ import contextlib
 import math
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from healmpi.peer.checkpoint.migrations import with_global_step, without_phases
 from healmpi.peer.integrations.sites.process_group import default_group
@@ -18,7 +19,6 @@ from healmpi.peer.integrations.trainers.lightning_names import (
     Trainer,
     callbacks_of,
     extract_batch_size,
-    replacing,
 )
 from healmpi.peer.integrations.trainers.position import Position
 from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
@@ -89,7 +89,7 @@ class PeerCallback(Callback):
                 ("_load_combined_loader_states", self._note_states),
             ):
                 replacement = partial(method, trainer, getattr(loop, name))
-                self._replacements.enter_context(replacing(loop, name, replacement))
+                self._replacements.enter_context(patch.object(loop, name, replacement))
 
     def _note_states(self, trainer: Trainer, usual: Any) -> None:
         """Lightning is about to make its loader's iterator."""

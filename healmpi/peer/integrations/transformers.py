@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 
@@ -31,7 +32,6 @@ from healmpi.peer.integrations.trainers.transformers_schedule import (
     TrainerSchedule,
     is_layerwise,
     obstacle_of,
-    replaced,
 )
 from healmpi.peer.peer import Peer
 from healmpi.settings import UsageError
@@ -168,7 +168,7 @@ class PeerCallback(TrainerCallback):
             self._replace(owner, name, partial(wrapper, getattr(owner, name)))
 
     def _replace(self, owner: Any, name: str, value: Any) -> None:
-        self._replacements.enter_context(replaced(owner, name, value))
+        self._replacements.enter_context(patch.object(owner, name, value))
 
     def _call_event(self, call: Callable[..., Any], event: str, *given: Any, **objects: Any) -> Any:
         if event not in ("on_train_begin", "on_train_end"):

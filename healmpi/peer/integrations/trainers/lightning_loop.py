@@ -13,12 +13,13 @@ import math
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
 from typing import Any
+from unittest.mock import patch
 
 from healmpi.peer.integrations.trainers import lightning_counters as counters
 from healmpi.peer.integrations.trainers.lightning_data import Passes, epochs_of
 from healmpi.peer.integrations.trainers.lightning_manual import ManualPace
 from healmpi.peer.integrations.trainers.lightning_monitors import Monitors
-from healmpi.peer.integrations.trainers.lightning_names import callbacks_of, replacing
+from healmpi.peer.integrations.trainers.lightning_names import callbacks_of
 from healmpi.peer.integrations.trainers.training import Training
 from healmpi.peer.training.model.steps.schedulers import before_first_step
 
@@ -102,7 +103,7 @@ class TeamLoop:
         with self.monitors.in_place(), contextlib.ExitStack() as stack:
             for owner, name, method in replacements:
                 chosen = partial(self._choose, method, getattr(owner, name))
-                stack.enter_context(replacing(owner, name, chosen))
+                stack.enter_context(patch.object(owner, name, chosen))
             yield
 
     def _choose(self, ours: Any, usual: Any, *arguments: Any, **named: Any) -> Any:

@@ -10,8 +10,9 @@ import contextlib
 import math
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
-from healmpi.peer.integrations.trainers.lightning_names import is_instance, replacing
+from healmpi.peer.integrations.trainers.lightning_names import is_instance
 from healmpi.peer.training.model.steps.schedulers import counter_in
 
 
@@ -46,7 +47,7 @@ class ManualPace:
         before = self._counts()
         with contextlib.ExitStack() as stack:
             for scheduler in self._schedulers if is_extra else ():
-                stack.enter_context(replacing(scheduler, "step", lambda *_: None))
+                stack.enter_context(patch.object(scheduler, "step", lambda *_: None))
             outputs = training_step()
         if not is_extra:
             made = self.made[self._trainer.is_last_batch]

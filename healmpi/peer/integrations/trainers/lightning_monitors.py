@@ -11,12 +11,13 @@ import contextlib
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import torch
 
 from healmpi.peer.integrations.trainers.lightning_best import share_best
 from healmpi.peer.integrations.trainers.lightning_counters import step_of
-from healmpi.peer.integrations.trainers.lightning_names import callbacks_of, replacing
+from healmpi.peer.integrations.trainers.lightning_names import callbacks_of
 from healmpi.peer.integrations.trainers.training import Training
 from healmpi.peer.stages.course import Course
 
@@ -86,10 +87,10 @@ class Monitors:
             ):
                 for callback in callbacks:
                     is_silent = partial(self._is_silent, callback, getattr(callback, name))
-                    stack.enter_context(replacing(callback, name, is_silent))
+                    stack.enter_context(patch.object(callback, name, is_silent))
             for callback in self._checkpoints:
                 remove = partial(self._remove, callback, callback._remove_checkpoint)
-                stack.enter_context(replacing(callback, "_remove_checkpoint", remove))
+                stack.enter_context(patch.object(callback, "_remove_checkpoint", remove))
             yield
 
     def _is_silent(self, callback: Any, usual: Any, trainer: Any) -> bool:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -23,13 +21,3 @@ def is_instance(value: Any, class_name: str) -> bool:
 
 def callbacks_of(trainer: Any, *class_names: str) -> list[Any]:
     return [one for one in trainer.callbacks if any(is_instance(one, n) for n in class_names)]
-
-
-@contextlib.contextmanager
-def replacing(owner: Any, method: str, replacement: Any) -> Iterator[None]:
-    """Inside, one of Lightning's objects has another method."""
-    setattr(owner, method, replacement)
-    try:
-        yield
-    finally:
-        delattr(owner, method)

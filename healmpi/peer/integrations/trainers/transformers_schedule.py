@@ -13,6 +13,7 @@ import math
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from transformers import TrainerControl
 from transformers.trainer_callback import DefaultFlowCallback
@@ -35,16 +36,6 @@ def obstacle_of(trainer: Any) -> str:
 def is_layerwise(scheduler: Any) -> bool:
     """With layer-wise GaLore or APOLLO, the Trainer's optimizer and scheduler are placeholders."""
     return type(scheduler).__name__ == "LayerWiseDummyScheduler"
-
-
-@contextlib.contextmanager
-def replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
-    before = getattr(owner, name)
-    setattr(owner, name, value)
-    try:
-        yield
-    finally:
-        setattr(owner, name, before)
 
 
 class TrainerSchedule:
@@ -199,7 +190,7 @@ class TrainerSchedule:
         if self._is_held:
             still = copy.copy(self._trainer.lr_scheduler)
             still.step = lambda: None
-            self._held_scheduler.enter_context(replaced(self._trainer, "lr_scheduler", still))
+            self._held_scheduler.enter_context(patch.object(self._trainer, "lr_scheduler", still))
 
     def _end_own_step(self) -> None:
         state = self._state
@@ -319,7 +310,7 @@ class TrainerSchedule:
             if event.endswith("_end") and not self._may_be_due():
                 for one in trainer.callback_handler.callbacks:
                     if isinstance(one, DefaultFlowCallback):
-                        silenced.enter_context(replaced(one, event, lambda *_, **__: None))
+                        silenced.enter_context(patch.object(one, event, lambda *_, **__: None))
             trainer.control = self._call_event(event, trainer.args, self._state, trainer.control)
 
     # Logs, evaluations and saves.
