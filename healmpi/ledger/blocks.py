@@ -50,11 +50,17 @@ def text_of(cid: Cid) -> str:
 
 
 def encode(value: Any) -> bytes:
-    """Encode a value as DAG-CBOR.
+    """Encode a value as DAG-CBOR. All bytes in it become links, so keys and signatures are text."""
+    return libipld.encode_dag_cbor(_converted(value, bytes, libipld.CID))
 
-    libipld writes all bytes that begin like a CID as links, so keys and signatures must be text.
-    """
-    return libipld.encode_dag_cbor(value)
+
+def _converted(value: Any, kind: type, convert: Callable[[Any], Any]) -> Any:
+    """A copy of nested maps and lists, in which each item of one kind is converted."""
+    if type(value) is dict:
+        return {name: _converted(item, kind, convert) for name, item in value.items()}
+    if type(value) in (list, tuple):
+        return [_converted(item, kind, convert) for item in value]
+    return convert(value) if type(value) is kind else value
 
 
 def decode(data: bytes, fields: Mapping[str, Callable[[Any], bool]], what: str) -> dict[str, Any]:
@@ -64,7 +70,7 @@ def decode(data: bytes, fields: Mapping[str, Callable[[Any], bool]], what: str) 
     - what: what the block should be, such as 'a record'
     """
     try:
-        value = libipld.decode_dag_cbor(data)
+        value = _converted(libipld.decode_dag_cbor(data), libipld.CID, bytes)
         # Only one encoding of a value is accepted, so that it has only one CID.
         if fits(value, fields) and encode(value) == data:
             return value

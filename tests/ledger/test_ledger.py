@@ -112,6 +112,17 @@ def test_each_leaf_is_reached_from_the_root_and_changes_the_name(size):
         assert blocks.name_of(other) != name
 
 
+def test_a_cid_is_stored_as_a_link_and_read_only_as_one():
+    """The bytes follow https://ipld.io/specs/codecs/dag-cbor/spec/#links."""
+    cid = blocks.cid_of(b"")
+    head, fields = b"\xa1\x65roots\x81", {"roots": blocks.list_of(blocks.is_cid)}
+    link, plain = b"\xd8\x2a\x58\x25\x00" + cid, b"\x58\x24" + cid
+    assert blocks.encode({"roots": [cid]}) == head + link
+    assert blocks.decode(head + link, fields, "a header") == {"roots": [cid]}
+    with pytest.raises(Damaged):
+        blocks.decode(head + plain, fields, "a header")
+
+
 def test_a_leaf_has_the_cid_that_ipfs_gives_its_bytes():
     """The CID of no bytes is that of `ipfs add --raw-leaves --cid-version 1` for an empty file."""
     empty = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
@@ -703,7 +714,7 @@ def test_what_cannot_work_is_refused_before_the_run(options, words, tmp_path, ca
 def test_without_the_extra_only_the_ledger_is_refused(tmp_path):
     absent, run = without(tmp_path, "libipld"), ["run", *sets(*TINY, "run.cycles=1"), "-o", "a.h5"]
     done = healmpi(*run, *sets(*LEDGER), cwd=tmp_path, **absent)
-    assert done.code == 2 and "-m pip install 'libipld>=3.3.2'`" in done.err
+    assert done.code == 2 and "-m pip install 'libipld>=4.1'`" in done.err
     assert healmpi(*run, cwd=tmp_path, **absent).code == 0
 
 
