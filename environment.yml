@@ -8,24 +8,24 @@ channels:
   - conda-forge
   - nodefaults
 dependencies:
-  - python>=3.11
-  - numpy>=1.26
-  - pytorch-cpu>=2.7
+  - python>=3.14
+  - numpy>=2.3.2
+  - pytorch-cpu>=2.9
   - h5py>=3.16
   - tqdm>=4.66
   - pyzmq>=27
-  - cryptography>=42
+  - cryptography>=46
   - threadpoolctl>=3.5
   # MPI; for MPICH use mpich>=5.0 instead of openmpi
-  - mpi4py>=4.1
+  - mpi4py>=4.1.1
   - openmpi>=5.0.11
   # the analysis extra
-  - matplotlib>=3.8
-  - pandas>=2.1
-  - xarray>=2024.1
-  - h5netcdf>=1.3
-  - networkx>=3.2
-  - scipy>=1.11.2
+  - matplotlib>=3.10.5
+  - pandas>=2.3.3
+  - xarray>=2025.10.1
+  - h5netcdf>=1.7
+  - networkx>=3.5
+  - scipy>=1.16.1
   # the scripts in jobs/benchmarks
   - tabulate>=0.9
   - pip

@@ -33,12 +33,9 @@ import typing
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from datetime import date, time
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from healmpi.files.nesting import DEEPEST, TooDeep, parse_toml
-
-SectionType = TypeVar("SectionType", bound="Section")
-
 
 COLUMNS = 80
 """Width of text for people, in characters."""
@@ -334,7 +331,9 @@ def _check_limits(name: str, value: Any, limits: types.MappingProxyType) -> None
             raise UsageError(name, one, allowed)
 
 
-def from_table(kind: type[SectionType], table: Mapping[str, Any], title: str) -> SectionType:
+def from_table[SectionType: Section](
+    kind: type[SectionType], table: Mapping[str, Any], title: str
+) -> SectionType:
     """Create a section from a TOML table.
 
     - title: name of the table, for error messages
@@ -392,7 +391,7 @@ def assemble(
     )
 
 
-def pick(kind: type[SectionType], sections: Mapping[str, Any]) -> SectionType:
+def pick[SectionType: Section](kind: type[SectionType], sections: Mapping[str, Any]) -> SectionType:
     """Create a declared section from the sections of the configuration, given by title."""
     return kind(
         **{item.name: getattr(sections[title_of(kind, item)], item.name) for item in fields(kind)}

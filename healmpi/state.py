@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from itertools import chain
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import numpy as np
 
@@ -160,13 +160,12 @@ def _attributes(one: Stateful) -> dict[str, Any]:
 
 # Records.
 
-Marked = TypeVar("Marked", bound=type)
 
 RECORDS: dict[str, type] = {}
 """The only classes whose objects a message between ranks can create, see transport/plain.py."""
 
 
-def record(kind: Marked) -> Marked:
+def record[Marked: type](kind: Marked) -> Marked:
     """Decorator: ranks may send each other objects of this class. Checkpoints do not store them.
 
     Only the fields of a named tuple or dataclass travel, or the arguments of an error.

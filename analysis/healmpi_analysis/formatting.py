@@ -228,7 +228,9 @@ class Table:
             f"{'>' if column.numeric else '<'}{max(map(len, texts))}"
             for column, texts in zip(self.columns, zip(*lines, strict=True), strict=True)
         ]
-        return "\n".join("  ".join(map(format, line, forms)).rstrip() for line in lines)
+        return "\n".join(
+            "  ".join(map(format, line, forms, strict=True)).rstrip() for line in lines
+        )
 
     def latex(self) -> str:
         """Return a `table` environment for booktabs, with title and note as its caption."""

@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 import scipy
@@ -40,8 +40,6 @@ TIE = (0.9, 1.1)
 
 _ROUNDING = 1e-9
 """The least standard error of a logarithm, so that rounding decides nothing."""
-
-Seed = TypeVar("Seed")
 
 
 class Time(NamedTuple):
@@ -130,7 +128,7 @@ def mean_s(times: Iterable[Time]) -> float:
     return math.exp(math.fsum(logs) / len(logs))
 
 
-def paired(ours: Mapping[Seed, Time], theirs: Mapping[Seed, Time]) -> Ratio:
+def paired[Seed](ours: Mapping[Seed, Time], theirs: Mapping[Seed, Time]) -> Ratio:
     """Compare the times of the seeds that both sides ran. A miss counts even without a partner.
 
     With fewer than FEWEST_SEEDS pairs there is no interval; without any, the value is of all runs.
@@ -209,7 +207,7 @@ def against_best(ratios: Sequence[Ratio]) -> Ratio:
 def holm(ratios: Sequence[Ratio]) -> list[bool]:
     """Return whether each verdict survives Holm's correction. Undecided ones count as tests."""
     survives = [False] * len(ratios)
-    for rank, index in enumerate(np.argsort([ratio.p for ratio in ratios])):
+    for rank, index in enumerate(np.argsort([ratio.p for ratio in ratios]).tolist()):
         if ratios[index].p * (len(ratios) - rank) > 1 - CONFIDENCE:
             break
         survives[index] = True

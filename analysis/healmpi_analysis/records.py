@@ -11,7 +11,7 @@ import functools
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -25,8 +25,6 @@ from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore
 from healmpi_analysis.scenario import flatten, scenario_of
 from healmpi_analysis.series import TABLES, column_of, measure
 from healmpi_analysis.source import Facts, Source, find, open_source
-
-Item = TypeVar("Item")
 
 CHURN = "churn"
 """The kind of fault that replaces a node."""
@@ -199,7 +197,7 @@ class Record:
         return self.series.get("accuracy", pd.Series(dtype=np.float64)).dropna()
 
 
-def by(items: Iterable[Item], key: Callable[[Item], Any]) -> dict[Any, list[Item]]:
+def by[Item](items: Iterable[Item], key: Callable[[Item], Any]) -> dict[Any, list[Item]]:
     """Group items by a key, keeping their order."""
     found: dict[Any, list[Item]] = {}
     for item in items:
@@ -299,10 +297,7 @@ def _faults(record: Record) -> tuple:
     return tuple(one for one in options_of(record) if one[0].startswith("faults."))
 
 
-Made = TypeVar("Made")
-
-
-def without_damaged(reading: Reading, work: Callable[[Reading], Made]) -> Made:
+def without_damaged[Made](reading: Reading, work: Callable[[Reading], Made]) -> Made:
     """Call `work` with the reading, and return its result.
 
     `work` reads further tables from the files. If a file is damaged, it is added to `refused` and

@@ -12,11 +12,9 @@ import signal
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 LINES_EVERY_S = 5.0
-
-Item = TypeVar("Item")
 
 
 class _Tolerant:
@@ -103,7 +101,7 @@ def flush() -> None:
     sys.stderr.flush()
 
 
-def progress(items: Iterable[Item], what: str, unit: str, *, quiet: bool) -> Iterator[Item]:
+def progress[Item](items: Iterable[Item], what: str, unit: str, *, quiet: bool) -> Iterator[Item]:
     """Yield the items, and show on stderr how many are done.
 
     On a terminal it is a bar, otherwise a line every few seconds. quiet: show nothing.

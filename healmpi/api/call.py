@@ -68,7 +68,7 @@ def together(world_name: str, arguments: Mapping[str, Any]) -> Iterator[Ranks]:
         try:
             ranks.check_same(process.comparable(arguments))
             yield ranks
-        except (Refused, RunFailed, Stopped):  # raised on all ranks
+        except Refused, RunFailed, Stopped:  # raised on all ranks
             raise
         except BaseException as error:
             if ranks.size > 1:

@@ -12,7 +12,7 @@ import tempfile
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from healmpi.finished_runs.model_export import KeptNetwork
 
-Runs: TypeAlias = "Result | Iterable[Result] | pandas.DataFrame"
+type Runs = Result | Iterable[Result] | pandas.DataFrame
 
 
 def require(package: str, what: str) -> None:

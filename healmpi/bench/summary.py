@@ -201,7 +201,8 @@ def _lines(rows: Sequence[CaseRow]) -> list[str]:
         cells.append([row.variant, *known, median, spread, *others, ratio, mark])
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return [
-        f"  {first:{widths[0]}}  " + "  ".join(map(str.rjust, others, widths[1:])).rstrip()
+        f"  {first:{widths[0]}}  "
+        + "  ".join(map(str.rjust, others, widths[1:], strict=True)).rstrip()
         for first, *others in cells
     ]
 

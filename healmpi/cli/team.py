@@ -98,7 +98,7 @@ def _list(options: argparse.Namespace) -> int:
         rows.append((key.name, key.role, date_of(key.issued_us), expires, state))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        print("  ".join(map(str.ljust, row, widths)).rstrip())
+        print("  ".join(map(str.ljust, row, widths, strict=True)).rstrip())
     return VALID
 
 

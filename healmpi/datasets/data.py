@@ -26,7 +26,7 @@ from healmpi.datasets.splits.windows import refuse_windows, split_windows
 from healmpi.datasets.summaries import summary
 from healmpi.datasets.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, Section, SectionType, option
+from healmpi.settings import NoSettings, Section, option
 from healmpi.state import record
 
 if TYPE_CHECKING:
@@ -576,7 +576,7 @@ def _at_random(
         count = tested(len(order), test_fraction)
         return order[count:], order[:count]
     sizes = np.bincount(owners)
-    counts = np.array([tested(size, test_fraction) for size in sizes])
+    counts = np.array([tested(size, test_fraction) for size in sizes.tolist()])
     if not counts.any():
         # No owner has a sample to spare, so some owners give up their only one.
         with_sample = np.flatnonzero(sizes)
@@ -691,7 +691,7 @@ def test_fraction_option() -> Any:
     )
 
 
-def located(settings: SectionType) -> SectionType:
+def located[SectionType: Section](settings: SectionType) -> SectionType:
     """The settings, with the paths of files in the configuration's folder resolved.
 
     Paths that exist in the current folder do not change.

@@ -11,7 +11,7 @@ import math
 import mmap
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
@@ -27,7 +27,6 @@ MOST_HELD_VALUES = 2**26
 _CACHED_VALUES = 2**17
 """Number of values that fit into the processor's cache, where several steps on them are fastest."""
 
-Value = TypeVar("Value")
 
 LEAST_MAPPED_BYTES = 2**24
 """Smaller data are read into memory, where learners are faster."""
@@ -245,7 +244,7 @@ def rowwise(change: Callable[..., np.ndarray], *parts: Any) -> Any:
     return FixedRows(source, range(len(parts[0])), like.shape[1:], like.dtype)
 
 
-def by_blocks(work: Callable[..., Value], *parts: Any) -> Iterator[Value]:
+def by_blocks[Value](work: Callable[..., Value], *parts: Any) -> Iterator[Value]:
     """The result of a function for each block of rows of arrays or lazy rows of one length."""
     step = max(1, _CACHED_VALUES // max(1, *(math.prod(x.shape[1:]) for x in parts)))
     for first in range(0, max(1, len(parts[0])), step):

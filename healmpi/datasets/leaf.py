@@ -236,7 +236,7 @@ def _refuse_null(reading: Reading, place: str, key: str, samples: list[Any]) -> 
 def _refuse_infinite(reading: Reading, place: str, key: str, samples: np.ndarray) -> None:
     if samples.dtype != np.float32 or np.isfinite(samples).all():
         return
-    row, *position = np.argwhere(~np.isfinite(samples))[0]
+    row, *position = np.argwhere(~np.isfinite(samples))[0].tolist()
     raise _gap(reading, place, row, f"{key} contains {samples[(row, *position)]} as float32")
 
 

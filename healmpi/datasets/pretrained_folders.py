@@ -77,7 +77,7 @@ class Folder:
             content = parse_json(path.read_bytes()) if path else {}
         except TooDeep as error:
             raise UsageError(file, str(path), str(error)) from None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
         return content if isinstance(content, dict) else {}
 

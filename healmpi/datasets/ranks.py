@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi.settings import Misuse, UsageError, error_text
 from healmpi.state import record
-
-Value = TypeVar("Value")
-Key = TypeVar("Key", int, str)
 
 _VALUE, _IDLE, _DONE = range(3)
 
@@ -58,7 +55,7 @@ class Peers:
         """Whether the samples of other owners may be absent, as with `data.local`."""
         return self._exchange is not None
 
-    def gather(self, topic: str, value: Value) -> list[Value]:
+    def gather[Value](self, topic: str, value: Value) -> list[Value]:
         """The value of each rank. What is made of them must not depend on their order."""
         if self._exchange is None:
             return [value]
@@ -87,7 +84,9 @@ class Peers:
         """The different items of all ranks, sorted. Neither their order nor number is sent."""
         return sorted({item for own in self.gather(topic, sorted({*items})) for item in own})
 
-    def merged(self, topic: str, own: Mapping[Key, Value]) -> dict[Key, Value]:
+    def merged[Key: (int, str), Value](
+        self, topic: str, own: Mapping[Key, Value]
+    ) -> dict[Key, Value]:
         """The values of all files or owners, in the order of their keys."""
         values = {
             key: value for of_rank in self.gather(topic, own) for key, value in of_rank.items()

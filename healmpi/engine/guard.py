@@ -8,13 +8,10 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TypeVar
 
 from healmpi.machine import memory
 from healmpi.settings import Misuse, UsageError
 from healmpi.transport.interface import Transport, is_of_mpi
-
-Value = TypeVar("Value")
 
 PRINTS_TRACEBACKS = ContextVar("prints_tracebacks", default=True)
 """False for a caller that gets the error as the cause of RunFailed."""
@@ -71,7 +68,7 @@ class Guard:
                     "or more memory for each"
                 )
 
-    def value(self, work: Callable[[], Value], otherwise: Value) -> Value:
+    def value[Value](self, work: Callable[[], Value], otherwise: Value) -> Value:
         """The result of `work`, or `otherwise` if it fails or something has failed before."""
         found = [otherwise]
         self(lambda: found.append(work()))

@@ -124,10 +124,10 @@ class GlobalModels:
                 hubs = tuple(pair for pair in weights if pair[1]) or ((node, 1),)
             sources = (node,) if hubs else places_of(record.answered)
             # A node without a global model trains on from its noisy one.
-            is_own = bool(sources) and recorder.begun[place] > 0
+            is_own = bool(sources and recorder.begun[place] > 0)
             is_own &= not (asks and recorder.traffic.sent_so_far()[0][place, HANDOVER])
             counts = 0 if record.sent is None else record.counts
-            found[node] = Round(counts, places_of(record.contributors), hubs, sources, bool(is_own))
+            found[node] = Round(counts, places_of(record.contributors), hubs, sources, is_own)
         return found
 
 

@@ -114,7 +114,7 @@ class KeptNetwork:
         """Like `network_of`, for a float32 vector [size]. None if the network cannot be copied."""
         try:
             network = copy.deepcopy(self._blank)
-        except (RuntimeError, TypeError):  # as with torch.nn.utils.weight_norm, or a lock
+        except RuntimeError, TypeError:  # as with torch.nn.utils.weight_norm, or a lock
             return None
         self._flat.constants.adopt(vector)
         self._flat.vector.copy_(self._flat.vector.new_tensor(vector))

@@ -70,6 +70,6 @@ def read(path: Path) -> list[Reference]:
         if head["format"] == FORMAT:
             platforms = head["platforms"]
             return [Reference(**one | {"platform": platforms[one["platform"]]}) for one in runs]
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         pass
     raise UsageError("--reference", str(path), f"expected the format {FORMAT!r}")

@@ -111,7 +111,7 @@ def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
 def _head(folder: PartsFolder) -> dict[str, Any]:
     try:
         return parse_json((folder.journals / "head.json").read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         allowed = "expected the results of a run with clock.kind = 'realtime', with its journals in"
         raise UsageError("OUT.h5", str(folder.out), f"{allowed} {folder.journals}") from None
 

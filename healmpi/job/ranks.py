@@ -13,16 +13,13 @@ import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from healmpi.engine.guard import PRINTS_TRACEBACKS, RunFailed
 from healmpi.plugins.objects import is_of_session
 from healmpi.results.schema import ResultsError
 from healmpi.settings import Misuse, UsageError
 from healmpi.transport.interface import Job, is_of_mpi
-
-Value = TypeVar("Value")
-
 
 FAULTS = (OSError, MemoryError, ResultsError, Misuse)
 """Errors of the machine or of custom classes. Their message suffices, without a traceback."""
@@ -79,11 +76,11 @@ class Ranks:
         """
         return self.place_on_machine if self.job is None else self.job.local_rank()
 
-    def allgather(self, value: Value) -> list[Value]:
+    def allgather[Value](self, value: Value) -> list[Value]:
         """Return the values of all live ranks, in rank order."""
         return [value] if self.job is None else self.job.allgather(value)
 
-    def of_all(self, value: Value) -> list[Value]:
+    def of_all[Value](self, value: Value) -> list[Value]:
         """Like `allgather`, before a run: raises ConnectionError if a rank has died.
 
         The value of the first rank stands in for those of absent ranks.
@@ -105,7 +102,7 @@ class Ranks:
 
         return agreement
 
-    def lowest(self, value: Value | None) -> Value | None:
+    def lowest[Value](self, value: Value | None) -> Value | None:
         """Return the value of the lowest live rank on which it is not None, if there is one."""
         if agreement := self._agreement():
             return agreement.lowest(value)
@@ -115,18 +112,18 @@ class Ranks:
         """Whether something holds on any live rank."""
         return bool(self.lowest(holds or None))
 
-    def broadcast(self, value: Value) -> Value:
+    def broadcast[Value](self, value: Value) -> Value:
         """Return the value of the first rank. Raises like `of_all`."""
         mine: Any = value if self.rank == self.first else None
         agreement = self._agreement()
         return agreement.lowest(mine) if agreement else self.of_all(mine)[0]
 
-    def gather(self, value: Value) -> list[Value]:
+    def gather[Value](self, value: Value) -> list[Value]:
         """Like `allgather` on the first live rank. The others may get an empty list."""
         agreement = self._agreement()
         return agreement.gather(value) if agreement else self.allgather(value)
 
-    def unless_same(self, value: Value, is_wrong: bool = False) -> list[Value]:
+    def unless_same[Value](self, value: Value, is_wrong: bool = False) -> list[Value]:
         """Like `of_all`, but the list may be empty if all values have the same `repr`.
 
         - is_wrong: all ranks get the list, even if the values are the same
@@ -136,7 +133,7 @@ class Ranks:
             return agreement.unless_same(None if is_wrong else digest, value)
         return self.of_all(value)
 
-    def of_first(self, attempt: Callable[[], Value]) -> Value:
+    def of_first[Value](self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt` on the first rank, and return its result on all.
 
         A UsageError becomes Refused on all ranks.

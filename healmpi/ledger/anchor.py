@@ -89,7 +89,7 @@ class Chain:
         """
         try:
             account = Account.from_key(as_text(key_file.read_bytes()).strip())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             allowed = "expected a readable file with a private key of 64 hexadecimal digits"
             raise UsageError("--key", str(key_file), allowed) from None
         self._web3.middleware_onion.inject(SignAndSendRawMiddlewareBuilder.build(account), layer=0)

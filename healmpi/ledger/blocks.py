@@ -74,7 +74,7 @@ def decode(data: bytes, fields: Mapping[str, Callable[[Any], bool]], what: str) 
         # Only one encoding of a value is accepted, so that it has only one CID.
         if fits(value, fields) and encode(value) == data:
             return value
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     raise Damaged(f"a block is not {what}")
 

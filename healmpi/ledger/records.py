@@ -66,7 +66,7 @@ def key_of_file(folder: Path, node: int) -> Ed25519PrivateKey:
         why = f"cannot be read ({error.strerror})"
     except TypeError:
         why = "has a password"
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         why = "is not a private key in PEM format"
     how = f"`openssl genpkey -algorithm ed25519 -out {path}` writes one"
     allowed = f"expected a folder with an Ed25519 key for each node, but {path} {why}; {how}"
@@ -150,7 +150,7 @@ def is_signed(key: str, signature: str, data: bytes) -> bool:
         Ed25519PublicKey.from_public_bytes(bytes.fromhex(key)).verify(
             bytes.fromhex(signature), data
         )
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

@@ -65,6 +65,6 @@ def _waited_s() -> float:
     try:
         with open("/proc/thread-self/schedstat", encoding="ascii") as file:
             _, waited_ns, _ = file.read().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return math.nan
     return int(waited_ns) / 1e9

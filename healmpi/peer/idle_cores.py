@@ -40,6 +40,6 @@ def _idle_s() -> float:
     try:
         rows = map(str.split, STAT.read_text().splitlines())
         ticks = sum(int(row[IDLE_COLUMN]) for row in rows if row[0] in names)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0
     return ticks / os.sysconf("SC_CLK_TCK")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.option_tables import File
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from torch.optim import Optimizer
     from torch.optim.lr_scheduler import LRScheduler
     from torch.utils.data import DataLoader, Sampler
-
-Batch = TypeVar("Batch")
 
 
 class Peer:
@@ -271,7 +269,7 @@ class Peer:
         end = count_in("end", end, "a whole number of steps")
         return counted_loops.steps_to(end, self._course, self._schedulers.catch_up)
 
-    def batches(self, loader: Iterable[Batch], end: int) -> Iterator[Batch]:
+    def batches[Batch](self, loader: Iterable[Batch], end: int) -> Iterator[Batch]:
         """In place of the loops over epochs and batches: it yields a batch for each of `steps(end)`.
 
         It passes over `loader` as often as that takes. Raises UsageError.

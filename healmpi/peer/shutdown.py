@@ -210,7 +210,7 @@ class Shutdown:
         self._is_running = True
         self.children.defer()
         self._thread = threading.Thread(target=self._run, args=(ends,), name="healmpi shutdown")
-        # Python 3.12 starts no thread once the program is ending. The peers are leaving then.
+        # Python starts no thread once the program is ending. The peers are leaving then.
         with contextlib.suppress(RuntimeError):
             self._thread.start()
         return False

@@ -298,7 +298,7 @@ class Inquiry:
                 raise ValueError(description.OTHER_PROTOCOL)
             progress, rows = progress_table.parse(reply.progress_table)
             accesses = access_log.parse(reply.access_log)
-        except (WireError, ValueError):
+        except WireError, ValueError:
             raise UsageError("ADDRESS", self._address, description.OTHER_PROTOCOL) from None
         sender = description.printable(header.sender)
         has_ended = header.schema_hash == NO_SCHEMA and header.team != 0  # stages/interlude.py

@@ -171,15 +171,10 @@ def _parts_of_code(code: CodeType) -> Iterator[Any]:
     place = functools.partial(bisect.bisect_left, [step.offset for step in steps])
     for step, after in zip(steps, [*steps[1:], steps[-1]], strict=True):
         if after.argval != "__firstlineno__":
-            yield step.opname.replace("LOAD_METHOD", "LOAD_ATTR")
-            yield place(step.argval) if step.opcode in dis.hasjrel else _argument(code, step)
+            yield step.opname
+            yield place(step.argval) if step.opcode in dis.hasjump else step.argval
     for entry in dis.Bytecode(code).exception_entries:  # type: ignore[attr-defined]
         yield place(entry.start), place(entry.end), place(entry.target)
-
-
-def _argument(code: CodeType, step: dis.Instruction) -> Any:
-    # Python 3.11 does not look up the names of keyword arguments.
-    return code.co_consts[step.arg or 0] if step.opname == "KW_NAMES" else step.argval
 
 
 def _parts_of_function(function: FunctionType) -> Iterator[Any]:
@@ -228,7 +223,7 @@ def _imported(name: str) -> bytes:
     top, *inner = name.split(".")
     try:
         spec = None if top in LIBRARIES else importlib.util.find_spec(top)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         spec = None
     if spec is None:
         return b""
@@ -270,7 +265,7 @@ def _parts_of_array(value: Any) -> list[Any]:
         plain = value.detach().cpu().to_dense().resolve_conj().resolve_neg()
         plain = plain.dequantize() if plain.is_quantized else plain
         memory = plain.contiguous().reshape(-1).view(sys.modules["torch"].uint8).numpy()
-    except (RuntimeError, ValueError):  # it has no memory that can be read
+    except RuntimeError, ValueError:  # it has no memory that can be read
         return [str(value.dtype)]
     return [str(value.dtype), tuple(value.shape), value.requires_grad, memory.data]
 

@@ -29,12 +29,10 @@ from contextvars import ContextVar
 from dataclasses import fields
 from pathlib import Path
 from types import ModuleType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from healmpi.plugins import global_generators, objects
 from healmpi.settings import Section, UsageError, can_be_option, hints_of
-
-Base = TypeVar("Base")
 
 _BESIDE: ContextVar[Path | None] = ContextVar("beside", default=None)
 
@@ -77,7 +75,7 @@ def path_of(text: str) -> Path:
     return folder / path if (folder / path).exists() else path
 
 
-def discover(
+def discover[Base](
     package: ModuleType, base: type[Base], skipped: Collection[str] = ()
 ) -> dict[str, type[Base]]:
     """Return the classes in a package, at any depth, that derive from `base` and have a name.
@@ -180,7 +178,7 @@ def _is_missing(name: str) -> bool:
     """Whether no installed package has this name."""
     try:
         return importlib.util.find_spec(name.split(".")[0]) is None
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return False
 
 
@@ -309,7 +307,7 @@ def source_of(chosen: Callable[..., Any], text: str = "") -> Source:
         return Source("", offer.sha256)
     try:
         return file_source(Path(inspect.getsourcefile(chosen) or ""))
-    except (TypeError, OSError):
+    except TypeError, OSError:
         return NO_SOURCE
 
 

@@ -118,7 +118,7 @@ def _names_in(source: Source) -> tuple[str, ...]:
     """The names that a file imports. Relative ones begin with dots."""
     try:
         waiting: list[ast.AST] = [ast.parse(Path(source.file).read_bytes())]
-    except (OSError, SyntaxError, ValueError):  # Python reports it, if the file is ever imported
+    except OSError, SyntaxError, ValueError:  # Python reports it, if the file is ever imported
         return ()
     names = []
     while waiting:

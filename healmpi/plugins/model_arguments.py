@@ -24,7 +24,7 @@ def wanted_by(function: Callable[..., Any]) -> str:
     """Return BOTH, NONE, NEITHER, OPTIONAL or UNKNOWN."""
     try:
         signature = inspect.signature(function)
-    except (TypeError, ValueError):  # compiled code
+    except TypeError, ValueError:  # compiled code
         return UNKNOWN
     takes_none, takes_both = _binds(signature), _binds(signature, (), 0)
     if not (takes_none and takes_both):
@@ -64,6 +64,6 @@ def _binds(signature: inspect.Signature, *arguments: Any) -> bool:
 def _first_two(function: Callable[..., Any]) -> list[inspect.Parameter]:
     try:
         found = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []
     return [one for one in found if one.kind <= one.POSITIONAL_OR_KEYWORD][:2]

@@ -89,7 +89,7 @@ def why_missing(text: str) -> str:
     if any(one.text.startswith(f"{name}@") for one in _OFFERS):
         return (
             f"the {name.partition(':')[2]} that you passed is not that of the run; its code or a "
-            "value that it uses has changed"
+            "value that it uses has changed, or the version of Python"
         )
     return (
         "this object lived in a Python session, and no file holds it; pass it again in Python "
@@ -136,7 +136,7 @@ def is_current(space: dict[str, Any], file: Path) -> bool:
     try:
         tree = ast.parse(file.read_bytes())
         written = set(codes_in(compile(tree, str(file), "exec", dont_inherit=True)))
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return False
     classes = [one for one in space.values() if isinstance(one, type)]
     members = [*space.values(), *(one for kind in classes for one in vars(kind).values())]

@@ -48,5 +48,5 @@ def _text(path: Path) -> str:
     """The content of a file; '' if it cannot be read."""
     try:
         return path.read_text(encoding="utf-8").strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""

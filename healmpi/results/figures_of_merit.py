@@ -241,8 +241,8 @@ def _honest_averaged_score(file: Upgraded, survey: Survey) -> dict[str, float]:
 
 
 def _honest_scores(file: Upgraded, survey: Survey) -> dict[str, float]:
-    rows = np.flatnonzero(survey.curve["evaluated"])
-    if not rows.size:
+    rows = np.flatnonzero(survey.curve["evaluated"]).tolist()
+    if not rows:
         return {}
     honest = _honest(file, survey, rows[-1])
     block, nodes = _last_evaluation(file, rows[-1], honest, "backdoor_success")

@@ -11,7 +11,7 @@ import stat
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import h5py
 import numpy as np
@@ -42,8 +42,6 @@ LONGEST_LINE = 4000
 
 _INDEX_BYTES = 2**24
 """Largest checkpoint index that is read for an error message."""
-
-Value = TypeVar("Value")
 
 
 def describe(path: Path, *, verify: bool = True) -> str:
@@ -81,7 +79,7 @@ def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list
     return with_conclusion(path, lambda file: _describe(file, False), new=new)
 
 
-def with_conclusion(
+def with_conclusion[Value](
     path: Path, work: Callable[[Any], Value], *, verify: bool = True, new: bool = False
 ) -> tuple[Value, tuple[list[str], list[FigureOfMerit]]]:
     """Like `ending`, with what `work` reads from the open file in place of the summary."""
@@ -106,7 +104,7 @@ def identity_of(file: h5py.File) -> Identity:
     return Identity.stored(file["config"].attrs["json"], file["provenance"].attrs)
 
 
-def _read(
+def _read[Value](
     path: Path,
     work: Callable[[Any], Value],
     verify: bool = True,
@@ -203,7 +201,7 @@ def _saved_cycle(folder: PartsFolder) -> str | None:
             index = parse_json(stream.read(_INDEX_BYTES))
         run = parse_json(index["config"])["run"]
         cycle, cycles = index["cycle"], run["cycles"]
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return None
     if type(cycle) is not int or type(cycles) is not int:
         return None

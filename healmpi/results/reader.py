@@ -17,7 +17,7 @@ import stat
 import time
 from collections.abc import Callable, Collection, Hashable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import h5py
 
@@ -38,8 +38,6 @@ from .schema import (
 )
 
 _SIGNATURE = b"\x89HDF\r\n\x1a\n"
-
-Made = TypeVar("Made")
 
 
 def open_file(path: Path, mode: str, **options: Any) -> h5py.File:
@@ -214,7 +212,7 @@ _SETTLED_NS = 2 * 10**9
 """A file that changed within this time may change again without getting a later timestamp."""
 
 
-def once(path: Path, what: Hashable, work: Callable[[], Made]) -> Made:
+def once[Made](path: Path, what: Hashable, work: Callable[[], Made]) -> Made:
     """The result of `work`, which is called only once per unchanged file. Raises OSError."""
     key, settled = _key(path, what)
     if key in _known:

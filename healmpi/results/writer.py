@@ -543,7 +543,7 @@ class PartWriter:
         here = os.fstat(self._file.id.get_vfd_handle())
         try:
             there = os.stat(self._path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         except OSError:  # this error does not mean that the name is gone
             return here.st_nlink > 0

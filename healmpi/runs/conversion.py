@@ -148,7 +148,9 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
             if there != here:
                 why = f"this version reads the data differently: the {what} was {there}"
                 raise Unusable(part.path.parent, f"{why} but is now {here}")
-        same = map(np.array_equal, indices, (prepared.parts[node] for node in part.hosted))
+        same = map(
+            np.array_equal, indices, (prepared.parts[node] for node in part.hosted), strict=False
+        )
         differ |= not (all(same) and np.array_equal(tested, now[2]))
     return differ
 
@@ -283,7 +285,7 @@ def _write_journal(
             try:
                 mine = (one for one in journal.entries(old, length) if one.node in prepared.nodes)
                 new.copy(mine, journal.kinds_in(folder.journals))
-            except (ValueError, LookupError):
+            except ValueError, LookupError:
                 how = "remove it to continue the run, which then cannot be replayed"
                 raise OSError(f"{old} is damaged; {how}") from None
         if new.full:

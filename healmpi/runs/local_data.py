@@ -139,7 +139,7 @@ def learner_without_samples(config: Config, results: Path, stored: str) -> Learn
         labels = tuple(meaning.get("classes") or meaning["targets"])
         shape, features = tuple(meaning["input_shape"]), tuple(meaning.get("features", ()))
         data = Dataset("local", x, y, x, y, known["classes"], shape, *scale, labels)
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         allowed = "it does not describe its features, so the network cannot be built without them"
         raise UsageError("OUT.h5", str(results), f"{allowed}; the weights are in /models") from None
     data = replace(data, features=features, is_running_text=data.has_tokens)

@@ -144,7 +144,7 @@ def run_their_node(
         "SHARING": named("sharing", sharing_module),
         "NODE": {"graph_degree": FANOUT},
     }
-    # Its own graph has sets, from which Python 3.11 no longer samples.
+    # Its own graph has sets, from which `random.sample` does not draw.
     graph = SimpleNamespace(n_procs=NODES, neighbors=links.__getitem__)
     kind = getattr(importlib.import_module(node_module), node_module.rpartition(".")[2])
     never = CYCLES + 1

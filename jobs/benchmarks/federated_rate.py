@@ -3,7 +3,7 @@
     pip install pfl blazefl
     python jobs/benchmarks/federated_rate.py [--rounds 5] [--device cuda]
 
-BlazeFL needs Python 3.12 or newer. A framework that is not installed is left out.
+A framework that is not installed is left out.
 
 All run FedAvg with 100 nodes on the embedded digits: the same network and shards, one epoch with
 batches of 32, plain SGD, no evaluation, in one process with one thread. They alternate, and the

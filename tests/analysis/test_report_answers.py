@@ -530,7 +530,9 @@ def test_intervals_of_two_samples_and_of_medians_contain_the_true_value_as_often
         (statistics.between, truth[1] - truth[0]),
         (statistics.ratio, truth[1] / truth[0]),
     ):
-        share = np.mean([low <= value <= high for low, high in map(found, ones, others)])
+        share = np.mean(
+            [low <= value <= high for low, high in map(found, ones, others, strict=True)]
+        )
         assert 0.93 <= share < 0.985, (
             f"{share:.3f} of 2000 intervals of {found.__name__} contain the true value"
         )

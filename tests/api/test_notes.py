@@ -50,7 +50,9 @@ def test_each_run_says_if_its_scored_samples_have_random_transforms(
     for _ in range(2):
         healmpi.Experiment(options, model=linear, train=Jittered(), test=test).run(progress=False)
         notes = [line for line in capsys.readouterr().err.splitlines() if "transforms" in line]
-        assert len(notes) == len(expected) and all(map(str.__contains__, notes, expected))
+        assert len(notes) == len(expected) and all(
+            map(str.__contains__, notes, expected, strict=True)
+        )
 
 
 class Constant(nn.Linear):

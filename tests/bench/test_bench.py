@@ -318,7 +318,9 @@ def record(case, seconds):
 def test_a_time_below_its_bound_has_a_remark(seconds, remark):
     """MPI's calls take 1 us, and the copy 9.5 us, of which numpy's call takes 0.5 us."""
     cases = with_needs([messages.Latency(HostMemory(), 4096)], [0, 0])
-    rows = summary.rows(list(map(record, cases, [seconds, 1e-6, 9.5e-6, 0.5e-6])), [0, 0])
+    rows = summary.rows(
+        list(map(record, cases, [seconds, 1e-6, 9.5e-6, 0.5e-6], strict=True)), [0, 0]
+    )
     assert [(row.bound_s, row.remark) for row in rows] == [(pytest.approx(10e-6), remark)]
     assert summary.table(rows).splitlines()[2].endswith(f"0.4  {remark}" if remark else "1.0")
     assert len(summary.warnings(rows, [])) == bool(remark)

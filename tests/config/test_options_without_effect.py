@@ -140,7 +140,7 @@ def accepted(base: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
         override = f"{option}={toml_value(value)}"
         try:
             config = resolved(*TINY, *base, override)
-        except (UsageError, Refused):
+        except UsageError, Refused:
             continue
         yield override, unmet_conditions(config).get(option) is not None
 
@@ -149,7 +149,7 @@ def changes_run(base: tuple[str, ...], *overrides: str) -> bool | None:
     """Whether these overrides change the run. None if they are refused."""
     try:
         return outcome(*base, *overrides) != outcome(*base)
-    except (UsageError, Refused):
+    except UsageError, Refused:
         return None
 
 

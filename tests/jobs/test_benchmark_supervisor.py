@@ -12,7 +12,7 @@ from testbed import supervisor as module
 from testbed.launching import wait_until
 from testbed.supervisor import FORK, Failure, Supervisor, run_each
 
-# Python 3.12 warns of a fork beside the threads of earlier tests. These processes take no locks.
+# Python warns of a fork beside the threads of earlier tests. These processes take no locks.
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
 DEADLINE_S = 120
@@ -31,7 +31,7 @@ run_each(stay, [1], 120)
 def is_running(pid):
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] not in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -353,6 +353,7 @@ def checkout(tmp_path: Path) -> Path:
     for name in ("jobs", "healmpi/algorithms/codecs", "analysis/healmpi_analysis"):
         (folder / name).mkdir(parents=True)
     shutil.copy(ROOT / "jobs" / "setup.sh", folder / "jobs")
+    shutil.copy(ROOT / ".python-version", folder)
     (folder / "setup.py").touch()
     (folder / "healmpi/algorithms/codecs/c_kernel.c").touch()
     (folder / "backend.py").write_text(BACKEND)

@@ -1,7 +1,5 @@
 """Objects that build on healmpi's data sets have the digests that checkpoints of version 0.2 store."""
 
-import sys
-
 import pytest
 from support.plugins.cells import run_cell
 
@@ -34,15 +32,6 @@ RELEASED = {
 }
 """Cells without compiled code, each with the start of the digest that commit c02d49d7 gives."""
 
-WITH_CODE = """
-class Own(Data):
-    @dataclasses.dataclass(frozen=True)
-    class Settings(Section):
-        test_fraction: float = test_fraction_option()
-    def load(self, seed):
-        return split("own", *self.arrays, 2, self.settings.test_fraction, seed)
-"""
-
 
 def digest_after(cell):
     space = {"__name__": "__main__"}
@@ -53,11 +42,6 @@ def digest_after(cell):
 @pytest.mark.parametrize("cell", RELEASED)
 def test_a_digest_is_the_released_one(cell):
     assert digest_after(cell) == RELEASED[cell]
-
-
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each Python compiles differently")
-def test_so_is_that_of_a_class_with_options_and_code():
-    assert digest_after(WITH_CODE) == "0e488840b6476c93"
 
 
 def test_a_class_keeps_its_digest_in_any_module_of_the_data_sets():

@@ -171,7 +171,7 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
     if not shared:
         return [Panel(across, "", cases.sort_values(across))]
     return [
-        Panel(across, ", ".join(map(in_words, shared, key)), mine.sort_values(across))
+        Panel(across, ", ".join(map(in_words, shared, key, strict=True)), mine.sort_values(across))
         for key, mine in cases.groupby(shared, sort=True)
     ]
 

@@ -42,7 +42,8 @@ def _gaps(lab: np.ndarray, taken: Sequence[str]) -> np.ndarray:
 @functools.cache
 def _pool() -> tuple[list[str], np.ndarray]:
     """Return the colours that suit a line on white, neither pale nor glaring, also in CIELAB."""
-    grid = [to_hex(one) for one in itertools.product(np.linspace(0, 1, 16), repeat=3)]
+    levels = np.linspace(0, 1, 16).tolist()
+    grid = [to_hex(one) for one in itertools.product(levels, levels, levels)]
     lab = _lab(grid)
     suits = (lab[:, 0] > 25) & (lab[:, 0] < 72) & (np.hypot(lab[:, 1], lab[:, 2]) < 35)
     return list(itertools.compress(grid, suits)), lab[suits]

@@ -13,7 +13,6 @@ import io
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 import pandas as pd
@@ -93,10 +92,8 @@ class Picture:
 
 # Several figures of one kind.
 
-Piece = TypeVar("Piece")
 
-
-def pictures(
+def pictures[Piece](
     name: str, title: str, pieces: Sequence[Piece], draw: Callable[[Piece], Picture]
 ) -> Iterator[Picture]:
     """Draw one figure per piece. If there are several, they are numbered.

@@ -306,11 +306,7 @@ def legend_below(figure: Figure, panels: Sequence[Axes], *, columns: int = 1) ->
     if handles:
         room: dict[str, Any] = {"borderaxespad": 0.2, "handlelength": 3.2}
         room["ncols"] = columns or columns_of(handles)
-        # Before version 3.10, matplotlib drops even given labels that begin with an underscore.
-        blanks = [""] * len(handles)
-        legend = figure.legend(handles.values(), blanks, loc="outside lower left", **room)
-        for text, name in zip(legend.get_texts(), handles, strict=True):
-            text.set_text(name)
+        figure.legend(handles.values(), [*handles], loc="outside lower left", **room)
 
 
 def columns_of(labels: Iterable[str]) -> int:

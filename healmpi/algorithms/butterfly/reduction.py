@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import bisect
 from collections.abc import Sequence
-from typing import TypeVar
 
 import numpy as np
 
@@ -40,8 +39,6 @@ MISSING = kind("slice_missing")
 """Asks for a slice again. payload: OF_PART or OF_MEAN. number: the epoch of the group."""
 
 OF_PART, OF_MEAN = (0,), (1,)
-
-Item = TypeVar("Item")
 
 
 class Reduction(Stateful):
@@ -149,7 +146,7 @@ class Reduction(Stateful):
         codec = reference.codec if reference else self._codec
         return [codec.words(span) if codec else span[1] - span[0] for span in self._spans.values()]
 
-    def _in_turn(self, targets: Sequence[Item]) -> list[Item]:
+    def _in_turn[Item](self, targets: Sequence[Item]) -> list[Item]:
         """Each member begins at another place, so that all downlinks are in use at once."""
         first = bisect.bisect(self._members, self._node) * len(targets) // len(self._members)
         return [*targets[first:], *targets[:first]]

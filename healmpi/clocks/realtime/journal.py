@@ -237,7 +237,7 @@ def kinds_in(folder: Path) -> dict[int, str]:
     try:
         kinds = parse_json((folder / "head.json").read_text(encoding="utf-8"))["kinds"]
         return {int(number): name for number, name in kinds.items()}
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         raise OSError(f"{folder / 'head.json'} is damaged") from None
 
 

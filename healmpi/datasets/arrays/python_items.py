@@ -197,7 +197,7 @@ def _tensors_of(dataset: Any) -> _Tensors | None:
         return None
     try:
         x, y = (tensor.detach().numpy() for tensor in dataset.tensors)
-    except (AttributeError, TypeError):  # numpy cannot share their memory, as on a GPU
+    except AttributeError, TypeError:  # numpy cannot share their memory, as on a GPU
         return None
     return _Tensors(x, y, np.arange(len(x))) if len(x) == len(y) == len(dataset) else None
 

@@ -47,7 +47,7 @@ def header_of(file: IO[bytes]) -> Header | None:
     readers = {(1, 0): formats.read_array_header_1_0, (2, 0): formats.read_array_header_2_0}
     try:
         shape, is_fortran, dtype = readers[formats.read_magic(file)](file)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None  # reading the whole array reports the fault
     header = Header(shape, "F" if is_fortran else "C", dtype, file.tell())
     return header if dtype.kind in "buif" and header.nbytes else None

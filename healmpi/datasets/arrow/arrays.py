@@ -25,7 +25,7 @@ from healmpi.settings import UsageError
 _TOKENS = "input_ids"
 
 _MOST_AXES = 30
-"""Of a sample or a target. The arrays of numpy 1 have at most 32 axes."""
+"""Of a sample or a target. Some functions of numpy take at most 32 axes."""
 
 
 def sample_column(piece: Piece, settings: Any, label: str) -> str:

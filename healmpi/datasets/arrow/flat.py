@@ -92,7 +92,7 @@ class Flat:
             mark = "." if isinstance(cells, Coded) else decimal
             columns.append([text.replace(".", mark) for text in values.texts(cells)])
         head = [Line(self._rows[0] - 1 if count else 0, self.names)] if piece.has_names else []
-        head += map(Line, self._rows, map(list, zip(*columns, strict=True)))
+        head += map(Line, self._rows, map(list, zip(*columns, strict=True)), strict=False)
         return Table(tuple(head), self._blocks, decimal, has_names=piece.has_names)
 
     def _mark(self, columns: Sequence[np.ndarray | Coded]) -> str:

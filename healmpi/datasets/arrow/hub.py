@@ -149,7 +149,7 @@ def _recorded(record: Path) -> Named:
     """The files that a record lists; empty unless all of them still exist."""
     try:
         files = [(str(name), Path(path)) for name, path in parse_json(record.read_text())]
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         return []
     return files if all(path.is_file() for _, path in files) else []
 

@@ -36,7 +36,7 @@ def has_records(path: Path) -> bool:
     """Whether a file starts like a table in JSON. False if it cannot be read."""
     try:
         head = _content(path, _HEAD_BYTES)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     if _RECORDS.match(head):
         return True

@@ -75,7 +75,7 @@ def current_files(root: Path) -> list[Path]:
         import pyarrow as pa
     try:
         files = [_file_of(root, added) for added in _replayed(root)]
-    except (TableError, MemoryError):
+    except TableError, MemoryError:
         raise
     except (pa.ArrowException, OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise TableError(f"a readable log in {root / _LOG} ({error_text(error)})") from error

@@ -135,7 +135,7 @@ def column_of(values: Sequence[Any], decimal: str = ".") -> Any:
     if len(kinds) < 2 or kinds == {int, float}:
         try:
             return pa.array(values)
-        except (pa.ArrowException, OverflowError):
+        except pa.ArrowException, OverflowError:
             pass
     if kinds & {list, dict}:
         return pa.array([json.dumps(value, default=str).encode() for value in values])

@@ -149,7 +149,7 @@ def _formula_without_value(path: Path, sheet: str) -> str:
             target = next(link.attrib["Target"] for link in links if link.get("Id") == key)
             member = target[1:] if target.startswith("/") else f"xl/{target}"
             formula = _NO_VALUE.search(book.read(member))
-    except (zipfile.BadZipFile, KeyError, StopIteration, ElementTree.ParseError):
+    except zipfile.BadZipFile, KeyError, StopIteration, ElementTree.ParseError:
         return ""  # another kind of workbook
     return formula["cell"].decode() if formula else ""
 

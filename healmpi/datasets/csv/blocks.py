@@ -51,7 +51,7 @@ def estimated_lines(paths: Sequence[Path]) -> int:
             lines = stream.read(_COUNTED_BYTES).count(b"\n")
             bytes_read = raw.tell()
         return lines * sum(path.stat().st_size for path in paths) // max(1, bytes_read)
-    except (OSError, packed.ArchiveError):
+    except OSError, packed.ArchiveError:
         return 0
 
 
@@ -140,7 +140,9 @@ def _floats(cells: Sequence[str], decimal: str) -> np.ndarray | None:
     if decimal == ",":
         cells = [cell.replace(",", ".") for cell in cells]
     try:
-        values = np.fromiter(map(float, map(_AS_NAN.get, cells, cells)), np.float64, len(cells))
+        values = np.fromiter(
+            map(float, map(_AS_NAN.get, cells, cells, strict=True)), np.float64, len(cells)
+        )
     except ValueError:
         return None
     return None if (np.abs(values) > LARGEST).any() else values

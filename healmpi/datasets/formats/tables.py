@@ -80,7 +80,7 @@ class TableData(UserData):
             if not (paths := self.files()):
                 return 0
             first = self.piece(paths[0], self.reading().settings)
-        except (UsageError, TableError):
+        except UsageError, TableError:
             return 0
         return estimated_lines(paths) if first is None else len(first.table) * len(paths)
 
@@ -133,7 +133,7 @@ class TableFormat(TableData):
 
         try:
             columns = self.columns(path)
-        except (UsageError, MemoryError):
+        except UsageError, MemoryError:
             raise
         except Exception as error:  # custom code can raise anything
             raise self.refused(

@@ -113,7 +113,7 @@ class Text(_Texts, UserData):
         """An estimate from the sizes of the files; 0 if one is missing."""
         try:
             size = sum(file.path.stat().st_size for file in self.found().here.values())
-        except (UsageError, OSError):
+        except UsageError, OSError:
             return 0
         return size // self.settings.context
 
@@ -168,7 +168,7 @@ class Tokens(UserData):
         """An estimate from the sizes of the files; 0 if one is missing."""
         try:
             size = sum(path.stat().st_size for path in self.files())
-        except (UsageError, OSError):
+        except UsageError, OSError:
             return 0
         return size // (_USUAL_TOKEN_BYTES * self.settings.context)
 

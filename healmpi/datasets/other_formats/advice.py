@@ -247,7 +247,7 @@ def _sqlite(path: Path) -> str:
     try:
         with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?immutable=1", uri=True)) as base:
             first, *others = (name for (name,) in base.execute(query))
-    except (sqlite3.Error, ValueError):
+    except sqlite3.Error, ValueError:
         return "an SQLite database without a readable table"
     conversion = _CONVERSIONS["sqlite"]
     quoted = first.replace('"', '""')
@@ -267,7 +267,7 @@ def _hdf5(path: Path) -> str:
             users = file.get("examples")
             user = next(iter(users.values()), None) if isinstance(users, h5py.Group) else None
             arrays = {*user} if isinstance(user, h5py.Group) else set()
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return "an incomplete HDF5 file; download or copy it again"
     if not arrays:
         return _converting(_CONVERSIONS["hdf5"], path)

@@ -72,7 +72,7 @@ class Texts:
         self.names = []
         self.lines = []
         self._codes = {}
-        codes = list(map(self._add, names, lines))
+        codes = list(map(self._add, names, lines, strict=True))
         column[:] = looked_up(column, codes, self._add(empty, "a gap"))
 
     def adopt(self, column: np.ndarray, lines: Mapping[str, str]) -> None:

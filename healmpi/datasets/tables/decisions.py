@@ -9,14 +9,12 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import NUMBERS
 from healmpi.settings import UsageError, toml_value
 from healmpi.state import record
-
-Result = TypeVar("Result")
 
 SOURCE = "source"
 """A `Question.option`: whichever option names the table."""
@@ -71,7 +69,7 @@ def for_regression(settings: Any, problem: str) -> Undecided:
     return undecided(settings, Question(problem, "", {"task": NUMBERS}, "numbers to predict"))
 
 
-def decided(reading: Reading, read: Callable[[Reading], Result]) -> Result:
+def decided[Result](reading: Reading, read: Callable[[Reading], Result]) -> Result:
     """The result of `read(reading)`. If that raises Undecided, a UsageError lists all questions."""
     try:
         return read(reading)

@@ -97,7 +97,7 @@ class _Judge:
             start = _start_of(path, self._settings)
         except Undecided:
             return "it has several sheets; set data.dataset = 'table' and data.sheet"
-        except (TableError, UsageError):
+        except TableError, UsageError:
             return "it cannot be read; to see why, name it in data.file"
         return self._about_columns(start) or self._about_rows(start)
 
@@ -117,7 +117,9 @@ class _Judge:
         for path in self._used.values():
             other = self._start_of_used(path)
             if any(other.values()) and all(
-                all(map(_may_be_equal, start[name], other[name])) for name in start if name in other
+                all(map(_may_be_equal, start[name], other[name], strict=False))
+                for name in start
+                if name in other
             ):
                 return f"it begins with the samples of {path.name}"
         return ""
@@ -127,7 +129,7 @@ class _Judge:
         if path not in self._starts:
             try:
                 self._starts[path] = _start_of(path, self._settings) if path.is_file() else {}
-            except (TableError, UsageError):
+            except TableError, UsageError:
                 self._starts[path] = {}
         return self._starts[path]
 

@@ -96,7 +96,7 @@ def lacks_sentences(reading: Reading, source: Source) -> bool:
     try:
         files, pieces = _read(reading, source)
         return not _layout(reading, _joined(reading, files, pieces, None), None).sentences
-    except (UsageError, TableError):
+    except UsageError, TableError:
         return False  # `load` reports it
 
 

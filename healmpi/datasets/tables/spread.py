@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from healmpi.datasets.census import rows_by_owner
-from healmpi.datasets.ranks import Peers, Value
+from healmpi.datasets.ranks import Peers
 from healmpi.datasets.user_files import UserFiles
 
 
@@ -55,7 +55,7 @@ class Spread:
         """The indices of a column's filled cells, for each file here that has some."""
         return dict(rows_by_owner(np.where(np.isnan(column), -1, self.file_of_rows)))
 
-    def by_file(
+    def by_file[Value](
         self, topic: str, column: np.ndarray, fact: Callable[[np.ndarray], Value]
     ) -> dict[str, Value]:
         """A fact about the filled cells of each file that has some, by the file's name."""

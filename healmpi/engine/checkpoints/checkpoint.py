@@ -197,7 +197,7 @@ def _index(folder: PartsFolder, content: bytes, parts: PartsState | None) -> Ind
     try:
         table = parse_json(content)
         version = table["version"]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         raise Damaged("it is not a JSON object with a version") from None
     if type(version) is int and not OLDEST <= version <= VERSION:
         which, kind = ("an earlier", TooOld) if version < OLDEST else ("a later", Unusable)

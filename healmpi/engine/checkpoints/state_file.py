@@ -134,7 +134,7 @@ def _value(file: IO[bytes], text_bytes: int, array_bytes: int, mapped: bool) -> 
             raise ValueError(f"an array needs {needed} bytes, but only {left} are left")
         start, left = HEAD.size + text_bytes + array_bytes - left, left - needed
         if memory is not None:
-            return np.ndarray(shape, kind, memory, start, order=order)  # type: ignore[arg-type]
+            return np.ndarray(shape, kind, memory, start, order=order)  # type: ignore[call-overload]
         array = np.empty(shape, kind, order=order)  # type: ignore[call-overload]  # 'C' or 'F'
         # Buffered files have `readinto`.
         if needed and file.readinto(_bytes_of(array)) != needed:  # type: ignore[attr-defined]

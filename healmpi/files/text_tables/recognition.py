@@ -109,7 +109,7 @@ def format_of(path: Path) -> Found:
         if opened:
             with opened(path, "rb") as file:
                 head = file.read(_HEAD_BYTES)
-    except (OSError, EOFError, zlib.error, lzma.LZMAError):
+    except OSError, EOFError, zlib.error, lzma.LZMAError:
         return Found("")  # the reader reports it
     kind = kind_of(head, path.name)
     return Found(_in_zip(path) if kind == "zip" and not packer else kind, packer)
@@ -144,7 +144,7 @@ def _in_zip(path: Path) -> str:
     try:
         with zipfile.ZipFile(path) as archive:
             names = archive.namelist()
-    except (OSError, zipfile.BadZipFile):
+    except OSError, zipfile.BadZipFile:
         return "damaged zip"
     for end, kind in _IN_ZIP.items():
         if any(name.endswith(end) for name in names):

@@ -191,7 +191,7 @@ class BatchedLearner(Learner):
                 for job, state in zip(jobs, self._optimizer.states(), strict=False)
             }
         models, means = net.take(len(jobs)), (losses / steps).tolist()
-        models = [*map(self._released, jobs, models)]
+        models = [*map(self._released, jobs, models, strict=True)]
         seconds = (time.perf_counter() - started) / len(jobs)
         return [
             TrainResult(job.node, model, loss, taken, seconds, steps)

@@ -9,7 +9,7 @@ import copy
 import functools
 import math
 from collections.abc import Generator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import numpy as np
 
@@ -45,8 +45,6 @@ MOST_LAZY_INPUTS = 2**24
 
 MOST_HELD_BYTES = 2**26
 """If a rank's share of mapped samples is no larger as tensors, it is read once and kept."""
-
-Value = TypeVar("Value")
 
 
 class Assignment(NamedTuple):
@@ -135,7 +133,7 @@ TrainingSteps = Generator[None, None, list[TrainResult]]
 """Training that pauses after each step. At the end it returns the results."""
 
 
-def run_to_end(steps: Generator[None, None, Value]) -> Value:
+def run_to_end[Value](steps: Generator[None, None, Value]) -> Value:
     """Run a generator without pauses and return its result."""
     while True:
         try:
@@ -463,7 +461,7 @@ class Learner:
         # Batches are the outer loop, so each is scaled only once, and only one batch at a time
         # exists as floats.
         for batch in self._test_batches(len(y)):
-            totals = [*map(_added, totals, self._sums(models, x, y, batch, task))]
+            totals = [*map(_added, totals, self._sums(models, x, y, batch, task), strict=True)]
         return self._results(totals, y, task)
 
     def _test_batches(self, count: int) -> list[slice]:

@@ -182,7 +182,7 @@ class PrivateLearner(SerialLearner):
             each = outputs.split(1)[which]
         else:
             each = tuple(tree_map_only(torch.Tensor, itemgetter([at]), outputs) for at in rows)
-        return sum(map(self._loss, each, y.split(1)[which]))
+        return sum(map(self._loss, each, y.split(1)[which], strict=True))
 
     def _loss(self, outputs: Any, y: torch.Tensor) -> torch.Tensor:
         found = self.task.predictions(outputs)

@@ -282,7 +282,7 @@ class VmapLearner(SerialLearner):
             self.staging.arrays(self._models[places]),
             (total / (targets.clamp(min=1) if self._has_ignored else steps)).tolist(),
         )
-        models = [*map(self._released, jobs, models)]
+        models = [*map(self._released, jobs, models, strict=True)]
         seconds = (time.perf_counter() - started) / len(jobs)
         samples = [settings.samples_of_job(self.samples_of(job.node)) for job in jobs]
         return [

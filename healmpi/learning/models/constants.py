@@ -33,8 +33,6 @@ Models with infinity are rejected, a sum of huge numbers overflows, and their ro
 dominate the distances between models.
 """
 
-_ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
-
 
 class Constants:
     """The constant buffers of a network.
@@ -164,11 +162,11 @@ def _written_by(code: CodeType) -> Iterator[str]:
         elif not (
             step.opname in ("STORE_SUBSCR", "STORE_SLICE")
             or (step.opname == "BINARY_OP" and step.argrepr.endswith("="))
-            or (step.opname in _ATTRIBUTES and step.argval.endswith("_"))
+            or (step.opname == "LOAD_ATTR" and step.argval.endswith("_"))
         ):
             continue
         before = (one for one, place in steps[:number] if place == start)
-        yield from (one.argval for one in before if one.opname in _ATTRIBUTES)
+        yield from (one.argval for one in before if one.opname == "LOAD_ATTR")
 
 
 def _targets(node: ast.AST) -> list[ast.expr]:

@@ -243,7 +243,7 @@ class VectorizedElevator:
     def _each(self, work: Callable[..., Any], *parts: Sequence[Any]) -> list[Any]:
         """Apply `work` to each part. Several threads are faster, because numpy releases the GIL."""
         if len(parts[0]) == 1 or self._threads == 1:
-            return list(map(work, *parts))
+            return list(map(work, *parts, strict=True))
         with ThreadPoolExecutor(self._threads) as pool:
             return list(pool.map(work, *parts))
 

@@ -105,7 +105,7 @@ class CheckpointWriter:
         )
         try:
             self._thread.start()
-        except RuntimeError:  # Python 3.12 starts no thread once the program is ending
+        except RuntimeError:  # Python starts no thread once the program is ending
             self._thread.run()
             self._thread = None
 

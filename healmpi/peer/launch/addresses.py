@@ -24,7 +24,7 @@ def own_ip() -> str:
     """That of the interface with the default route, or else of the first with a route."""
     try:
         _, *routes = map(str.split, Path("/proc/net/route").read_text().splitlines())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return LOOPBACK
     routes.sort(key=lambda route: int(route[1], 16) != 0)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asker:

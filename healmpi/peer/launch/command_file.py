@@ -71,9 +71,9 @@ class Command(NamedTuple):
         """Empty if the folder is of this command. None if no launcher has claimed it."""
         try:
             stored = _parsed((folder / NAME).read_text(encoding="utf-8"))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return f"an unknown command: {NAME} is unreadable, damaged, or of a later healmpi"
         if stored.team != self.team and stored.team and self.team:
             return "another team's file"

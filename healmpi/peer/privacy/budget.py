@@ -113,7 +113,7 @@ class Budget:
             counts = {(use.noise, use.rate): use.steps for use in uses}
             are_distinct = len(counts) == len(uses)
             is_sound = stored["format"] == FORMAT and are_distinct and all(map(_is_possible, uses))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             is_sound = False
         if not is_sound:
             raise self._refusal("it is damaged, or no Peer has written it; expected a new name")

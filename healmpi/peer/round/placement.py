@@ -51,12 +51,12 @@ class _Table:
 
     def adopt(self, fragment: int) -> None:
         emptiest = np.flatnonzero(self._excess == self._excess.min())
-        self.assign(fragment, emptiest[self._crowding[emptiest, fragment].argmin()])
+        self.assign(fragment, int(emptiest[self._crowding[emptiest, fragment].argmin()]))
 
     def move_one(self) -> None:
         taker = int(self._excess.argmin())
         offered = np.flatnonzero(self._excess[self.owners] == self._excess.max())
         relief = self._crowding[self.owners[offered], offered] - self._crowding[taker, offered]
-        fragment = offered[relief.argmax()]
+        fragment = int(offered[relief.argmax()])
         self._count(fragment, -1)
         self.assign(fragment, taker)

@@ -34,7 +34,7 @@ class Address(NamedTuple):
         """The address in numbers; None if the host is not known."""
         try:
             choices = socket.getaddrinfo(self.name, self.port, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return None
         # IPv4 first, so that all hosts choose the same address.
         *_, place = min(choices, key=lambda one: one[0] != socket.AF_INET)

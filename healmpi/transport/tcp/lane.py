@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import time
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
@@ -40,7 +40,6 @@ class Callee(NamedTuple):
         return f"{self.name}@{self.place}" if self.name else str(self.place)
 
 
-Listener = TypeVar("Listener", bound=Address | Callee)
 """What names a process that listens. One that does not has a text as its name."""
 
 
@@ -48,7 +47,7 @@ def place_of(target: Address | Callee) -> Address:
     return target.place if isinstance(target, Callee) else target
 
 
-class Lane(Generic[Listener]):
+class Lane[Listener: Address | Callee]:
     """One of the connections to `target`.
 
     - monitor: reports the EVENTS of `sender`

@@ -11,13 +11,14 @@ import hmac
 import zmq
 from zmq.utils import z85
 
+from healmpi.transport.tcp.address import Address
 from healmpi.transport.tcp.framing import read_message
 from healmpi.transport.tcp.incoming import Incoming
-from healmpi.transport.tcp.lane import Lane, Listener, place_of
+from healmpi.transport.tcp.lane import Callee, Lane, place_of
 from healmpi.transport.tcp.sockets import Sockets
 
 
-class Links(Sockets[Listener]):
+class Links[Listener: Address | Callee](Sockets[Listener]):
     """See Sockets."""
 
     def _admits(self, public_key: bytes) -> bool:

@@ -26,7 +26,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
-from typing import Any, ClassVar, Generic
+from typing import Any, ClassVar
 
 import zmq
 from zmq.utils import z85
@@ -44,7 +44,7 @@ from healmpi.transport.tcp.forks import NOT_INHERITED
 from healmpi.transport.tcp.framing import FRAMING_BYTES, PIECE_BYTES, frames_of, skip_message
 from healmpi.transport.tcp.gate import Gate
 from healmpi.transport.tcp.incoming import Incoming, IncomingTable
-from healmpi.transport.tcp.lane import EVENTS, Lane, Listener, place_of
+from healmpi.transport.tcp.lane import EVENTS, Callee, Lane, place_of
 
 STALLED_S = 600.0
 """ZeroMQ's own timeout, which only whole pieces and heartbeats put off.
@@ -70,7 +70,7 @@ HANDSHAKE_S = 60.0
 """A connection that has not proved the key within this time is closed. It takes five round trips."""
 
 
-class Sockets(Generic[Listener]):
+class Sockets[Listener: Address | Callee]:
     """The connections of one process. Only `wake` may be called by a second thread.
 
     - listen: in numbers, as all addresses here. With a name in its place, the process does not listen

@@ -5,15 +5,11 @@ The processes share loopback, or each has a namespace of its own with a slow lin
 
 from __future__ import annotations
 
-import ctypes
 import os
 import socket
 import subprocess
 from pathlib import Path
 
-CLONE_NEWUTS = 0x04000000
-CLONE_NEWUSER = 0x10000000
-CLONE_NEWNET = 0x40000000
 FIRST_PORT = 7460
 COMMAND_S = 30
 
@@ -25,19 +21,13 @@ BURST_S = 0.005
 """A link may send ahead for this long. With less, the timers of a fast link cannot keep its rate."""
 
 
-def _system_call(name: str, *arguments: int) -> None:
-    """Python has `os.unshare` and `os.setns` only from 3.12 on."""
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
-        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")
-
-
 def _execute(command: str) -> None:
     subprocess.run(command.split(), check=True, timeout=COMMAND_S)
 
 
 def _new_namespace() -> int:
     """Move this process to a network that has only loopback, and return its file descriptor."""
-    _system_call("unshare", CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     _execute("ip link set lo up")
     return os.open("/proc/self/ns/net", os.O_RDONLY)
 
@@ -46,7 +36,7 @@ def _become_root() -> None:
     """Enter a user namespace, in which an ordinary user may create networks."""
     user = os.getuid()
     group = os.getgid()
-    _system_call("unshare", CLONE_NEWUSER)
+    os.unshare(os.CLONE_NEWUSER)
     Path("/proc/self/setgroups").write_text("deny")
     Path("/proc/self/uid_map").write_text(f"0 {user} 1")
     Path("/proc/self/gid_map").write_text(f"0 {group} 1")
@@ -56,7 +46,7 @@ def isolate() -> None:
     """Leave this process only loopback, also under the host's name, which torchft hands out."""
     _become_root()
     os.close(_new_namespace())
-    _system_call("unshare", CLONE_NEWUTS)
+    os.unshare(os.CLONE_NEWUTS)
     socket.sethostname("localhost")
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
     os.environ["no_proxy"] = "*"
@@ -85,7 +75,7 @@ class Network:
         _execute(f"ip address add {host}/24 dev uplink")
         _execute("ip link set uplink up")
 
-        _system_call("setns", self._switch, CLONE_NEWNET)
+        os.setns(self._switch, os.CLONE_NEWNET)
         _execute(f"ip link set port{index} master switch up")
         return host
 
@@ -95,17 +85,17 @@ class Network:
         limit = f"root tbf rate {link_mbit}mbit burst {burst_bytes} latency 100ms"
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         for index, namespace in enumerate(self._namespaces):
-            _system_call("setns", namespace, CLONE_NEWNET)
+            os.setns(namespace, os.CLONE_NEWNET)
             _execute(f"tc qdisc replace dev uplink {limit}")
-            _system_call("setns", self._switch, CLONE_NEWNET)
+            os.setns(self._switch, os.CLONE_NEWNET)
             _execute(f"tc qdisc replace dev port{index} {limit}")
-        _system_call("setns", home, CLONE_NEWNET)
+        os.setns(home, os.CLONE_NEWNET)
         os.close(home)
 
     def enter(self, index: int) -> None:
         """Move this process to its host."""
         if self._namespaces:
-            _system_call("setns", self._namespaces[index], CLONE_NEWNET)
+            os.setns(self._namespaces[index], os.CLONE_NEWNET)
         os.environ["GLOO_SOCKET_IFNAME"] = "uplink" if self._namespaces else "lo"
 
     def bytes_sent(self) -> int:

@@ -20,21 +20,21 @@ build:
 
 requirements:
   host:
-    - python >=3.11
+    - python >=3.14
     - setuptools >=77.0.3
     - pip
   run:
-    - python >=3.11
-    - numpy >=1.26
-    - pytorch >=2.7
+    - python >=3.14
+    - numpy >=2.3.2
+    - pytorch >=2.9
     - h5py >=3.16
     - tqdm >=4.66
     - pyzmq >=27
-    - cryptography >=42
-    - matplotlib-base >=3.8
-    - networkx >=3.2
+    - cryptography >=46
+    - matplotlib-base >=3.10.5
+    - networkx >=3.5
     - threadpoolctl >=3.5
-    - mpi4py >=4.1
+    - mpi4py >=4.1.1
 
 tests:
   - script:

@@ -82,7 +82,6 @@ def cosine_after_warmup(optimizer):
     return torch.optim.lr_scheduler.SequentialLR(optimizer, [rising, falling], [2])
 
 
-@pytest.mark.filterwarnings("ignore:The epoch parameter:UserWarning")  # of torch before 2.8
 @pytest.mark.parametrize("optimizer", ["sgd", "adam"])
 def test_a_schedule_has_the_bits_of_torch(optimizer):
     options = {"schedule": "cosine", "warmup": 2, "final_share": 0.1, "learning_rate": 0.01}

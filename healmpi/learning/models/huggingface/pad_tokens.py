@@ -71,5 +71,5 @@ def _has_tokenizer(place: str) -> bool:
 
     try:
         return bool(cached_file(place, "tokenizer_config.json", local_files_only=True))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

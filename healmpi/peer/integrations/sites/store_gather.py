@@ -102,7 +102,7 @@ def gather(shards: Shards, ranks: Ranks, prefix: str, steps: int) -> np.ndarray 
                 key = _piece_key(prefix, steps, sender, start)
                 part[start : start + PIECE_VALUES] = _take(ranks, key)
             shards.layouts[sender].put(part, vector, 0)
-    except (RuntimeError, TimeoutError):
+    except RuntimeError, TimeoutError:
         return None
     shards.layouts[0].put(own_part, vector, 0)  # last, since its buffers count
     vector.flags.writeable = False

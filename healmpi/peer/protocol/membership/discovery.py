@@ -7,7 +7,7 @@ addresses now and then, and takes those that answer into its view. This is what 
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
 
@@ -20,8 +20,6 @@ PROBED_CONTACTS = 4
 
 EXPLORATION_RATE = 0.1
 """The share of its calls in which a member also tries one that it has no reason to miss."""
-
-Drawn = TypeVar("Drawn")
 
 
 class Discovery:
@@ -81,7 +79,7 @@ class Discovery:
             contact.is_sought = True
         return called
 
-    def _draw(self, pool: list[Drawn], count: int) -> list[Drawn]:
+    def _draw[Drawn](self, pool: list[Drawn], count: int) -> list[Drawn]:
         """So many at random, or all if the pool has fewer."""
         return self._rng.sample(pool, min(count, len(pool)))
 

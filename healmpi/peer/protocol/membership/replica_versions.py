@@ -61,4 +61,4 @@ def _asked(live: Sequence[Contact]) -> list[Contact]:
 
 def _covers(held: list[int], wanted: list[int]) -> bool:
     """Whether each slice is new enough. Lists of other lengths are from other shard maps."""
-    return len(held) == len(wanted) and all(map(operator.ge, held, wanted))
+    return len(held) == len(wanted) and all(map(operator.ge, held, wanted, strict=True))

@@ -42,7 +42,7 @@ def test_vectors_and_carried_bytes_of_odd_lengths_arrive_whole():
     assert piece_of(vectors, carried, 7) is None
     assert not np.shares_memory(piece_of(vectors, carried, 1), vectors[0])
     fragments, fetched = download.result()
-    assert all(map(np.array_equal, fragments, vectors)) and fetched == carried
+    assert all(map(np.array_equal, fragments, vectors, strict=True)) and fetched == carried
     assert (download.arrived, download.arrived_bytes) == (7, 4 * (3 * PIECE + 6))
     assert [largest_envelope(values) - 2**22 for values in (1, 10**6)] == [4 * PIECE, 8 * 10**6]
 

@@ -67,7 +67,7 @@ class FlatMasters(Masters):
         self.optimizer = self.make_optimizer([self.flat])
         first, *others = [parameter.numel() for parameter in self.parameters]
         *pieces, last = self.flat[:-3].split([*others, first])
-        self.masters = [*map(torch.Tensor.view_as, [last, *pieces], self.parameters)]
+        self.masters = [*map(torch.Tensor.view_as, [last, *pieces], self.parameters, strict=True)]
 
     def flattened(self, tensors):
         first, *others = map(torch.flatten, tensors)

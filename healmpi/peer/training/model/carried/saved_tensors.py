@@ -78,6 +78,6 @@ def _carried_blanks(description: Mapping[str, str]) -> dict[str, torch.Tensor]:
             try:
                 dtype = vars(torch)[form["dtype"]]
                 blanks[name] = torch.empty(parse_json(form["shape"]), dtype=dtype, device="meta")
-            except (KeyError, TypeError, RuntimeError):
+            except KeyError, TypeError, RuntimeError:
                 raise ValueError(f"{name} is {text}, which this torch cannot hold") from None
     return blanks

@@ -51,7 +51,7 @@ def decode(data: bytes, name: str) -> Any:
     stream = io.BytesIO(data)
     try:
         return _built(parse_json(stream.readline()), stream)
-    except (ValueError, TypeError, RuntimeError, OverflowError):
+    except ValueError, TypeError, RuntimeError, OverflowError:
         raise ValueError(f"the carried {name} is damaged, or this torch cannot hold it") from None
 
 

@@ -57,7 +57,7 @@ def traits_of(optimizer: optim.Optimizer) -> list[Traits]:
             first = _last_steps(optimizer, RATE)
             second = _last_steps(optimizer, RATE * RATE_FACTOR, gradient=GRADIENT_FACTOR)
             third = _last_steps(optimizer, RATE / 100, decay=DECAY)
-            return [*map(_traits_by_steps, first, second, third)]
+            return [*map(_traits_by_steps, first, second, third, strict=False)]
     is_usually_decoupled = not isinstance(optimizer, (optim.Adamax, optim.RMSprop))
     return [
         Traits(

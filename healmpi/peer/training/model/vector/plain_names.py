@@ -82,7 +82,9 @@ class PlainNames:
     def is_current(self) -> bool:
         """Whether no layer or tensor has been added, removed or replaced since."""
         members = self._present_members()
-        return len(members) == len(self._members) and all(map(operator.is_, members, self._members))
+        return len(members) == len(self._members) and all(
+            map(operator.is_, members, self._members, strict=True)
+        )
 
     def is_current_for(self, names: Iterable[str]) -> bool:
         """Whether the module still has these tensors. It looks at no others, which is cheaper."""
@@ -97,7 +99,7 @@ class PlainNames:
                 table = layer._parameters if name in self.parameters else layer._buffers
                 if table[key] is not self.tensors[name]:
                     return False
-        except (KeyError, AttributeError):  # a tensor or layer has been removed, or set to None
+        except KeyError, AttributeError:  # a tensor or layer has been removed, or set to None
             return False
         return True
 

@@ -28,17 +28,17 @@ class PyHealmpi(PythonPackage, CudaPackage):
     variant("analysis", default=False, description="Make reports with healmpi-report")
 
     depends_on("c", type="build")
-    depends_on("python@3.11:", type=("build", "run"))
+    depends_on("python@3.14:", type=("build", "run"))
     depends_on("py-setuptools@77.0.3:", type="build")
-    depends_on("py-numpy@1.26:", type=("build", "run"))
-    depends_on("py-torch@2.7:", type=("build", "run"))
+    depends_on("py-numpy@2.3.2:", type=("build", "run"))
+    depends_on("py-torch@2.9:", type=("build", "run"))
     depends_on("py-h5py@3.16:", type=("build", "run"))
     depends_on("py-tqdm@4.66:", type=("build", "run"))
-    depends_on("py-matplotlib@3.8:", type=("build", "run"))
-    depends_on("py-cryptography@42:", type=("build", "run"))
+    depends_on("py-matplotlib@3.10.5:", type=("build", "run"))
+    depends_on("py-cryptography@46:", type=("build", "run"))
     depends_on("py-pyzmq@27:", type=("build", "run"))
     depends_on("py-threadpoolctl@3.5:", type=("build", "run"))
-    depends_on("py-networkx@3.2:", type=("build", "run"))
+    depends_on("py-networkx@3.5:", type=("build", "run"))
 
     # On Linux py-torch defaults to +cuda, which cannot be built without a cuda_arch.
     depends_on("py-torch~cuda", type=("build", "run"), when="~cuda")
@@ -52,13 +52,13 @@ class PyHealmpi(PythonPackage, CudaPackage):
         "cuda_arch=none", when="+cuda", msg="name your GPU's compute capability: cuda_arch=80"
     )
 
-    depends_on("py-mpi4py@4.1:", type=("build", "run"), when="+mpi")
+    depends_on("py-mpi4py@4.1.1:", type=("build", "run"), when="+mpi")
     depends_on("mpi", type="run", when="+mpi")
 
-    depends_on("py-pandas@2.1:", type=("build", "run"), when="+analysis")
-    depends_on("py-xarray@2024.1:", type=("build", "run"), when="+analysis")
-    depends_on("py-h5netcdf@1.3:", type=("build", "run"), when="+analysis")
-    depends_on("py-scipy@1.11.2:", type=("build", "run"), when="+analysis")
+    depends_on("py-pandas@2.3.3:", type=("build", "run"), when="+analysis")
+    depends_on("py-xarray@2025.10.1:", type=("build", "run"), when="+analysis")
+    depends_on("py-h5netcdf@1.7:", type=("build", "run"), when="+analysis")
+    depends_on("py-scipy@1.16.1:", type=("build", "run"), when="+analysis")
 
     # By default Spack's test imports all packages, also those that need a variant.
     import_modules = ["healmpi", "healmpi.cli.dispatch"]  # noqa: RUF012
