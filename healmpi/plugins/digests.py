@@ -18,12 +18,13 @@ import functools
 import hashlib
 import importlib.util
 import io
+import re
 import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path, PurePath
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -42,6 +43,9 @@ _HANDLES = "torch.utils.hooks"
 """The module of the handles of hooks, which torch numbers across the process."""
 _FILLERS = {"NOP", "EXTENDED_ARG", "PUSH_NULL", "NOT_TAKEN"}
 """Instructions that depend on the layout of the source, or on what else its file contains."""
+_FUSED = re.compile("([A-Z]+_FAST)_([A-Z]+_FAST)")
+_UNUSED_MEMBERS = {"_abc_impl", "__annotate_func__"}
+"""Members that Python gives a class, and that affect no result."""
 
 
 def digest_of(value: Any) -> str:
@@ -167,14 +171,32 @@ def _parts(value: Any) -> Iterable[Any]:
 def _parts_of_code(code: CodeType) -> Iterator[Any]:
     yield code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_varnames
     yield code.co_flags & 0x2C  # *args, **kwargs, generator
-    steps = [step for step in dis.get_instructions(code) if step.opname not in _FILLERS]
+    steps = [*_steps(code)]
     place = functools.partial(bisect.bisect_left, [step.offset for step in steps])
     for step, after in zip(steps, [*steps[1:], steps[-1]], strict=True):
         if after.argval != "__firstlineno__":
-            yield step.opname
-            yield place(step.argval) if step.opcode in dis.hasjump else step.argval
+            yield step.name
+            yield place(step.argval) if step.is_jump else step.argval
     for entry in dis.Bytecode(code).exception_entries:  # type: ignore[attr-defined]
         yield place(entry.start), place(entry.end), place(entry.target)
+
+
+class _Step(NamedTuple):
+    offset: int
+    name: str
+    argval: Any
+    is_jump: bool = False
+
+
+def _steps(code: CodeType) -> Iterator[_Step]:
+    """The instructions of some code. Python fuses two on one line into one; these are split."""
+    for one in dis.get_instructions(code):
+        name = one.opname.replace("_BORROW", "")
+        if fused := _FUSED.fullmatch(name):
+            yield _Step(one.offset, fused[1], one.argval[0])
+            yield _Step(one.offset, fused[2], one.argval[1])
+        elif name not in _FILLERS:
+            yield _Step(one.offset, name, one.argval, one.opcode in dis.hasjump)
 
 
 def _parts_of_function(function: FunctionType) -> Iterator[Any]:
@@ -245,7 +267,7 @@ def _parts_of_class(kind: type) -> Iterator[Any]:
         is_code = callable(member) or isinstance(member, classmethod | property)
         if name == "__dataclass_fields__":
             yield [(one.name, one.default, one.metadata) for one in member.values()]
-        elif name != "_abc_impl" and (is_code or not name.startswith("__")):
+        elif name not in _UNUSED_MEMBERS and (is_code or not name.startswith("__")):
             yield name, member
 
 
