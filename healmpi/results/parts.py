@@ -112,7 +112,10 @@ class Part:
 
 def part_files(folder: Path) -> list[Path]:
     """The existing part files in a folder, by rank. Raises OSError."""
-    return sorted(folder.glob(PART_FILES)) if folder.is_dir() else []
+    try:
+        return sorted(path for path in folder.iterdir() if path.match(PART_FILES))
+    except FileNotFoundError, NotADirectoryError:
+        return []
 
 
 def rank_of(path: Path) -> int | None:

@@ -52,6 +52,10 @@ def check_output(
 
 
 def _check_place(out: Path, parts: PartsFolder) -> None:
+    for longer in (parts.part(0), parts.temporary):
+        # Raises an OSError if the folder is closed, or the name too long with its suffix.
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            longer.stat()
     folder = out.parent
     if not folder.exists():
         raise refusal(out, f"its folder {folder} does not exist")
@@ -67,10 +71,6 @@ def _check_place(out: Path, parts: PartsFolder) -> None:
         )
     if out.exists() and not out.is_file():
         raise refusal(out, "this is not a regular file")
-    for longer in (parts.part(0), parts.temporary):
-        # Raises an OSError if the name is too long with its suffix.
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            longer.stat()
 
 
 def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: str) -> None:
