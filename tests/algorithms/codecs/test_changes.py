@@ -113,7 +113,7 @@ def test_the_error_is_what_was_due_less_what_was_sent(kernel, codec):
         assert np.array_equal(error, due - sent), count
         out = np.full(count + 1, 7, np.float32)
         add_unpacked(codec, packed, base, out[:-1])
-        assert np.array_equal(out, np.append(base + sent, 7)), count
+        assert np.array_equal(out, np.append(base + sent, np.float32(7))), count
 
 
 @each_codec

@@ -56,7 +56,9 @@ def together():
     model, anything = Tally(100_000, start=float(-rank)), world.irecv()
     with healmpi.Peer(model, options=QUICK, progress=0) as peer:
         start = model.counts[-1].item()
-        loader = torch.utils.data.DataLoader(range(4), num_workers=2)
+        loader = torch.utils.data.DataLoader(
+            range(4), num_workers=2, multiprocessing_context="fork"
+        )
         assert sum(loader) == 6
         if rank == last:
             for root in range(last):

@@ -11,8 +11,6 @@ from healmpi.peer.privacy.change_detector import ChangeDetector
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.settings import UsageError
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
-
 
 @pytest.fixture
 def process_group():
@@ -44,7 +42,6 @@ WRAPPERS = {
     "data parallel": (nn.DataParallel, "module.2.*"),
     "distributed": (DistributedDataParallel, "module.2.*"),
     "two": (lambda net: DistributedDataParallel(compiled(net)), "module._orig_mod.2.*"),
-    "scripted": (torch.jit.script, "2.*"),
 }
 
 
