@@ -56,6 +56,9 @@ class Stream:
         self._idle_at = max(self._idle_at, time.monotonic()) + seconds
         self._queued_ns += round(1e9 * seconds)
 
+    def is_capturing(self) -> bool:
+        return False
+
     def synchronize(self, *device) -> None:
         if self._queued_ns:
             time.sleep(max(0, self._idle_at - time.monotonic()))
@@ -207,6 +210,7 @@ def active() -> Iterator[None]:
         for name, answer in answers.items():
             patch.setattr(torch.cuda, name, lambda *device, answer=answer: answer)
         patch.setattr(torch.cuda, "synchronize", stream.synchronize)
+        patch.setattr(torch.accelerator, "current_stream", lambda *device: stream)
         for name in ("manual_seed", "manual_seed_all"):
             patch.setattr(torch.cuda, name, gpu.generator.manual_seed)
         for name in ("allow_tf32", "benchmark", "deterministic"):  # healmpi sets them for a GPU
