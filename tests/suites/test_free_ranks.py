@@ -207,8 +207,9 @@ def test_the_notes_and_failures_of_other_ranks_are_printed_once(tmp_path):
 
 
 @pytest.mark.mpi
+@pytest.mark.new_processes  # a forked rank would count the memory of the server
 def test_runs_that_do_not_fit_side_by_side_are_spread_or_run_alone(tmp_path):
-    """The job has 1.4 GB. A large run needs 0.7 GB, and a small one 0.2 GB."""
+    """The job has 2 GB. A process needs 0.2 to 0.5 GB, by the build of torch, and a large run 0.6 GB more."""
     sizes = """
         [axes.size.small]
         [axes.size.large.model]
@@ -219,7 +220,7 @@ def test_runs_that_do_not_fit_side_by_side_are_spread_or_run_alone(tmp_path):
     """
     write(tmp_path, BASE + 'model = {name = "mlp"}\n' + sizes + "[axes.size.other.run]\nseed = 2")
     command = "suite", "s.toml", "-o", "out", "--set", "run.cycles=2"
-    done = healmpi_mpi("mpich", 2, *command, cwd=tmp_path, SLURM_MEM_PER_NODE="1400")
+    done = healmpi_mpi("mpich", 2, *command, cwd=tmp_path, SLURM_MEM_PER_NODE="2000")
     assert done.code == 0, done
     assert ranks_of(tmp_path / "out") == {"small": 1, "large": 2, "single": 1, "other": 1}
 
