@@ -92,6 +92,11 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_unconfigure():
+    """triton would report its frozen objects as leaks."""
+    gc.unfreeze()
+
+
 def pytest_runtest_setup(item):
     """Decide whether the processes of a test are forked by a server (launch.py) or new."""
     new = item.get_closest_marker("new_processes") or os.environ.get("HEALMPI_NEW_PROCESSES")

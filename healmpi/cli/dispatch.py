@@ -77,8 +77,16 @@ def main_of_several(commands: Iterable[Sequence[str]]) -> int:
 
 def _own_process() -> None:
     guard_output()
-    # Otherwise Python searches torch's objects for garbage when it ends: almost half a second.
-    atexit.register(gc.freeze)
+    atexit.register(_skip_last_collection)
+
+
+def _skip_last_collection() -> None:
+    """Searching torch's objects for garbage takes almost half a second when Python ends.
+
+    triton, which torch's build for GPUs may import, would report its frozen objects as leaks.
+    """
+    if "triton" not in sys.modules:
+        gc.freeze()
 
 
 def _in_turn(commands: Iterable[Sequence[str] | None]) -> int:

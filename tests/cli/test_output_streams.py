@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import h5py
 import pytest
-from support.launch import healmpi, mpirun, shell
+from support.launch import healmpi, mpirun, sets, shell
 
 RUN = "healmpi run --set run.algorithm=elevator --set run.nodes=4 --set run.cycles=2"
 """A run of the overlay alone, which does not load torch."""
@@ -98,3 +98,13 @@ def test_output_without_paths_fits_into_80_columns(tmp_path):
         for line in (shown + dry).splitlines()
         if len(line) > 80 and not line.startswith(about_data)
     ] == []
+
+
+@pytest.mark.new_processes  # a forked process ends without Python's last collection
+def test_a_run_whose_model_imports_triton_ends_without_its_report_of_leaks(tmp_path):
+    pytest.importorskip("triton")
+    model = "import torch, triton\ndef net(): return torch.nn.Linear(3, 2)\n"
+    (tmp_path / "own.py").write_text(model)
+    options = "data.dataset=synthetic", "data.features=3", "model.factory=own.py:net"
+    done = healmpi("run", *sets(*options, "run.cycles=1"), "-o", "a.h5", cwd=tmp_path)
+    assert done.code == 0 and "leaked" not in done.err, done
