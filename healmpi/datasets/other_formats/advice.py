@@ -74,6 +74,13 @@ _CONVERSIONS = {
         f'd = torch.load(a, "cpu", weights_only=True); {_SAVE}',
         "if it has a dict or a pair of tensors, ",
     ),
+    "pickled tensors": _Conversion(
+        "a PyTorch file",
+        ".npz",
+        "numpy, torch",
+        f'd = torch.load(a, "cpu", weights_only=False); {_SAVE}',
+        f"{_UNTRUSTED}and if it has a dict or a pair of tensors, ",
+    ),
     "pickle": _Conversion(
         "a pickle",
         ".npz",

@@ -50,7 +50,7 @@ _ANY = {
 _BINARY = {
     "tar": rb"(?s).{257}ustar",
     "zip": rb"PK\x03\x04",
-    "torch": rb"\x80\x02\x8a\x0a\x6c\xfc\x9c\x46",
+    "pickled tensors": rb"\x80\x02\x8a\x0a\x6c\xfc\x9c\x46",
     "pickled table": rb"(?s)\x80[\x02-\x05].{0,16}pandas",
     "pickle": rb"\x80[\x02-\x05]",
     "matlab 7.3": rb"MATLAB 7\.3",
