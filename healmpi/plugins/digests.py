@@ -18,6 +18,7 @@ import functools
 import hashlib
 import importlib.util
 import io
+import itertools
 import re
 import sys
 import weakref
@@ -298,6 +299,8 @@ def _parts_of_instance(value: Any) -> list[Any]:
         return [type(value), value.name, value.value]
     if type(value).__module__ == "healmpi.messages" and isinstance(value, int):
         return [vars(value)]  # the number of a message kind depends on earlier declarations
+    if isinstance(value, itertools.count):  # it cannot be pickled
+        return [repr(value)]
     home, attributes = type(value).__module__, getattr(value, "__dict__", {})
     if is_installed(home) and "__wrapped__" in attributes:  # a compiled or cached function
         return [type(value), attributes["__wrapped__"]]
