@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import sys
 from collections import defaultdict
+from pathlib import Path
 from typing import NamedTuple
 
 from healmpi.algorithms.codecs.codec import NONE, TOPK
@@ -30,10 +31,12 @@ from healmpi.transport.clock import TICKS_IN_S
 SURE_PART = 0.55
 """The part of `Rule.peak_models` that a run without early faults has with any options and nodes."""
 
-TORCH_BYTES = 170e6
+_IS_FOR_CUDA = any(Path(folder, "torch/lib/libtorch_cuda.so").exists() for folder in sys.path)
+
+TORCH_BYTES = 320e6 if _IS_FOR_CUDA else 170e6
 """What importing and using torch adds to a process, without the pages of its files."""
 
-FILE_BYTES = 100e6
+FILE_BYTES = 270e6 if _IS_FOR_CUDA else 100e6
 """The pages of libraries. They count as resident, but the system can drop them."""
 
 VIEW_ENTRY_BYTES = 4.0, 100.0
