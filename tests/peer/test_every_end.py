@@ -24,7 +24,7 @@ WITH_HUB = "caller", "listener"
 """These have no folder, and rely on that of a hub."""
 
 SIGNALS = "SIGTERM", "SIGINT", "SIGHUP", "SIGUSR1"
-WAYS = (*SIGNALS, "SIGKILL", "exception", "exit", "workers")
+WAYS = (*SIGNALS, "SIGKILL", "exception", "exit", "workers", "forks")
 MOMENTS = "step", "validation", "save", "joining"
 
 STARTING_S = 2 * DEADLINE_S

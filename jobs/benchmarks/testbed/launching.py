@@ -56,7 +56,7 @@ def finish(process: subprocess.Popen, timeout_s: float) -> Done:
         return Done(process.returncode, out, err)
     except subprocess.TimeoutExpired:
         _kill(process.pid)
-        out, err = process.communicate()
+        out, err = process.communicate(timeout=60)  # a process of another group may hold its pipes
         return Done(None, out, err)
     finally:
         _kill(process.pid)

@@ -76,6 +76,23 @@ def slow_down_saves():
     os.fsync = sync_slowly
 
 
+def end_with_the_script(_):
+    """The workers of a fork server would outlive a killed script, and keep its output open."""
+
+    def watch():
+        multiprocessing.parent_process().join()
+        os._exit(0)
+
+    threading.Thread(target=watch, daemon=True).start()
+
+
+LOADING = {
+    "workers": {"num_workers": 2, "worker_init_fn": end_with_the_script},
+    "forks": {"num_workers": 2, "multiprocessing_context": "fork"},
+}
+"""Arguments of the DataLoader, for the ways in which its workers die first."""
+
+
 def signal_all(number):
     others = {int(path.read_text()) for path in Path().glob("pid-?")} - {os.getpid()}
     for process in (*others, os.getpid()):
@@ -87,7 +104,7 @@ def strike(way):
         raise LookupError("the loop has failed")
     if way == "exit":
         sys.exit(3)
-    if way != "workers":
+    if way not in LOADING:
         signal_all(signal.Signals[way])
         return
     workers = multiprocessing.active_children()
@@ -114,8 +131,7 @@ def train(case, rank, arguments):
     model = spread(Counter(), case.kind, rank)
     optimizer = torch.optim.SGD(model.parameters(), 1)
     (weights,) = model.parameters()
-    workers = 2 if case.way == "workers" else 0
-    batches = iter(torch.utils.data.DataLoader(range(10**6), num_workers=workers))
+    batches = iter(torch.utils.data.DataLoader(range(10**6), **LOADING.get(case.way, {})))
     strikes = rank == case.failing_rank
     if strikes and case.moment == "joining":
         signal.signal(signal.SIGALRM, lambda *_: strike(case.way))
