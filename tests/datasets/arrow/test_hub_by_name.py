@@ -41,6 +41,7 @@ def command(words, address):
     """Run mock_hub.py as the program, with the libraries' own defaults for all but the address."""
     defaults = {
         "HF_HUB_OFFLINE": "0",
+        "HF_HUB_ETAG_TIMEOUT": "10",
         "HF_HUB_DISABLE_TELEMETRY": "0",
         "HF_UPDATE_DOWNLOAD_COUNTS": "1",
     }
