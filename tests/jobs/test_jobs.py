@@ -403,6 +403,25 @@ def test_torch_is_installed_from_the_given_index_or_its_size_is_announced(
     assert ("about 2.7 GB to download" in done.stderr) == (not index)
 
 
+@pytest.mark.parametrize(
+    ("has_environment", "advice"), [(True, "remove the folders .venv*"), (False, "PYTHON=...")]
+)
+def test_a_python_that_is_too_old_is_refused(checkout: Path, has_environment: bool, advice: str):
+    (checkout / ".python-version").write_text("3.99\n")
+    if not has_environment:
+        shutil.rmtree(checkout / ".venv")
+    done = subprocess.run(
+        ["bash", "jobs/setup.sh"],
+        cwd=checkout,
+        env=os.environ | {"PYTHON": sys.executable},
+        capture_output=True,
+        text=True,
+        timeout=280,
+    )
+    assert done.returncode == 2 and "needs Python 3.99" in done.stderr and advice in done.stderr
+    assert (checkout / ".venv").exists() == has_environment
+
+
 def test_differences_are_computed_between_runs_with_equal_seeds_and_options():
     rows_of = runpy.run_path(str(ROOT / "jobs/benchmarks/differences.py"))["rows_of"]
     found = {
