@@ -12,7 +12,7 @@ dependencies:
   - numpy>=2.3.2
   - pytorch-cpu>=2.9
   - h5py>=3.16
-  - tqdm>=4.66
+  - tqdm>=4.66.3
   - pyzmq>=27
   - cryptography>=46
   - threadpoolctl>=3.5

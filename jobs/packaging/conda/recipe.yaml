@@ -28,7 +28,7 @@ requirements:
     - numpy >=2.3.2
     - pytorch >=2.9
     - h5py >=3.16
-    - tqdm >=4.66
+    - tqdm >=4.66.3
     - pyzmq >=27
     - cryptography >=46
     - matplotlib-base >=3.10.5
