@@ -10,7 +10,7 @@ channels:
 dependencies:
   - python>=3.14
   - numpy>=2.3.2
-  - pytorch-cpu>=2.9
+  - pytorch-cpu>=2.10
   - h5py>=3.16
   - tqdm>=4.66.3
   - pyzmq>=27

@@ -26,7 +26,7 @@ requirements:
   run:
     - python >=3.14
     - numpy >=2.3.2
-    - pytorch >=2.9
+    - pytorch >=2.10
     - h5py >=3.16
     - tqdm >=4.66.3
     - pyzmq >=27

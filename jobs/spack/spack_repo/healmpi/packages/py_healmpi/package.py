@@ -31,7 +31,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("python@3.14:", type=("build", "run"))
     depends_on("py-setuptools@77.0.3:", type="build")
     depends_on("py-numpy@2.3.2:", type=("build", "run"))
-    depends_on("py-torch@2.9:", type=("build", "run"))
+    depends_on("py-torch@2.10:", type=("build", "run"))
     depends_on("py-h5py@3.16:", type=("build", "run"))
     depends_on("py-tqdm@4.66.3:", type=("build", "run"))
     depends_on("py-matplotlib@3.10.5:", type=("build", "run"))
