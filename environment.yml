@@ -10,10 +10,10 @@ channels:
 dependencies:
   - python>=3.14
   - numpy>=2.3.2
-  - pytorch-cpu>=2.10
+  - pytorch-cpu>=2.13
   - h5py>=3.16
   - tqdm>=4.66.3
-  - pyzmq>=27
+  - pyzmq>=27.3
   - cryptography>=46
   - threadpoolctl>=3.5
   # MPI; for MPICH use mpich>=5.0 instead of openmpi

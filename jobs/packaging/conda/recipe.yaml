@@ -26,10 +26,10 @@ requirements:
   run:
     - python >=3.14
     - numpy >=2.3.2
-    - pytorch >=2.10
+    - pytorch >=2.13
     - h5py >=3.16
     - tqdm >=4.66.3
-    - pyzmq >=27
+    - pyzmq >=27.3
     - cryptography >=46
     - matplotlib-base >=3.10.5
     - networkx >=3.5
