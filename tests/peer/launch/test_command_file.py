@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from support.launch import SUPPORT
-from support.peer.launch.launched import run_launcher
+from support.peer.launch.launched import neighbouring_ports, run_launcher
 from support.peer.peers import free_address
 
 from healmpi.cli.dispatch import main
@@ -160,7 +160,7 @@ def test_a_damaged_file_is_refused_before_the_script_starts(text, capsys):
 
 
 def test_only_the_first_peer_names_the_training_and_only_without_resume():
-    first, second = machine(FIRST, local_peers=2).peers
+    first, second = machine(FIRST, local_peers=2, listen=neighbouring_ports()).peers
     assert 0 < first.training < 2**48 and second.training == 0
     assert machine(FIRST).peers[0].training == first.training
     assert machine("train.py").peers[0].training != first.training
