@@ -231,9 +231,7 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(
     found = numbers_in(out)
     exact = {table: one for table, one in stored["tables"].items() if table not in LEARNT}
     assert {table: found["tables"].get(table) for table in exact} == exact
-    # The two classes have opposite gradients, so the last bits decide which of them top-k sends.
-    has_ties = "rule.codec=topk" in stored["set"]
-    np.testing.assert_allclose(found["loss"], stored["loss"], rtol=5e-3 if has_ties else 1e-4)
+    np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
     assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
         assert "computed_differently" not in file["provenance"].attrs
