@@ -187,13 +187,10 @@ def _answer(connection: _socket.socket, number: int) -> None:
 
 def _enter_host(place: str) -> None:
     """If the client runs on a test host (hosts.py), enter its namespaces. place: it in /proc."""
-    import ctypes
-
     for name in ("net", "uts"):
         if os.readlink(f"{place}/ns/{name}") != os.readlink(f"/proc/self/ns/{name}"):
             with open(f"{place}/ns/{name}") as space:
-                if ctypes.CDLL(None).setns(space.fileno(), 0):
-                    raise OSError(f"the namespace {name} of the client cannot be entered")
+                os.setns(space)
 
 
 def _run(client: int, files: list[int], variables: dict[str, str]) -> None:
