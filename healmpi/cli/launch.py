@@ -58,8 +58,8 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     launch.add_argument("--checkpoint-every", type=float, metavar="SECONDS", help=text)
     text = "a TOML file with a peer's options, which must be the same on all machines"
     launch.add_argument("--options", type=path_of, metavar="FILE", help=text)
-    text = "let each step wait for its average, as DDP does"
-    launch.add_argument("--wait", action="store_true", help=text)
+    text = "whether each step waits for its average, as in DDP (default: where that pays)"
+    launch.add_argument("--wait", action=argparse.BooleanOptionalAction, help=text)
     text = "longest wait for the team, and for --min-peers (default: 600)"
     launch.add_argument("--timeout", type=float, metavar="SECONDS", help=text)
 

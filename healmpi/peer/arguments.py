@@ -39,7 +39,7 @@ class Arguments(NamedTuple):
     def completed_by(self, launch: Launch) -> Arguments:
         """The user's own arguments stay. A key belongs to its addresses."""
         given = self._asdict()
-        unset = {name for name, value in given.items() if value is None or value is False}
+        unset = {name for name, value in given.items() if value is None}
         defaults = {name: value for name, value in launch.defaults.items() if name in unset}
         if self.are_ranks:
             return self._replace(launch=launch, **launch.place, **defaults)

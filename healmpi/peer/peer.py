@@ -115,7 +115,7 @@ class Peer:
         checkpoint: File | None = None,
         checkpoint_every: float | None = None,
         progress: int | None = None,
-        wait: bool = False,
+        wait: bool | None = None,
         trial: int = 0,
         scheduler: LRScheduler | Sequence[LRScheduler] | None = None,
         global_step: int | None = None,

@@ -67,7 +67,10 @@ LONGEST_WAIT_S = 10**6
 
 TIMEOUT_S = 60
 LINGER_S = 10
-"""The defaults of `timeout` and `linger`."""
+"""The default of `timeout`, and how long `close` waits by default for peers that make no steps."""
+
+LAUNCHED_LINGER_S = 3600
+"""The latter under the launcher, whose other scripts are known to come to this end too."""
 
 GATHER_TIMEOUT_S = 600
 """The default of `timeout` with `min_peers`, since somebody may have to start the others."""
@@ -141,7 +144,9 @@ class Session:
         self._min_peers = min(_min_peers(given.min_peers), stage.most_awaited or sys.maxsize)
         if self._min_peers > 1:
             usual_timeout = GATHER_TIMEOUT_S
-        usual_linger = LINGER_OF_RANKS_S if given.are_ranks else LINGER_S
+        usual_linger = LINGER_S if given.launch is None else LAUNCHED_LINGER_S
+        if given.are_ranks:
+            usual_linger = LINGER_OF_RANKS_S
         timeout = _seconds("timeout", given.timeout, usual_timeout)
         self._linger = _seconds("linger", given.linger, usual_linger)
         self.needs_samples = needs_samples(plan.config)
@@ -256,13 +261,16 @@ class Session:
         if store is not None:
             environment = environment._replace(results=store.served)
         self.shared = environment.shared
-        environment.shared.waits = given.wait
+        environment.shared.waits = given.wait is True
+        environment.shared.chooses_wait = given.wait is None
         environment.shared.position = self._restart.position
         member = (
             Watcher(plan, own, environment) if watches else Member(plan, own, start, environment)
         )
         self._member = member
         self._thread = MemberThread(member, transport)
+        self.shared.board.wake = self._thread.wake
+        self.shared.board.awaits_trainers = given.linger is None
         self._loop = self._new_loop(own.layout)
 
     def _new_loop(self, layout: Layout) -> Loop:
@@ -465,8 +473,8 @@ def _min_peers(value: Any) -> int:
 
 
 def _check_wait(wait: Any, plan: Plan) -> None:
-    if not isinstance(wait, bool):
-        raise UsageError("wait", wait, "expected True or False")
+    if not isinstance(wait, bool | None):
+        raise UsageError("wait", wait, "expected True, False or None")
     if wait:
         require_streamed(plan, "in a Peer with `wait=True`")
 

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.algorithms.codecs.changes import as_float32
+from healmpi.peer.board import Board
 
 FINGERPRINT_STEPS = 128
 FINGERPRINT_BITS = 4
@@ -189,7 +190,7 @@ class Place(NamedTuple):
 
 
 class SharedState:
-    """What the two threads write for each other.
+    """What the two threads write for each other. `board` has what concerns the other peers.
 
     From the loop:
 
@@ -202,6 +203,7 @@ class SharedState:
     - fingerprint: of its first steps (training/fingerprint.py)
     - flushed: an event for the thread to set once the updates so far are delivered and saved
     - waits: whether its steps wait for their averages. It is set before the thread starts
+    - chooses_wait: the user has left that choice to the team
     - taken: by fragment, the last offer that it has continued from. Between an update and the next
       offer, the thread may replace it
 
@@ -240,6 +242,8 @@ class SharedState:
         self.taken: list[Offer] = []
         self.offers: list[Offer] = []
         self.waits = False
+        self.chooses_wait = False
+        self.board = Board()
         self.has_offered = threading.Event()
         self.reset: Reset | None = None
         self.share = 0.0

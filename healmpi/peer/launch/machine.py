@@ -16,9 +16,6 @@ from healmpi.peer.transport.tcp import address_in
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.address import PORT, PORTS, Address
 
-LINGER_S = 3600
-"""All machines shall save the same model, so one that has finished waits for those that train."""
-
 OTHER_PORT = (
     "If a peer of this team has it, start several with --local-peers instead; otherwise choose "
     "another with --listen HOST:PORT"
@@ -122,7 +119,7 @@ class Machine:
                 "join": [*map(str, self.team.addresses)],
                 "key": str(wishes.team.absolute()),
             },
-            defaults={"checkpoint": str(folder / "{peer}"), "linger": LINGER_S, **wishes.defaults},
+            defaults={"checkpoint": str(folder / "{peer}"), **wishes.defaults},
             options=None if wishes.options is None else str(wishes.options.absolute()),
             is_first=is_first,
             memory=str(folder / f"{name}.members"),
