@@ -48,6 +48,7 @@ class TeamStatus(dict[str, Any]):
     - address: the member that has answered
     - stage, has_ended: its stage, and whether it has ended that and not begun the next one
     - global_step, progress, round, steps_per_s: the figures of the team
+    - loss: the mean of the members' training losses; None if none has one
     - members: a list of at most 1,024; empty until the member is in a team
     - access_log: the last 100 entries of the member that has answered. Each has `kind` ("download",
       "refused" or "revoked"), `who`, their number of `events`, and `text` and `age_s` of the last
@@ -63,6 +64,8 @@ class TeamStatus(dict[str, Any]):
       1970, or None
     - downloads, refusals: how many it has served and recorded since its start
     - steps, steps_per_s: the steps that it has handed over since it joined, and its speed
+    - loss: its recent training loss, from its trainer or from `peer.record(loss=...)`. None if
+      that is not finite, and for a private peer
     - progress: the team's steps as it knows them
     - since_average_s: the time since its last average; None before the first
     - interval_steps, age_steps: its steps between two averages of a value, and from sending a
@@ -92,10 +95,11 @@ class TeamStatus(dict[str, Any]):
                 state = f"has ended stage {self['stage']}, and has not begun another"
             return "\n".join([f"{self['address']} {state}", *self._accesses()])
         count = "1 member" if len(members) == 1 else f"{len(members)} members"
+        loss = "" if self["loss"] is None else f", loss {self['loss']:.4g}"
         head = (
             f"{self['address']} knows {count}: {self['progress']:,} steps, "
             f"{self['steps_per_s']:.1f} steps/s, round {self['round']:,}, "
-            f"global step {self['global_step']:,}{stage}"
+            f"global step {self['global_step']:,}{loss}{stage}"
         )
         rows = [TITLES, *map(_cells_of, members)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -135,6 +139,7 @@ def status_of(
     stage: int = 0,
     has_ended: bool = False,
 ) -> TeamStatus:
+    losses = [float(row.loss) for row, _ in present if row.loss]
     return TeamStatus(
         address=address,
         stage=stage,
@@ -143,6 +148,7 @@ def status_of(
         progress=progress,
         round=rounds,
         steps_per_s=sum(heard.row.speed for heard in present) / progress_table.SPEED_PERIOD_S,
+        loss=sum(losses) / len(losses) if losses else None,
         members=[_member_of(heard) for heard in present],
         access_log=[*map(_access_of, accesses)],
     )
@@ -174,6 +180,7 @@ def _member_of(heard: AgedRow) -> dict[str, Any]:
         "has_finished": row.flags & (HAS_FINISHED | HAS_NO_DATA | WATCHES) == HAS_FINISHED,
         "steps": row.steps,
         "steps_per_s": row.speed / progress_table.SPEED_PERIOD_S,
+        "loss": float(row.loss) if row.loss else None,
         "progress": row.progress,
         "since_average_s": since_average_ms / 1000 if row.averaged_ms else None,
         "interval_steps": row.interval / STEP_PARTS if row.interval else None,

@@ -50,9 +50,11 @@ def test_the_times_of_a_member_include_the_age_of_its_row():
         "progress": 2001,
         "round": 7,
         "steps_per_s": 4.9,
+        "loss": None,
     }
     assert member == {
         "address": "n1~1a2520b3",
+        "loss": None,
         "name": None,
         "role": "train",
         "key_issued_us": None,

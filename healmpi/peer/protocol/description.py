@@ -30,7 +30,7 @@ from healmpi.transport.clock import TICKS_IN_S
 
 KINDS_NAME = "the kinds of messages"
 PROTOCOL_NAME = "the version of the protocol"
-PROTOCOL = "16"
+PROTOCOL = "17"
 """The version of the wire protocol. Peers that differ in it refuse each other."""
 
 OTHER_PROTOCOL = "its healmpi speaks another protocol; install the same version for all peers"

@@ -3,7 +3,7 @@
 Each step adds a hexadecimal digit, with one bit for each of four tensors. The bit is the sign of a
 random projection (SimHash: Charikar 2002) of the second difference of the steps' changes. That
 difference removes the trend, which all peers share, and keeps the noise of the batches.
-protocol/membership/same_batches_alert.py compares fingerprints.
+protocol/membership/same_batches.py compares fingerprints.
 
 A second difference needs four readings, so the model is read in three more steps than there are
 digits. On a GPU, each reading waits for the device.

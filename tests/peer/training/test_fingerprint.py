@@ -1,11 +1,13 @@
-"""Peers are warned if they have the same batches, and only then."""
+"""Peers are stopped if they have the same batches, and only then."""
 
 import pytest
 import torch
-from support.peer.peers import QUICK, Tally, Team
+from support.launch import wait_until
+from support.peer.peers import DEADLINE_S, QUICK, Tally, Team
 from torch import nn
 
-from healmpi.peer.protocol.membership.same_batches_alert import are_alike
+from healmpi import UsageError
+from healmpi.peer.protocol.membership.same_batches import are_alike
 from healmpi.peer.shared_state import FINGERPRINT_STEPS, SharedState
 from healmpi.peer.training import fingerprint
 from healmpi.peer.training.fingerprint import Fingerprint
@@ -80,21 +82,21 @@ def test_a_private_peer_has_none(tmp_path, monkeypatch):
         assert not peer._session._member.shared.fingerprint
 
 
-def test_of_three_peers_the_two_with_one_seed_are_told_the_cure_once(tmp_path, caplog):
+def test_of_three_peers_the_one_that_repeats_the_founder_is_stopped(tmp_path):
     learners = [Learner(seed) for seed in (42, 7, 42)]
-
-    def warnings():
-        return [text for text in caplog.messages if "same batches" in text]
-
     with Team(tmp_path) as team:
         for number, learner in enumerate(learners):
             team.add(number, [0][:number], learner.model, optimizer=learner.optimizer)
+
+        def step_all():
+            for number, peer in team.peers.items():
+                learners[number].step()
+                peer.step()
+
+        with pytest.raises(UsageError, match=rf"same changes as {team.addresses[0]}.*peer.seed"):
+            wait_until(step_all, DEADLINE_S, "the refusal")
+        team.remove(2)
         for _ in range(STEPS):
-            for number, learner in enumerate(learners):
-                learner.step()
-                team.peers[number].step()
-        team.until(lambda: len(warnings()) >= 2)
+            step_all()
         team.finish()
-    named = sorted(text.split()[3] for text in warnings())
-    assert named == sorted([team.addresses[0], team.addresses[2]])
-    assert "peer.sampler(dataset)" in warnings()[0] and "peer.seed" in warnings()[0]
+    assert learners[0].model[0].weight.equal(learners[1].model[0].weight)

@@ -18,7 +18,8 @@ keys            roles.py                 what a member accepts from each role
 progress        progress_table.py        the steps of all; gossip.py spreads it
                 progress_tracker.py      counts the member's own
                 freshness_alert.py       warns if averages are too rare or too late to pay
-                same_batches_alert.py    warns if another peer makes the same changes
+                roster.py                tells a loop of the other peers
+                same_batches.py          stops a peer that makes the same changes as another
                 rate_alert.py            warns if its learning rate is far above the others'
 leaving         final_agreement.py       all end with one model, and the values of proposals.py
                 flush.py                 delivers the last steps after a signal or an exception

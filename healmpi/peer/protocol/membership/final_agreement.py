@@ -36,6 +36,9 @@ RECONNECT_TIMEOUT_TICKS = 10 * HEARTBEAT_TICKS
 RECENT_LOSS_TICKS = 10 * SUSPICION_TICKS
 """How old a loss may be that it reports."""
 
+LONGEST_PAUSE_TICKS = 600 * TICKS_IN_S
+"""For so long after its last step a live peer counts as training. It may be in a validation."""
+
 TELL_OF_WAIT_TICKS = 15 * TICKS_IN_S
 
 MOST_NAMED = 5
@@ -57,6 +60,9 @@ class FinalAgreement:
     def __init__(self, now: int, linger: int, carried: Mapping[str, str]):
         self._begun = now
         self._linger = linger
+        self._least_linger = linger
+        self._awaited_steps: Mapping[int, int] = {}
+        self._stepped_at = now  # when those have last changed
         self._carried = carried
         self._patience = 0  # the longest so far, since a new hub's link is not measured yet
         self.had_company = False
@@ -72,6 +78,14 @@ class FinalAgreement:
     def agreed_digests(self) -> Mapping[str, str]:
         """The proof that goes with the peer's goodbye, if it has one."""
         return (self.digests or self.proof) if self.is_agreed else {}
+
+    def await_trainers(self, steps: Mapping[int, int], now: int) -> None:
+        """Let `linger` begin anew while other peers train. steps: of each that has not finished."""
+        if steps != self._awaited_steps:
+            self._awaited_steps = steps
+            self._stepped_at = now
+        if steps and now < self._stepped_at + LONGEST_PAUSE_TICKS:
+            self._linger = now - self._begun + self._least_linger
 
     def missing(
         self,
@@ -146,7 +160,7 @@ class FinalAgreement:
             who = _listed(training) or "other ranks"
             causes.append(
                 f"it lacks the further steps of {who}, which had not finished within "
-                f"linger = {self._linger / TICKS_IN_S:g} s; raise `linger` to wait"
+                f"linger = {round(self._linger / TICKS_IN_S, 1):g} s; raise `linger` to wait"
             )
         if not runner.has_delivered:
             causes.append("the last steps of this peer may not have reached the others")

@@ -37,7 +37,7 @@ from healmpi.peer.protocol.membership.peer_table import Contact, PeerTable
 from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
 from healmpi.peer.protocol.membership.rate_alert import RateAlert
 from healmpi.peer.protocol.membership.replica import Entry, Replica
-from healmpi.peer.protocol.membership.same_batches_alert import SameBatchesAlert
+from healmpi.peer.protocol.membership.same_batches import refuse_same_batches
 from healmpi.peer.protocol.membership.states import Event, MemberState, next_state
 from healmpi.peer.protocol.messages import NO_SCHEMA, Body, Envelope, Header
 from healmpi.peer.protocol.model_info import ModelInfo
@@ -93,7 +93,6 @@ class Member:
         self.replica = Replica(model, start, self._runner_context(model), environment)
         self.alerts = Alerts(transport, self.peer_table)
         self._freshness_alert = FreshnessAlert(plan, self.shared)
-        self._same_batches_alert = SameBatchesAlert(transport.address, self.shared)
         self._rate_alert = RateAlert(transport.address, self.shared)
         self._gathering = Gathering(model, self.shared)
         self._endpoint = Endpoint(environment, self.peer_table)
@@ -136,7 +135,7 @@ class Member:
             self._enter(entry)
         if runner := self.runner:
             self._work_in_team(runner, arrivals)
-        if now >= self._next_review:
+        if now >= self._next_review and not self.shared.has_ended.is_set():
             self._next_review = now + REVIEW_INTERVAL_TICKS
             self._review()
         wake = now + FLUSH_POLL_TICKS if self._flush else self._next_review
@@ -261,6 +260,8 @@ class Member:
         live = self.peer_table.live()
         is_unseen_at_work = bool(live and self.progress.unseen()) and not agreement.is_agreed
         self.shared.leaves_early = is_unseen_at_work or not all(one.has_finished for one in live)
+        finishers = {self.environment.transport.address, *agreement.finished} - hubs
+        self.progress.conclude(() if self.shared.leaves_early else finishers, self._now)
         self.shared.final_warning = missing
         self.shared.has_ended.set()
 
@@ -269,6 +270,8 @@ class Member:
     def _work_in_team(self, runner: Runner, arrivals: list[Arrival]) -> None:
         flushed = self.shared.flushed  # it is read before the updates that it is about
         self._take_updates(runner)
+        if self.progress.notice_marks(self._now):
+            self._gossip.tell(self.peer_table.live(), self._now, messages.ProgressRequest)
         if not runner.has_company and (live := self.peer_table.live()):
             self._reviews_alone = 0
             runner.meet([contact.id for contact in live], self._now)
@@ -317,6 +320,8 @@ class Member:
         all_ranks_finished = self.environment.transport.finish()
         unseen = self.progress.unseen()
         agreement.finished.update(self.progress.unseen(have_finished=True))
+        if self.shared.board.awaits_trainers and self.shared.steps:
+            agreement.await_trainers(self.progress.awaited_steps, self._now)
         missing = agreement.missing(
             self._now, runner, live, self._detector.lost, all_ranks_finished, unseen
         )
@@ -354,7 +359,7 @@ class Member:
         self.alerts.review(self.progress.present)
         self._rate_alert.review(self.progress.trainers)
         self._freshness_alert.review(now, runner.round, self.progress.has_learnt)
-        self._same_batches_alert.review(self.progress.present)
+        refuse_same_batches(self.environment.transport.address, self.progress.trainers)
         if self.environment.event_log:
             step_factor = self.shared.optimizer.step_factor
             self.environment.event_log.measured(self.shared.freshness, step_factor)
@@ -568,6 +573,7 @@ class Member:
             progress_table.HAS_LEFT: self.state is MemberState.LEAVING,
             progress_table.LACKS_KERNEL: not changes.IS_COMPILED,
             progress_table.GATHERS: self.replica.model.min_peers > 1,
+            progress_table.IS_FOUNDER: self.replica.is_founder,
             progress_table.HAS_FOLDER: self.environment.writer is not None,
         }
         return {

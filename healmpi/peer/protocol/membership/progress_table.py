@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from healmpi.config.waits import TICKS_IN_MS
 from healmpi.files.nesting import parse_json
+from healmpi.peer.board import LONGEST_MARKS
 from healmpi.peer.failure_times import SUSPICION_TICKS
 from healmpi.peer.protocol.messages import LARGEST
 from healmpi.peer.shared_state import FINGERPRINT_STEPS
@@ -50,6 +51,10 @@ RATE_PARTS = 10**12
 IS_HUB, LEADS, HAS_NO_DATA, HAS_FINISHED, HAS_LEFT, HAS_FOLDER, WATCHES, LACKS_KERNEL, GATHERS = (
     1 << bit for bit in range(9)
 )
+IS_FOUNDER = 1 << 9
+
+LOSS = re.compile(r"(-?[0-9]{1,6}(\.[0-9]{1,9})?(e[-+][0-9]{2})?)?")
+"""The text of a finite loss, or none."""
 
 
 class Row(NamedTuple):
@@ -59,6 +64,7 @@ class Row(NamedTuple):
     - lived_ms: when the row was written, counted from that entry
     - flags: IS_HUB and the like
     - steps: that it has submitted
+    - began_ms: when it has submitted the first, counted like `lived_ms`
     - speed: its steps in SPEED_PERIOD_S
     - progress, global_step: the team's two counts of steps, as it knows them
     - rate, rate_step: its last learning rate in RATE_PARTS, and the global step that has had it
@@ -68,6 +74,8 @@ class Row(NamedTuple):
     - step_factor: by which its steps are lengthened, in STEP_PARTS
     - downloads, refusals: how many its access log has recorded
     - issued_us, expires_us: its KeyTimes
+    - marks, passes, batches, twins, since: its Cursor (peer/board.py)
+    - loss: its recent training loss as a text, or ''
     - error: why it cannot save at present, or ''
     - fingerprint: of its loop's first steps (training/fingerprint.py)
     """
@@ -94,6 +102,13 @@ class Row(NamedTuple):
     global_step: int = 0
     rate: int = 0
     rate_step: int = 0
+    began_ms: int = 0
+    passes: int = 0
+    batches: int = 0
+    twins: int = 1
+    since: int = 0
+    marks: str = ""
+    loss: str = ""
     codec: str = ""
     limit: str = ""
     error: str = ""
@@ -117,10 +132,15 @@ class ProgressTable:
         self._rows = {incarnation: Row(name, incarnation, progress=total)}
         self._written_ms = {incarnation: now_ms}
 
+    @property
+    def own(self) -> Row:
+        return self._rows[self._incarnation]
+
     def count(self, steps: int) -> None:
         """Add steps of this member."""
         own = self._rows[self._incarnation]
-        self._rows[self._incarnation] = own._replace(steps=own.steps + steps)
+        began_ms = own.began_ms if own.steps else own.lived_ms
+        self._rows[self._incarnation] = own._replace(steps=own.steps + steps, began_ms=began_ms)
         self.total = min(LARGEST, self.total + steps)
 
     def write(self, now_ms: int, averaged_at_ms: int | None, **figures: Any) -> None:
@@ -150,8 +170,18 @@ class ProgressTable:
         latest = sorted((age, incarnation) for age, incarnation in ages if age < ROW_LIFETIME_MS)
         return [AgedRow(self._rows[incarnation], age) for age, incarnation in latest[:MOST_ROWS]]
 
-    def as_json(self, now_ms: int) -> str:
-        rows = [(*row, age) for row, age in self.fresh(now_ms)]
+    def with_steps(self, now_ms: int) -> list[AgedRow]:
+        """All remembered rows that have steps, the latest first."""
+        known = self._rows.items()
+        rows = (AgedRow(row, now_ms - self._written_ms[key]) for key, row in known if row.steps)
+        return sorted(rows, key=lambda heard: heard.age_ms)
+
+    def as_json(self, now_ms: int, has_history: bool = False) -> str:
+        """has_history: add the older rows that have steps, for peers that have come after them."""
+        passed_on = self.fresh(now_ms)
+        if has_history:
+            passed_on += [old for old in self.with_steps(now_ms) if old.age_ms >= ROW_LIFETIME_MS]
+        rows = [(*row, age) for row, age in passed_on[:MOST_ROWS]]
         return json.dumps([self.total, *rows], separators=(",", ":"))
 
     def adopt(self, rows: list[AgedRow], now_ms: int) -> None:
@@ -217,7 +247,9 @@ def parse(text: str) -> tuple[int, list[AgedRow]]:
 def _is_row(fields: Any) -> bool:
     if type(fields) is not list or len(fields) != len(Row._fields) + 1:
         return False
-    name, *counts, codec, limit, error, fingerprint, age_ms = fields
+    name, *counts, marks, loss, codec, limit, error, fingerprint, age_ms = fields
+    if not (_is_text(marks, LONGEST_MARKS) and type(loss) is str and LOSS.fullmatch(loss)):
+        return False
     if not _is_text(fingerprint, FINGERPRINT_STEPS) or re.search("[^0-9a-f]", fingerprint):
         return False
     has_texts = _is_text(name, LONGEST_NAME) and _is_text(error, LONGEST_ERROR)
@@ -227,6 +259,12 @@ def _is_row(fields: Any) -> bool:
 
 def _is_text(text: Any, longest: int) -> bool:
     return type(text) is str and len(text) <= longest and text.isascii() and text.isprintable()
+
+
+def loss_text(loss: float | None) -> str:
+    """Any loss as that of a row."""
+    text = "" if loss is None else f"{loss:.6g}"
+    return text if LOSS.fullmatch(text) else ""
 
 
 def fitted(error: str) -> str:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from healmpi.config.waits import TICKS_IN_MS
 from healmpi.peer.protocol.environment import KeyTimes
-from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership import progress_table, roster
 from healmpi.peer.protocol.membership.progress_table import (
     GATHERS,
     HAS_FINISHED,
@@ -30,7 +30,7 @@ from healmpi.peer.protocol.membership.progress_table import (
     Row,
 )
 from healmpi.peer.protocol.messages import LARGEST
-from healmpi.peer.shared_state import OtherSteps, Place, SharedState, Update
+from healmpi.peer.shared_state import Freshness, OtherSteps, Place, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import is_reachable
 
@@ -83,6 +83,9 @@ class ProgressTracker:
             [_Reading(now, shared.steps)], maxlen=SPEED_WINDOW_REVIEWS
         )
         self._told_at = 0
+        self._marked_at: int | None = None
+        self._has_finished = False
+        self._last_freshness = Freshness()
         self.present: list[AgedRow] = []
         self.speed = 0
         self.has_learnt = False
@@ -110,12 +113,20 @@ class ProgressTracker:
             self._table.merge(total, rows, now // TICKS_IN_MS)
             self.global_step = max(self.global_step, progress_table.global_step_in(rows))
             self._publish()
+            if self._marked_at is not None:  # the loop may be waiting for this
+                self._list_readers(now)
 
     def write(self, now: int, averaged_at: int | None, **figures: Any) -> None:
         """Renew the member's row. figures: further fields of Row."""
         averaged_ms = None if averaged_at is None else averaged_at // TICKS_IN_MS
         freshness = self._shared.freshness
         rate = self._shared.rate
+        board = self._shared.board
+        self._has_finished = bool(figures.get("flags", 0) & HAS_FINISHED)
+        if self._has_finished:  # the end tells how it was while the loop trained
+            freshness = self._last_freshness
+        elif freshness.interval:
+            self._last_freshness = freshness
         self._table.write(
             now // TICKS_IN_MS,
             averaged_ms,
@@ -129,6 +140,8 @@ class ProgressTracker:
             codec=freshness.codec,
             limit=freshness.limit,
             fingerprint=self._shared.fingerprint,
+            loss=progress_table.loss_text(board.loss),
+            **board.cursor._asdict(),
             **figures,
         )
 
@@ -145,7 +158,34 @@ class ProgressTracker:
         return SPEED_PERIOD_S * TICKS_IN_S * steps // max(1, now - first.tick)
 
     def as_json(self, now: int) -> str:
-        return self._table.as_json(now // TICKS_IN_MS)
+        return self._table.as_json(now // TICKS_IN_MS, has_history=self._has_finished)
+
+    def notice_marks(self, now: int) -> bool:
+        """Whether the loop has just shown the first marks of its loader, so that all must hear."""
+        is_new = self._marked_at is None and self._shared.board.cursor.has_marks
+        if is_new:
+            self._marked_at = now
+            self._list_readers(now)
+        return is_new
+
+    def _list_readers(self, now: int) -> None:
+        assert self._marked_at is not None
+        asked_ms_ago = (now - self._marked_at) // TICKS_IN_MS
+        present = progress_table.present(self._table.fresh(now // TICKS_IN_MS))
+        others = (heard for heard in present if heard.row.name != self._name)
+        self._shared.board.readers = [
+            roster.reader_of(heard, self._table.own, asked_ms_ago)
+            for heard in others
+            if not _draws_no_samples(heard.row)
+        ]
+
+    def conclude(self, finishers: Iterable[str], now: int) -> None:
+        """Tell the loop who has trained, and who writes. finishers: those that end the training."""
+        board = self._shared.board
+        fresh = self._table.fresh(now // TICKS_IN_MS)
+        names = [*finishers]
+        board.is_writer = bool(names) and roster.writer_among(names, fresh) == self._name
+        board.contributions = roster.contributions_in(self._table.with_steps(now // TICKS_IN_MS))
 
     def review(self, now: int) -> bool:
         """Renew the speeds and the list of members. Returns whether it is time to gossip."""
@@ -154,6 +194,8 @@ class ProgressTracker:
         fresh = self._table.fresh(now // TICKS_IN_MS)
         self.present = progress_table.present(fresh)
         self.speed = sum(heard.row.speed for heard in self.present) // SPEED_PERIOD_S
+        if self._marked_at is not None:
+            self._list_readers(now)
         is_due = now >= self._told_at + TICKS_IN_MS * progress_table.gossip_interval_ms(fresh)
         if is_due:
             self._told_at = now
@@ -165,11 +207,18 @@ class ProgressTracker:
         idle = {row.name for row, _ in self.present if _draws_no_samples(row)}
         trainers = sorted((names - idle) | {self._name})
         self._shared.place = Place(trainers.index(self._name), len(trainers))
+        self._shared.board.is_writer = roster.writer_among(trainers, self.present) == self._name
 
     @property
     def trainers(self) -> list[Row]:
         """The present members that draw samples."""
         return [row for row, _ in self.present if not _draws_no_samples(row)]
+
+    @property
+    def awaited_steps(self) -> dict[int, int]:
+        """The steps of each peer whose loop is known to train, by incarnation."""
+        rows = (row for row in self.trainers if row.steps or row.flags & GATHERS)
+        return {row.incarnation: row.steps for row in rows if row.name != self._name}
 
     @property
     def finished_gatherers(self) -> int:

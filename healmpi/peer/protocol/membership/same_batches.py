@@ -1,4 +1,4 @@
-"""Warns a peer's user, once, when another peer makes the same changes.
+"""Stops a peer that makes the same changes as another, since healmpi could not part their batches.
 
 It compares fingerprints (training/fingerprint.py) step by step from each loop's start, so the two
 need not have begun together.
@@ -9,14 +9,13 @@ bits. It misses loops that have only a few different batches.
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Sequence
 
-from healmpi.peer.protocol.membership.progress_table import AgedRow
-from healmpi.peer.shared_state import FINGERPRINT_BITS, SharedState
-
-LOG = logging.getLogger("healmpi.peer")
+from healmpi.peer.protocol.membership.progress_table import Row
+from healmpi.peer.protocol.membership.roster import rank_of
+from healmpi.peer.shared_state import FINGERPRINT_BITS
+from healmpi.settings import UsageError
 
 FEWEST_STEPS = 24
 
@@ -27,27 +26,16 @@ DEVIATIONS = 4.5
 """Over n steps, chance gives a correlation of up to about 1 / sqrt(n)."""
 
 
-class SameBatchesAlert:
-    """Compares the loop's fingerprint with those in the progress table."""
-
-    def __init__(self, name: str, shared: SharedState):
-        self._name = name
-        self._shared = shared
-        self._has_warned = False
-
-    def review(self, present: Sequence[AgedRow]) -> None:
-        if self._has_warned:
-            return
-        for row, _ in present:
-            if row.name != self._name and are_alike(self._shared.fingerprint, row.fingerprint):
-                self._has_warned = True
-                LOG.warning(
-                    "this peer and %s keep making the same changes, so they seem to train on the "
-                    "same batches, and learn no more than one. Draw samples with "
-                    "peer.sampler(dataset), or shuffle them with peer.seed",
-                    row.name,
-                )
-                return
+def refuse_same_batches(name: str, trainers: Sequence[Row]) -> None:
+    """Raise UsageError if this peer repeats one that comes before it. That one trains on."""
+    own = next((row for row in trainers if row.name == name), None)
+    for row in trainers:
+        if own and rank_of(row) < rank_of(own) and are_alike(own.fingerprint, row.fingerprint):
+            raise UsageError(
+                f"this peer keeps making the same changes as {row.name}, so it trains on the same "
+                "batches and adds nothing. Loop with peer.batches(loader, steps), which gives each "
+                "peer its own, or seed the generator of your batches with peer.seed"
+            )
 
 
 def are_alike(one: str, other: str) -> bool:
