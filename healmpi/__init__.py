@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from healmpi.api.world import rank
     from healmpi.engine.guard import RunFailed
     from healmpi.engine.stop_conditions import Stopped
-    from healmpi.peer.peer import Peer
+    from healmpi.peer.peer import Peer, current_peer
     from healmpi.results import ResultsError
     from healmpi.settings import UsageError
 
@@ -28,6 +28,7 @@ __all__ = [
     "Stopped",
     "Suite",
     "UsageError",
+    "current_peer",
     "intervals",
     "plot",
     "rank",
@@ -42,6 +43,7 @@ _HOMES = {
     "Stopped": "engine.stop_conditions",
     "Suite": "api.suite",
     "UsageError": "settings",
+    "current_peer": "peer.peer",
     "intervals": "api.result",
     "plot": "api.result",
     "rank": "api.world",

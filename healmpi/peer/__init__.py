@@ -9,6 +9,8 @@ session.py         one Peer in one team: it connects the parts below
 member_thread.py   the background thread, which drives the protocol with real clocks
 idle_cores.py      how many cores may help it
 shared_state.py    what that thread and the training loop leave for each other
+board.py           the part of it about other peers: their data, their steps, and who writes
+summary.py         the lines at the end of a training
 declared_options.py  each option of a Peer: its values, its default and its meaning
 options.py         checks them and makes a plan; algorithms.py says which algorithms it can run
 step_options.py    what follows from the options of scaled moves and control variates

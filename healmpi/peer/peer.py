@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import sys
+import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -22,6 +24,7 @@ from healmpi.peer.shutdown import SHUTDOWN
 from healmpi.peer.stages.course import Course
 from healmpi.peer.stages.stage import Stage
 from healmpi.peer.status import TeamStatus
+from healmpi.peer.summary import summary_of
 from healmpi.peer.training import counted_loops
 from healmpi.peer.training.initial_state import count_in
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -37,6 +40,16 @@ if TYPE_CHECKING:
     from torch.optim.lr_scheduler import LRScheduler
     from torch.utils.data import DataLoader, Sampler
 
+_CURRENT = weakref.WeakValueDictionary[str, "Peer"]()
+
+
+def current_peer() -> Peer | None:
+    """The Peer of this process's present or last training, or None if it has had none.
+
+    So a launched script can reach the peer that its trainer has been given.
+    """
+    return _CURRENT.get("peer")
+
 
 class Peer:
     """Averages a model that you train yourself with the models of other peers.
@@ -48,7 +61,7 @@ class Peer:
     step. When your loop begins to train further tensors, the same Peer goes on in the next stage.
 
     Under `healmpi launch`, a peer without `listen` and `join` has the launcher's addresses and key.
-    The launcher also gives it a `checkpoint`, a long `linger`, and torch's default process group.
+    The launcher also gives it a `checkpoint`, a `log`, and torch's default process group.
 
     - model: its trainable parameters and floating-point buffers are averaged, except those that
       the option `model.local` names. A tied tensor stays local if one of its names matches, and
@@ -57,7 +70,8 @@ class Peer:
       be a wrapper, and each rank of `process_group` names its own. Without it, the peer watches all
       optimizers through torch's global hook, and may search the process for master weights
     - scheduler: one of torch or transformers that your loop steps after each step of `optimizer`,
-      or a list. The peer adds the steps that `global_step` skips, also after a late join or a restart
+      or a list. The peer adds the steps that `global_step` skips, also after a late join or a restart.
+      A loop with another pace is refused in its first steps; see `epochs`
     - listen: "HOST:PORT" at which other peers reach this one. With `join` alone, it only dials
       out. With neither, it needs `healmpi launch`, or the peers are the ranks of mpirun or srun
     - advertise: the address under which others reach it, if that is not `listen`
@@ -70,8 +84,10 @@ class Peer:
       machine has locked
     - min_peers: it returns only when so many peers are there, or with a warning after `timeout`. A
       peer that finds others training does not wait
-    - linger: longest wait in `close` for the other peers to finish, in seconds: 10. Ranks wait
-      until all have finished. Unless it is 0, steps that are under way get further time
+    - linger: longest wait in `close` for the other peers to finish, in seconds. By default a peer
+      that has trained waits for all that have made a step in the last 10 minutes, and 10 s for any
+      other; under the launcher, an hour. Ranks wait until all have finished. Unless it is 0, steps
+      that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address,
       and is added among ranks if it is missing
     - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`,
@@ -95,6 +111,7 @@ class Peer:
     """
 
     _for_trainer: ClassVar[bool] = False
+    _is_training: ClassVar[bool] = True
     _resumed_stages: Any = ()
 
     def __init__(
@@ -151,8 +168,13 @@ class Peer:
             process_group = default_group(model) if process_group is None else process_group
         self._course = Course(model, partial(_joined, model, options, process_group), given)
         self._step_before = self.global_step
+        self._epochs: counted_loops.Epochs | None = None
+        self._has_neighbours = given.are_ranks or (launch is not None and launch.local_peers > 1)
+        self._is_launched = launch is not None
         if not self._course.is_over:  # a loop that still runs steps its schedulers from 0
-            self._schedulers.catch_up(self.global_step)
+            self._schedulers.move_to(self.global_step)
+        if self._is_training:
+            _CURRENT["peer"] = self
 
     @property
     def _session(self) -> Stage | Site:
@@ -241,10 +263,14 @@ class Peer:
     def record(self, /, **figures: Any) -> None:
         """Add numbers, or tensors without dimensions, to the log: `peer.record(loss=loss)`.
 
-        It does not wait for the disk. Without a log, it only checks them. Raises UsageError.
+        The name `loss` stands for the training loss, which the status shows too. It does not wait
+        for the disk. Raises UsageError.
         After `close` it still takes the last model's figures, and writes them at once.
         """
-        self._session.record(figures_of(figures))
+        numbers = figures_of(figures)
+        self._session.record(numbers)
+        if b"loss" in numbers and not self._for_trainer:  # a callback has that of each step
+            self._course.note_loss(numbers[b"loss"])
 
     @property
     def global_step(self) -> int:
@@ -267,14 +293,34 @@ class Peer:
         Call `step` inside the loop. Raises UsageError.
         """
         end = count_in("end", end, "a whole number of steps")
-        return counted_loops.steps_to(end, self._course, self._schedulers.catch_up)
+        return counted_loops.steps_to(end, self._course, self._schedulers.before_step)
 
-    def batches[Batch](self, loader: Iterable[Batch], end: int) -> Iterator[Batch]:
+    def batches[Batch](self, loader: Iterable[Batch], end: int | None = None) -> Iterator[Batch]:
         """In place of the loops over epochs and batches: it yields a batch for each of `steps(end)`.
 
-        It passes over `loader` as often as that takes. Raises UsageError.
+        It passes over `loader` as often as that takes. The batches are this peer's own: it seeds the
+        loader's shuffle anew, and peers that still have the same batches divide them.
+        Inside a loop over `epochs`, leave out `end`. Raises UsageError.
         """
-        return counted_loops.batches_for(self.steps(end), loader)
+        if end is not None:
+            return counted_loops.batches_for(self.steps(end), self._course, loader)
+        if self._epochs is None:
+            raise UsageError("end", end, "expected a number of steps, or a loop over peer.epochs")
+        return self._epochs.batches(loader, self._schedulers.before_step)
+
+    def epochs(
+        self, count: int, scheduler: LRScheduler | Sequence[LRScheduler] | None = None
+    ) -> Iterator[int]:
+        """In place of `range(count)` around a loop over `batches(loader)`: it yields the team's epoch.
+
+        An epoch has as many global steps as the longest loader of any peer needs. A slower, late or
+        restarted peer skips numbers. Raises UsageError.
+
+        - scheduler: one that your loop steps after each epoch, or a list. It gets the skipped ones
+        """
+        count = count_in("count", count, "a whole number of epochs")
+        self._epochs = counted_loops.Epochs(count, self._course, Schedulers(scheduler).move_to)
+        return iter(self._epochs)
 
     def every(self, steps: int) -> bool:
         """Whether the last `step` has reached or passed a multiple of so many global steps.
@@ -360,6 +406,15 @@ class Peer:
         return self._session.status.round
 
     @property
+    def is_writer(self) -> bool:
+        """Whether this is the one process of the team that should save and upload, as DDP's rank 0.
+
+        That is the founder's first rank. Another peer takes over if it goes. After `close`, it is one
+        of those that have ended together; in a stage that had ended before, it is each peer.
+        """
+        return self._course.is_writer
+
+    @property
     def is_hub(self) -> bool:
         """Whether this peer is a hub at present."""
         return self._session.is_open and self._session.status.is_hub
@@ -380,16 +435,27 @@ class Peer:
     def close(self) -> None:
         """Leave the team. `with` does this at its end; after an exception it waits for no other loop.
 
-        The peer first waits for the others to finish too, for at most `linger` seconds, and then
-        for the last average. So they end with the same model. Otherwise it logs a warning that says
-        what is missing. If the last save fails, it logs an error that counts the unsaved steps.
+        The peer first waits for the others to finish too, and then for the last average. So they
+        end with the same model. Otherwise it logs a warning that says what is missing. If the last
+        save fails, it logs an error that counts the unsaved steps. A few lines on stderr then say
+        what each machine has added.
         """
         if self._session.is_open:
             self._session.close()
             if self._course.is_over:
-                self._schedulers.catch_up(self.global_step)
+                self._schedulers.move_to(self.global_step)
+            self._print_summary()
             if not self._for_trainer:
                 self._course.end()
+
+    def _print_summary(self) -> None:
+        """Peers that share a terminal leave that to the writer."""
+        course = self._course
+        machines = course.board.contributions if course.board and course.own_steps else []
+        is_news = len(machines) > (0 if self._is_launched else 1)
+        if is_news and (self.is_writer or not self._has_neighbours):
+            lines = summary_of(machines, self.global_step, self.progress, course.has_divided)
+            print("".join(f"healmpi: {line}\n" for line in lines), end="", file=sys.stderr)
 
     def __deepcopy__(self, _: object) -> Peer:
         return self  # the module that `global_model` copies may refer to its peer
@@ -421,6 +487,12 @@ class TrainerPeer(Peer):
     @property
     def course(self) -> Course:
         return self._course
+
+
+class SharingPeer(TrainerPeer):
+    """The Peer of a stage without steps, which gives all sites one model."""
+
+    _is_training = False
 
 
 def _joined(model: nn.Module, options: Any, group: Any, given: Arguments) -> Stage | Site:

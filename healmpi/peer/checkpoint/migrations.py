@@ -39,8 +39,9 @@ def with_global_step(fields: Fields) -> Fields:
 
 
 def migrated_position(fields: Fields) -> Fields:
-    """A site's position. Up to 0.6.0, each epoch was seeded, and no site stretched its plan."""
-    return {"generators": "", "plan": 0, "team_end": 0} | without_phases(with_global_step(fields))
+    """A site's position. Up to 0.6.0, each epoch was seeded, and sites compared nothing."""
+    lacking = {"generators": "", "plan": 0, "team_end": 0, "marks": ""}
+    return lacking | without_phases(with_global_step(fields))
 
 
 def without_phases(fields: Fields) -> Fields:

@@ -8,10 +8,13 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from torch import Tensor
+
 from healmpi.peer.checkpoint.migrations import with_global_step, without_phases
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers import lightning_counters as counters
 from healmpi.peer.integrations.trainers.lightning_data import Passes, loaders_of
+from healmpi.peer.integrations.trainers.lightning_files import part_files
 from healmpi.peer.integrations.trainers.lightning_loop import TeamLoop, last_epoch_of
 from healmpi.peer.integrations.trainers.lightning_names import (
     Callback,
@@ -21,20 +24,24 @@ from healmpi.peer.integrations.trainers.lightning_names import (
     extract_batch_size,
 )
 from healmpi.peer.integrations.trainers.position import Position
-from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
-from healmpi.peer.integrations.trainers.reseeding import generator_states
-from healmpi.peer.integrations.trainers.schedule import PROGRESS, check_following
+from healmpi.peer.integrations.trainers.reporting import record_figures
+from healmpi.peer.integrations.trainers.schedule import PROGRESS, count_of
 from healmpi.peer.integrations.trainers.training import Training, counts_at
+from healmpi.peer.launch.settings import launched
 from healmpi.peer.peer import Peer
+from healmpi.peer.training.reseeding import generator_states
 
 
 class PeerCallback(Callback):
     """A callback that makes all processes of a Lightning trainer one peer.
 
     It takes the arguments of `healmpi.Peer` except the model. Each `fit` is a training. It gives the
-    peer its own order of samples, and records what the module logs. The peer closes in the last
-    planned step, so the validation and the checkpoint after that have the last average. Stages
-    without steps then give all sites one average of weights, and one best checkpoint for a metric.
+    peer its own batches and its own files. It records what the module logs, and gives the trainer's
+    loggers the team's figures.
+
+    The peer closes in the last planned step, so the validation and the checkpoint after that have
+    the last average. Stages without steps then give all sites one average of weights, and one best
+    checkpoint for a metric.
 
     Lightning's checkpoints keep the team's counts of steps, and the site's position in its data.
     It reports samples if `rule.weighting` needs them. On SIGTERM the peer saves, and Lightning
@@ -43,18 +50,18 @@ class PeerCallback(Callback):
 
     - follow_team: whether the trainer's schedule and end follow the team, and a restart goes on
       from the step and the data of `checkpoint`
-    - count: what they follow. With "progress", `max_steps` counts the steps of all peers together,
-      so three equal peers make a third each, and epochs are this site's own. With "global_step",
-      steps and epochs are those of the fastest peer, so each makes all of them, as under DDP
+    - count: what they follow. With "global_step", the default, steps and epochs are those of the
+      fastest peer, so each makes all of them, as under DDP. With "progress", `max_steps` counts the
+      steps of all peers together, so three equal peers make a third each, and epochs are this
+      site's own
     - peer: None until the training begins
     """
 
-    def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
-        check_following(follow_team, count)
+    def __init__(self, *, follow_team: bool = True, count: str | None = None, **arguments: Any):
+        self._count = count_of(follow_team, count)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
-        self._count = count
         self._loaded: dict[str, Any] = {}  # until a peer has begun with it
         self._replacements = contextlib.ExitStack()
         self._first_states = ""
@@ -103,7 +110,7 @@ class PeerCallback(Callback):
             return
         if self._loop is None:  # Lightning had nothing to do, but a restart must count alike
             self.on_train_start(trainer, trainer.lightning_module)
-            self._close(trainer)
+            self._close()
         self._end(trainer)
 
     def on_train_start(self, trainer: Any, module: LightningModule) -> None:
@@ -123,6 +130,7 @@ class PeerCallback(Callback):
             for tensor in thawed:
                 tensor.requires_grad_(False)
         self._loop = TeamLoop(trainer, self._training, self)
+        part_files(trainer, self._training)  # after the loop has restored their folders
         self._loop.scheduled_step = loaded.get("followed_step", 0)
         self._resume(trainer, position)
         self._replacements.enter_context(self._loop.in_place())
@@ -169,7 +177,7 @@ class PeerCallback(Callback):
     def on_train_epoch_start(self, trainer: Any, module: LightningModule) -> None:
         self._record(trainer)
         if trainer.current_epoch > last_epoch_of(trainer):
-            self._close(trainer)
+            self._close()
 
     def on_train_batch_start(self, trainer: Trainer, *_: Any, **__: Any) -> None:
         assert self._loop is not None
@@ -188,17 +196,21 @@ class PeerCallback(Callback):
         step = counters.step_of(trainer)
         if step == loop.step_before_batch:  # gradients accumulate
             return
+        if (loss := _loss_in(outputs)) is not None:  # Lightning has divided that of a batch
+            training.course.note_loss(loss * trainer.accumulate_grad_batches)
         position = training.position
+        passes = loop.passes
         for left in range(step - loop.step_before_batch, 0, -1):  # one for each optimizer
             samples = -(-self._samples // left)
             self._samples -= samples
             training.position = position
-            training.step(samples, step, loop.passes.batches, loop.passes.has_ended)
+            training.step(samples, step, passes.batches, passes.division.marks, passes.has_ended)
         interval = trainer.log_every_n_steps
         if loop.is_last or (interval and trainer.global_step % interval == 0):
             self._record(trainer)
+            _log_team(trainer, training)
         if loop.is_last:
-            self._close(trainer)
+            self._close()
 
     def on_validation_end(self, trainer: Trainer, module: LightningModule) -> None:
         if not trainer.sanity_checking:
@@ -206,7 +218,7 @@ class PeerCallback(Callback):
 
     def on_train_end(self, trainer: Trainer, module: LightningModule) -> None:
         self._record(trainer)
-        self._close(trainer, stops_early=trainer.should_stop)
+        self._close()
         for averaging in callbacks_of(trainer, "WeightAveraging"):
             if not averaging._average_model.n_averaged and self._loop and self._loop.has_skipped:
                 averaging._average_model.update_parameters(module)  # it has the first weights
@@ -248,7 +260,7 @@ class PeerCallback(Callback):
     def _record(self, trainer: Trainer) -> None:
         """Record the metrics that are new. Lightning keeps showing the last value of each."""
         metrics = dict(trainer.callback_metrics)  # on all ranks, since it may be a collective
-        if self.peer is not None and self.arguments.get("log") is not None:
+        if self.peer is not None and (self.arguments.get("log") is not None or launched()):
             new = {
                 name: value
                 for name, value in metrics.items()
@@ -257,10 +269,21 @@ class PeerCallback(Callback):
             record_figures(self.peer.record, new)
             self._recorded = metrics
 
-    def _close(self, trainer: Trainer, stops_early: bool = False) -> None:
-        assert self.peer is not None and self._loop is not None
-        with naming_cause(stops_early, self.follow_team and self._loop.epochs.limit is not None):
-            self.peer.close()
+    def _close(self) -> None:
+        assert self.peer is not None
+        self.peer.close()
+
+
+def _loss_in(outputs: Any) -> Any:
+    """That which `training_step` has returned, or None."""
+    loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
+    return loss.detach() if isinstance(loss, Tensor) and loss.numel() == 1 else None
+
+
+def _log_team(trainer: Any, training: Training) -> None:
+    if trainer.loggers and (figures := training.team_figures()):
+        for logger in trainer.loggers:
+            logger.log_metrics(figures, step=trainer.fit_loop.epoch_loop._batches_that_stepped)
 
 
 def _address_of(metric: Any) -> int:

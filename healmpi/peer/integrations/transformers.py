@@ -14,11 +14,10 @@ from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState,
 
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.position import Epochs, Position, warn_of_lost_position
-from healmpi.peer.integrations.trainers.reporting import naming_cause, record_figures
+from healmpi.peer.integrations.trainers.reporting import record_figures
 from healmpi.peer.integrations.trainers.schedule import (
     GLOBAL_STEP,
-    PROGRESS,
-    check_following,
+    count_of,
     warn_of_own_schedule,
 )
 from healmpi.peer.integrations.trainers.training import Training, counts_at
@@ -27,6 +26,7 @@ from healmpi.peer.integrations.trainers.transformers_data import (
     epochs_of,
     saved_position,
 )
+from healmpi.peer.integrations.trainers.transformers_files import TrainerFiles
 from healmpi.peer.integrations.trainers.transformers_notes import TrainerNotes
 from healmpi.peer.integrations.trainers.transformers_schedule import (
     TrainerSchedule,
@@ -41,7 +41,8 @@ class PeerCallback(TrainerCallback):
     """A callback that makes all processes of a Hugging Face Trainer one peer.
 
     It takes the arguments of `healmpi.Peer` except the model. Each call of `train` is a stage. The
-    callback gives the peer its own order of samples, and records what the Trainer logs.
+    callback gives the peer its own batches and its own files. It records what the Trainer logs, and
+    adds the team's figures to that.
 
     The peer closes as soon as the Trainer has decided to stop, so the evaluation and the checkpoint
     of the last step have the last average. With `load_best_model_at_end`, a further stage without
@@ -56,9 +57,10 @@ class PeerCallback(TrainerCallback):
 
     - follow_team: whether the trainer's schedule and end follow the team, and a restart goes on
       from the step and the data of `checkpoint`
-    - count: what they follow. With "progress", `max_steps` counts the steps of all peers together,
-      so three equal peers make a third each, and epochs are this site's own. With "global_step",
-      steps and epochs are those of the fastest peer, so each makes all of them, as under DDP
+    - count: what they follow. With "global_step", the default, steps and epochs are those of the
+      fastest peer, so each makes all of them, as under DDP. With "progress", `max_steps` counts the
+      steps of all peers together, so three equal peers make a third each, and epochs are this
+      site's own
     - peer: None until the training begins
     """
 
@@ -68,12 +70,11 @@ class PeerCallback(TrainerCallback):
     _notes: TrainerNotes
     _schedule: TrainerSchedule
 
-    def __init__(self, *, follow_team: bool = True, count: str = PROGRESS, **arguments: Any):
-        check_following(follow_team, count)
+    def __init__(self, *, follow_team: bool = True, count: str | None = None, **arguments: Any):
+        self._count = count_of(follow_team, count)
         self.follow_team = follow_team
         self.arguments = arguments
         self.peer: Peer | None = None
-        self._count = count
         self._scheduler: tuple[Any, TrainerState] | None = None  # of the last training
         self._is_training = False
         self._replacements = contextlib.ExitStack()
@@ -100,6 +101,7 @@ class PeerCallback(TrainerCallback):
                 scheduled = self._scheduler[1].global_step
         else:
             self._join(model, resumed)
+        TrainerFiles.of(trainer).begin(self._training)
         self._scheduler = trainer.lr_scheduler, state
         self._data = TrainerData(self._training, args, loader, batch_size)
         self._is_training = True
@@ -158,6 +160,9 @@ class PeerCallback(TrainerCallback):
         self._wrap(trainer.callback_handler, "call_event", self._call_event)
         self._wrap(trainer, "_maybe_log_save_evaluate", schedule.log_save_evaluate)
         self._wrap(trainer, "_run_epoch", schedule.run_epochs)
+        self._wrap(trainer, "get_batch_samples", self._data.get_batch_samples)
+        self._wrap(trainer, "training_step", self._data.training_step)
+        self._wrap(trainer, "log", self._log)
         self._wrap(trainer, "_evaluate", schedule.evaluate)
         self._wrap(trainer, "_load_rng_state", schedule.load_rng_state)
         self._wrap(trainer, "_finalize_training", self._finalize)
@@ -178,6 +183,13 @@ class PeerCallback(TrainerCallback):
             self._end()
         return call(event, *given, **objects)
 
+    def _log(
+        self, log: Callable[..., None], logs: dict[str, float], *given: Any, **more: Any
+    ) -> None:
+        if "loss" in logs:
+            logs |= self._training.team_figures()
+        log(logs, *given, **more)
+
     def on_log(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **objects: Any
     ) -> None:
@@ -189,10 +201,7 @@ class PeerCallback(TrainerCallback):
     def _close(self) -> None:
         if self._is_training:
             self._is_training = False
-            state = self._trainer.state
-            is_early = state.global_step < state.max_steps
-            with naming_cause(is_early, self.follow_team and self._data.epochs.limit is not None):
-                self._training.peer.close()
+            self._training.peer.close()
 
     def _finalize(self, finalize: Callable[..., Any], *given: Any, **more: Any) -> Any:
         """A training that was over has the figures of its end, and leaves its files alone."""

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from importlib import import_module
 from typing import Any
 
-from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP
 from healmpi.peer.launch.settings import REFUSED, USAGE, launched
 from healmpi.peer.shutdown import SHUTDOWN
 
@@ -39,7 +38,7 @@ def training(trainer: Any, library: str, method: str) -> Iterator[None]:
     if launch is not None and callback is None and not (is_inner or _is_dry_run(trainer)):
         if library == "pytorch_lightning":  # its trainer refuses the callbacks of `lightning`
             kind = type("PeerCallback", (kind, import_module(library).Callback), {})
-        callback = kind(count=GLOBAL_STEP)
+        callback = kind()
         callbacks.append(callback)
     _TRAINERS.append(trainer)
     try:

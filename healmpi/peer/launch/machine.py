@@ -119,7 +119,11 @@ class Machine:
                 "join": [*map(str, self.team.addresses)],
                 "key": str(wishes.team.absolute()),
             },
-            defaults={"checkpoint": str(folder / "{peer}"), **wishes.defaults},
+            defaults={
+                "checkpoint": str(folder / "{peer}"),
+                "log": str(folder / "{peer}.h5"),
+                **wishes.defaults,
+            },
             options=None if wishes.options is None else str(wishes.options.absolute()),
             is_first=is_first,
             memory=str(folder / f"{name}.members"),

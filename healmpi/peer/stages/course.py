@@ -12,6 +12,7 @@ from typing import Any
 
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.arguments import Arguments
+from healmpi.peer.board import Board
 from healmpi.peer.integrations.site import Site
 from healmpi.peer.shared_state import NO_POSITION
 from healmpi.peer.stages import generators as sources
@@ -29,6 +30,8 @@ class Course:
     - session: the present stage
     - tensors: those that it averages
     - position: `Peer.position`, as JSON
+    - own_steps: those that this process has made
+    - has_divided: whether it has left batches to peers that have the same
     - notes: what `keep_notes` was last given, also before a restart; at first None
     """
 
@@ -41,18 +44,46 @@ class Course:
         self._plan = 0, False
         self._team_end = 0
         self._has_ended = False
+        self._first: Stage | None = None  # only the first rank has it
         self.position = NO_POSITION
+        self.own_steps = 0
+        self.has_divided = False
         self._open(given)
         self._was_founder: bool | None = None  # of the first stage, once that has ended
         self._has_own_generators = False
         self._store = self.session.store
-        self.notes = self.session.on_first(_notes_of) if given.for_trainer else None
+        self.notes = self.session.on_first(_notes_of)
 
     def _open(self, given: Arguments) -> None:
         self.session = self._open_stage(given)
+        self.session.on_first(self._note_first)
         self.tensors = TrainedTensors(self._model, self.session.local)
         saved = self.session.status.restart.position
         self.note_position(self.position if saved == NO_POSITION else saved)
+
+    def _note_first(self, stage: Stage) -> None:
+        self._first = stage
+
+    @property
+    def board(self) -> Board | None:
+        """None on further ranks, and in a stage that had ended."""
+        shared = getattr(self._first, "shared", None)
+        return None if shared is None else shared.board
+
+    @property
+    def is_private(self) -> bool:
+        return self.session.unit != NONE
+
+    @property
+    def is_writer(self) -> bool:
+        """Whoever comes to an ended stage writes, since a crash may have kept the writer from it."""
+        board = self.board
+        return self._first is not None if board is None else board.is_writer
+
+    def note_loss(self, loss: Any) -> None:
+        """loss: of one step, as a number or a detached tensor. A private peer's has no noise."""
+        if (board := self.board) and not self.is_private:
+            board.note_loss(loss)
 
     def note_position(self, position: str) -> None:
         self.position = position
@@ -106,6 +137,7 @@ class Course:
         if self.session.global_step > step and not self.is_over:
             return  # the next stage's model has replaced this step
         self.session.step(samples)
+        self.own_steps += self.session.global_step > step
         if self.session.standing.must_turn and self.session.is_open:
             self.session.on_first(Stage.turn)
             self.session.note_position(self.position)
@@ -117,10 +149,10 @@ class Course:
         """
         if self.is_over or not self.session.is_open:
             return
-        if self._given.is_managed and not self._given.for_trainer:
+        if not self._given.for_trainer:
             self._part_generators()
         while not self.is_over and (names := self.tensors.further()):
-            if self.session.unit != NONE:
+            if self.is_private:
                 why = "a private peer averages only what was trained when it was made"
                 raise UsageError(f"the loop has begun to train {listed(names)}, but {why}")
             self._go_on(self.session.global_step if step is None else step)
@@ -155,11 +187,9 @@ class Course:
             return
         self._has_ended = True
         session = self.session
-        is_managed = self._given.is_managed
-        keeps_own = is_managed and self.keeps_generators
-        states = session.exchange(sources.states_of(generators)) if keeps_own else []
+        states = session.exchange(sources.states_of(generators)) if self.keeps_generators else []
         ended = session.on_first(lambda stage: stage.end(states, summary))
-        if ended is not None and is_managed:
+        if ended is not None:
             fields, training = ended
             if stored := End(*fields).generators:
                 sources.restore(stored[session.in_site.rank % len(stored)], generators)

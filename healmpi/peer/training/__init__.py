@@ -12,6 +12,9 @@ accumulation.py    makes one step of accelerate's micro-batches
 counted_loops.py   the loops that end at a global step
 samples.py         checks the number of samples that a step reports
 sampler.py         gives each process its part of a data set that all peers have
-fingerprint.py     sums up the first steps, so that peers with the same batches can be told
+reseeding.py       gives a peer its own order of samples and its own noise
+division.py        divides a loader among peers that still have the same batches
+marks.py           recognizes those peers
+fingerprint.py     sums up the first steps, which shows the same batches where no loader is known
 model/             reads and loads the user's model as one float32 vector
 """

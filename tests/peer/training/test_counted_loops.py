@@ -156,7 +156,7 @@ def plain_rates(schedule):
         (chained, ("peer", "scheduler"), True),
         (one_cycle, ("peer", "scheduler"), False),
         (one_cycle, ("scheduler", "peer"), False),
-        (of_transformers, ("peer",), False),
+        (of_transformers, ("scheduler", "peer"), False),
     ],
 )
 def test_each_step_has_the_rate_of_its_global_step(team, caplog, schedule, order, has_own_loop):
@@ -194,14 +194,6 @@ def test_a_team_that_is_past_the_end_of_a_schedule_makes_no_step(team, caplog):
     peer = Learner(one_cycle).join(team, global_step=END + 5)
     assert [*peer.steps(END)] == []
     assert "at step 45 already" in caplog.text
-
-
-def test_a_scheduler_that_goes_by_epochs_is_told(team, caplog):
-    learner = Learner(chained)
-    for step in learner.join(team).steps(END):
-        learner.step("peer", *["scheduler"] * (step % 15 == 14))
-    (record,) = caplog.records
-    assert "as for an epoch" in record.message
 
 
 def test_only_schedulers_that_count_steps_are_taken(team):

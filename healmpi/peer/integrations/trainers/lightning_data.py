@@ -14,8 +14,9 @@ from torch.utils.data import DataLoader, IterableDataset
 
 from healmpi.peer.integrations.trainers.lightning_names import is_instance
 from healmpi.peer.integrations.trainers.position import Epochs, warn_of_lost_position
-from healmpi.peer.integrations.trainers.reseeding import is_shuffled
 from healmpi.peer.integrations.trainers.training import Training
+from healmpi.peer.training.division import Division
+from healmpi.peer.training.reseeding import is_shuffled
 
 
 def loaders_of(trainer: Any) -> list[Any]:
@@ -49,6 +50,26 @@ class Passes:
         self._states = states
         self._loader_resumes = loader_resumes
         self._fetcher: Any = None
+        self._loaders: list[Any] = []
+        self.division = self._new_division()
+
+    def _new_division(self) -> Division:
+        self._loaders = loaders_of(self._trainer)
+        epochs = epochs_of(self._trainer, self._training.follows_fastest)
+        return self._training.division_of(self._loaders, epochs, unit=1)
+
+    def __next__(self) -> Any:
+        """With `done`, this stands in for Lightning's fetcher."""
+        return self.division.take(self._fetcher)
+
+    @property
+    def done(self) -> bool:
+        return self._fetcher.done
+
+    @property
+    def source(self) -> Any:
+        """From which Lightning shall draw. A module that draws its own batches needs the fetcher."""
+        return self._fetcher if _draws_own_batches(self._trainer) else self
 
     @property
     def has_ended(self) -> bool:
@@ -68,6 +89,14 @@ class Passes:
 
     def begin(self) -> int:
         """Begin a pass, and return how many of its batches the site has had before a restart."""
+        done = self._open()
+        if [*map(id, loaders_of(self._trainer))] != [*map(id, self._loaders)]:
+            self.division = self._new_division()
+        position = self._training.position
+        self.division.begin_pass(position.epoch, done, position.marks)
+        return done
+
+    def _open(self) -> int:
         trainer, training = self._trainer, self._training
         is_first = self._fetcher is None
         is_new = self._fetcher is not trainer.fit_loop._data_fetcher

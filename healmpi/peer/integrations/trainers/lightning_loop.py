@@ -248,7 +248,7 @@ class TeamLoop:
             self._is_extra = self._needs_extra_step()
         self.step_before_batch = self._step
         try:
-            loop.advance(fetcher)
+            loop.advance(self.passes.source)
         except _Overtaken:
             batches.total.ready -= 1
             batches.current.ready -= 1
@@ -363,7 +363,7 @@ class TeamLoop:
         """Do what is due, if the site has something new to show."""
         trainer, loop = self._trainer, self._loop
         if self.is_last:
-            self._callback._close(trainer)
+            self._callback._close()
         is_due = False
         if self._is_unvalidated or self._has_its_model:
             loop._batches_that_stepped -= 1  # as in a step that is made

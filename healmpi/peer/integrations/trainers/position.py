@@ -18,12 +18,13 @@ class Position(NamedTuple):
 
     - progress, global_step: the team's two counts now
     - steps, epoch: the site's own steps and finished epochs in this training
-    - batches: how many of the present epoch it has trained on
+    - batches: how many of the present epoch it has trained on, or left to other sites
     - seed: of that epoch's order
     - generators: their states when that epoch began, if its order follows from them and not `seed`
     - batching: how that epoch is cut into batches, or '' if that is unknown
     - site: where the site listens, or its host
     - plan, team_end: the site's last step and the team's, if epochs set them; or else 0
+    - marks: of those batches (training/marks.py)
     """
 
     progress: int = 0
@@ -37,6 +38,7 @@ class Position(NamedTuple):
     generators: str = ""
     plan: int = 0
     team_end: int = 0
+    marks: str = ""
 
     @staticmethod
     def parse(fields: Any) -> Position | None:
@@ -57,7 +59,7 @@ class Position(NamedTuple):
     def at(self, steps: int, epoch: int, batches: int = 0) -> Position:
         """Another position in this training, whose order is unknown."""
         moved = self._replace(steps=steps, epoch=epoch, batches=batches)
-        return moved._replace(seed=NO_SEED, generators="", batching="")
+        return moved._replace(seed=NO_SEED, generators="", batching="", marks="")
 
     def after(self, steps: int, epochs: Epochs) -> Position:
         """Where a site would be that had made so many steps itself."""

@@ -21,13 +21,17 @@ PROGRESS, GLOBAL_STEP = "progress", "global_step"
 """The values of `count`."""
 
 
-def check_following(follow_team: Any, count: Any) -> None:
+def count_of(follow_team: Any, count: Any) -> str:
+    """What a callback counts. Raises UsageError."""
     if not isinstance(follow_team, bool):
         raise UsageError("follow_team", follow_team, "expected True or False")
+    if count is None:
+        return GLOBAL_STEP if follow_team else PROGRESS
     if count not in (PROGRESS, GLOBAL_STEP):
         raise UsageError("count", count, f"expected {GLOBAL_STEP!r} or {PROGRESS!r}")
     if count == GLOBAL_STEP and not follow_team:
         raise UsageError("count", count, "expected it only with follow_team=True")
+    return count
 
 
 def warn_of_own_schedule(reason: str) -> None:

@@ -13,27 +13,35 @@ from torch import nn
 from healmpi.peer.checkpoint.migrations import in_first_training
 from healmpi.peer.checkpoint.resume import LONGEST_POSITION
 from healmpi.peer.integrations.sites.process_group import Ranks
+from healmpi.peer.integrations.trainers.output_folder import own_folder
 from healmpi.peer.integrations.trainers.position import (
     NO_SEED,
     Epochs,
     Position,
     warn_of_lost_position,
 )
-from healmpi.peer.integrations.trainers.reseeding import (
+from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP
+from healmpi.peer.launch.settings import launched
+from healmpi.peer.peer import SharingPeer, TrainerPeer
+from healmpi.peer.training.division import Division
+from healmpi.peer.training.model.optimizers.optimizers import unwrapped
+from healmpi.peer.training.reseeding import (
     Reseeding,
     generator_states,
     generators_of,
     set_generator_states,
 )
-from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP
-from healmpi.peer.peer import TrainerPeer
-from healmpi.peer.training.model.optimizers.optimizers import unwrapped
 from healmpi.settings import plural
 
 LOG = logging.getLogger("healmpi.peer")
 
 LONGEST_STATES = LONGEST_POSITION - 2000
 """Those of a dozen generators. With more, a restart does not repeat the order of its epoch."""
+
+OWN_PASSES = (
+    "a site that counts its own epochs cannot leave any to others. Shuffle the loader, or leave "
+    "`count` and `follow_team` at their defaults"
+)
 
 
 def counts_at(count: str, saved: Position, steps: int) -> dict[str, int]:
@@ -52,6 +60,7 @@ class Training:
     - defaults, given: the arguments of Peer from the trainer and from the user. `end` removes from
       `given` those that hold for one training only
     - resumed: the position that the trainer has restored
+    - name: of the site, for its folders
     """
 
     def __init__(
@@ -77,6 +86,8 @@ class Training:
         self._stretched_step = 0
         self.peer = TrainerPeer(model, **self.arguments)
         self.course = self.peer.course
+        launch = launched()
+        self.name = launch.name if launch else self._site
 
     def may_go_on(self, model: nn.Module, optimizer: Any) -> bool:
         """Whether the open peer fits a training that begins again after an exception."""
@@ -106,7 +117,7 @@ class Training:
         arguments = {name: one for name, one in self.arguments.items() if name not in skipped}
         arguments |= {"progress": rank, "global_step": 0, "min_peers": self.course.trainers}
         with self.course.tensors.all_thawed():
-            peer = TrainerPeer(self.model, **arguments)
+            peer = SharingPeer(self.model, **arguments)
             peer.close()
             is_own = peer.course.keeps_generators
             peer.course.end()
@@ -120,6 +131,39 @@ class Training:
     def exchange(self, value: Any) -> list[Any]:
         """The value of each rank."""
         return [value] if self._ranks is None else self._ranks.exchange(value)
+
+    # Files and figures.
+
+    def own_folder(self, folder: str) -> str:
+        """Where this site writes what its script wants in a folder."""
+        own = folder
+        if self._ranks is None or self._ranks.is_first:
+            own = own_folder(folder, self.name, is_restart=self.peer.global_step > 0)
+            if own != folder:
+                LOG.info("another site writes in %s, so this one writes in %s", folder, own)
+        own, *_ = self.exchange(own)
+        return own
+
+    @property
+    def has_had_company(self) -> bool:
+        """Whether other sites may run this script now. A restart after the end cannot know."""
+        board = self.course.board
+        return board is None or self.course.trainers > 1 or len(board.contributions) != 1
+
+    def team_figures(self) -> dict[str, float]:
+        """For the trainer's loggers. Only the first rank has any, and only in company."""
+        if self.course.board is None or self.course.session.place.size == 1:
+            return {}
+        status = self.peer.status()
+        members = status["members"]
+        intervals = [member["interval_steps"] for member in members if member["interval_steps"]]
+        figures = {
+            "team_loss": status["loss"],
+            "team_peers": self.course.session.place.size,
+            "team_steps": status["progress"],
+            "team_steps_between_averages": max(intervals, default=None),
+        }
+        return {name: value for name, value in figures.items() if value is not None}
 
     # The plan.
 
@@ -260,10 +304,20 @@ class Training:
         )
         return batches
 
-    def step(self, samples: int | None, steps: int, batches: int, ends_epoch: bool) -> None:
-        """Make the peer's step. steps, batches: as in the Position after it."""
+    def division_of(self, loaders: Sequence[Any], epochs: Epochs, unit: int) -> Division:
+        has_own_passes = epochs.limit is not None and math.isfinite(epochs.batches)
+        return Division(self.course, loaders, unit, OWN_PASSES if has_own_passes else "")
+
+    def step(
+        self, samples: int | None, steps: int, batches: int, marks: str, ends_epoch: bool
+    ) -> None:
+        """Make the peer's step. steps, batches, marks: as in the Position after it."""
         position = self.position._replace(
-            steps=steps, batches=batches, plan=self._shared_plan, team_end=self.team_end
+            steps=steps,
+            batches=batches,
+            marks=marks,
+            plan=self._shared_plan,
+            team_end=self.team_end,
         )
         if ends_epoch:
             position = position.at(steps, position.epoch + 1)

@@ -5,15 +5,17 @@ The Trainer would compute that position from its `global_step`, which may count 
 
 from __future__ import annotations
 
+import itertools
 import math
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from transformers import TrainerState, TrainingArguments
 from transformers.trainer_utils import has_length
 
 from healmpi.peer.integrations.trainers.position import Epochs, Position
-from healmpi.peer.integrations.trainers.reseeding import generator_states, is_shuffled
 from healmpi.peer.integrations.trainers.training import Training
+from healmpi.peer.training.reseeding import generator_states, is_shuffled
 
 STATE_KEY = "healmpi"
 """Of the position, among the states of callbacks in trainer_state.json."""
@@ -51,7 +53,8 @@ class TrainerData:
         self.has_stepped = False
         self._training = training
         self._args = args
-        self._batches = 0
+        self._loss: Any = 0.0  # of the present step
+        self.division = training.division_of([loader], self.epochs, self.epochs.accumulation)
 
     @property
     def samples(self) -> int | None:
@@ -73,7 +76,8 @@ class TrainerData:
     def begin_epoch(self) -> None:
         self.epoch = max(self.epoch + 1, self._training.position.epoch)
         done = self._prepare(self.epoch)
-        self._batches = 0 if self._args.ignore_data_skip else done
+        skipped = 0 if self._args.ignore_data_skip else done
+        self.division.begin_pass(self.epoch, skipped, self._training.position.marks)
 
     def _prepare(self, epoch: int) -> int:
         sizes = f"{self.batch_size} ({self.epochs.accumulation} in a step)"
@@ -81,15 +85,26 @@ class TrainerData:
         states = generator_states([self.loader])
         return self._training.begin_epoch(epoch, self.epochs, [self.loader], sizes, states)
 
-    def count_batch(self) -> None:
-        self._batches += 1
+    def get_batch_samples(
+        self, get: Callable[..., Any], epoch_iterator: Iterator[Any], *given: Any, **more: Any
+    ) -> Any:
+        """This and the next stand in for the Trainer's methods."""
+        return get(map(self.division.take, itertools.repeat(epoch_iterator)), *given, **more)
+
+    def training_step(self, step: Callable[..., Any], *given: Any, **more: Any) -> Any:
+        loss = step(*given, **more)  # its share of the step's
+        self._loss = self._loss + loss.detach()
+        return loss
 
     def step(self, state: TrainerState) -> None:
         training = self._training
         self.has_stepped = True
-        self.count_batch()
-        ends_epoch = self._batches == self.epochs.batches
-        training.step(self.samples, training.position.steps + 1, self._batches, ends_epoch)
+        training.course.note_loss(self._loss)
+        self._loss = 0.0
+        batches = self.division.batches
+        steps = training.position.steps + 1
+        ends_epoch = batches == self.epochs.batches
+        training.step(self.samples, steps, batches, self.division.marks, ends_epoch)
         _callback_states(state)[STATE_KEY] = training.position._asdict()
 
     def arguments_of_epoch(self, checkpoint: str | None) -> dict[str, Any]:
@@ -99,6 +114,6 @@ class TrainerData:
         return {
             "epoch": self.epoch,
             "epochs_trained": self.epoch,
-            "steps_trained_in_current_epoch": self._batches,
-            "resume_from_checkpoint": checkpoint or ("" if self._batches else None),
+            "steps_trained_in_current_epoch": self.division.batches,
+            "resume_from_checkpoint": checkpoint or ("" if self.division.batches else None),
         }

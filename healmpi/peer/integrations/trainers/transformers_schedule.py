@@ -174,9 +174,7 @@ class TrainerSchedule:
                 self._end_epoch()
         else:
             control = self._call_event(event, *arguments, **objects)
-            if event == "on_substep_end":
-                self._data.count_batch()
-            elif event == "on_optimizer_step":
+            if event == "on_optimizer_step":
                 self._hold_step()
             elif event == "on_evaluate" and control.should_training_stop:
                 self._close()
@@ -196,7 +194,8 @@ class TrainerSchedule:
         state = self._state
         self._held_scheduler.close()
         self._data.step(state)
-        if self._follows and (self._is_held or self._goal > state.global_step):
+        has_moved = self._follows and (self._is_held or self._goal > state.global_step)
+        if has_moved or self._data.division.has_dropped:
             self._has_left_own_steps = True
         if self._is_held:
             self._jump_to(state.global_step - 1)

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import math
 import random
+from functools import partial
 
 import pytest
 import torch
@@ -17,6 +18,11 @@ from healmpi.peer.checkpoint.folder import Folder
 pytestmark = pytest.mark.filterwarnings("ignore:::lightning", "ignore:::torch")
 
 EPOCHS = 3
+
+
+@pytest.fixture
+def callback_of(callback_of):
+    return partial(callback_of, count="progress")
 
 
 class Stop(Exception):

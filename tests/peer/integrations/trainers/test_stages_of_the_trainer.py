@@ -126,7 +126,7 @@ def test_an_evaluation_that_a_kill_has_cut_off_is_made_up_for(
     second = run_of(restart_of(count=count), **settings).train()
     assert len(second.steps) == 20 - step
     assert first.evaluated + second.evaluated == pytest.approx(plain.evaluated)
-    assert {path.name for path in (tmp_path / "out").iterdir()} == {
+    assert {path.name for path in (tmp_path / "out").iterdir()} - {"_peers"} == {
         "checkpoint-10",
         "checkpoint-20",
     }
@@ -342,7 +342,7 @@ def test_the_callbacks_of_a_slow_site_see_each_step_and_epoch_once(
     run.before_step = overtake
     assert len(run.train().steps) == 3 + 16
     assert hooks.events == alone.events
-    assert {path.name for path in (tmp_path / "out").iterdir()} == {
+    assert {path.name for path in (tmp_path / "out").iterdir()} - {"_peers"} == {
         f"checkpoint-{step}" for step in (20, 30, 40)
     }
 

@@ -1,4 +1,4 @@
-"""The Trainer and Lightning follow a team. Expected values come from runs without a peer."""
+"""The Trainer and Lightning follow the steps of a whole team. Expected values come from runs without a peer."""
 
 import json
 import os
@@ -26,6 +26,11 @@ FALLING = np.linspace(0.1, 0, 20, endpoint=False)
 
 only_lightning = pytest.mark.parametrize("library", ["lightning"], indirect=True)
 only_transformers = pytest.mark.parametrize("library", ["transformers"], indirect=True)
+
+
+@pytest.fixture
+def callback_of(callback_of):
+    return partial(callback_of, count="progress")
 
 
 def add_partner(team, number, **arguments):
@@ -307,7 +312,7 @@ def test_the_trainers_intervals_count_the_teams_steps_or_the_sites_epochs(
     assert {row["step"]: row["loss"] for row in history if "loss" in row} == means
     assert history[-1]["train_loss"] == 11
     assert [10 * row["epoch"] for row in history if "eval_loss" in row] == pytest.approx(own_steps)
-    assert sorted(os.listdir(tmp_path / "out")) == [f"checkpoint-{step}" for step in means]
+    assert sorted(os.listdir(tmp_path / "out")) == ["_peers", *(f"checkpoint-{n}" for n in means)]
 
 
 @only_lightning
@@ -388,7 +393,9 @@ def test_early_stopping_warns_if_the_team_trains_on(
     run.after_step = after_step
     assert len(run.train().steps) == 4
     closing.shutdown()
-    assert sum("early stopping" in warning for warning in warned()) == (partner == "trains on")
+    assert sum("lacks the further steps" in warning for warning in warned()) == (
+        partner == "trains on"
+    )
 
 
 def test_the_callback_needs_no_global_hook(run_of, callback_of):

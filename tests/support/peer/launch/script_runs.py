@@ -139,6 +139,7 @@ class Machine:
         done = finish(self._process, DEADLINE_S)
         rows = rows_in(self.record)[sum(len(life.rows) for life in self.lives) :]
         files = {str(path.relative_to(self.folder)) for path in self.folder.glob("*.*/**/*.*")}
+        files = {name for name in files if not name.endswith(".lock")}
         self.lives.append(Life(done.code, done.err, rows, files, self._saved_steps()))
         (self.folder / f"life-{len(self.lives)}.txt").write_text(done.err)
         return self.lives[-1]

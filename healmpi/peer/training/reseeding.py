@@ -12,19 +12,20 @@ import base64
 import json
 import random
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, ValuesView
 from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, DistributedSampler, RandomSampler, Sampler
 
 from healmpi.peer.stages import generators
 from healmpi.peer.stages.generators import SEED_LIMIT
+from healmpi.peer.training.sampler import TeamSampler
 
-INNER_PARTS = ("base_dataloader", "batch_sampler", "sampler")
-"""The attributes under which the loaders and samplers of torch and accelerate wrap each other."""
+DATA_NAMES = ("dataset", "data_source")
+"""The attributes under which loaders and samplers have their data. Its seeds must stay."""
 
 SEED_NAMES = ("seed", "initial_seed")
 """As in torch's DistributedSampler and accelerate's SeedableRandomSampler."""
@@ -60,7 +61,7 @@ class Reseeding:
             _Source(f"numpy {np.random.rand()}", np.random.seed),
             _Source(f"torch {_drawn(torch.default_generator)}", torch.manual_seed),
         ]
-        for part in _parts_of(loaders):
+        for part in parts_of(loaders):
             if (vars(part).get("num_replicas") or 1) <= ranks:
                 sources += self._sources_in(part)
         states = [one for own in all_gather([source.state for source in sources]) for one in own]
@@ -96,7 +97,7 @@ class Reseeding:
 
 def generators_of(loaders: Sequence[Any]) -> list[torch.Generator]:
     """Those of the loaders and their samplers, each once, unless a sampler seeds its own."""
-    parts = [vars(part) for part in _parts_of(loaders)]
+    parts = [vars(part) for part in parts_of(loaders)]
     found = [part.get("generator") for part in parts if "initial_seed" not in part]
     return [*dict.fromkeys(one for one in found if isinstance(one, torch.Generator))]
 
@@ -114,7 +115,7 @@ def set_generator_states(loaders: Sequence[Any], states: str) -> None:
 
 def is_shuffled(loaders: Sequence[Any]) -> bool:
     """Whether all loaders are known to have a random order."""
-    return all(any(map(_shuffles, _parts_of([loader]))) for loader in loaders)
+    return all(any(map(_shuffles, parts_of([loader]))) for loader in loaders)
 
 
 def _shuffles(part: Any) -> bool:
@@ -123,16 +124,42 @@ def _shuffles(part: Any) -> bool:
     return is_sampler and ("generator" in attributes or attributes.get("shuffle") is True)
 
 
-def _parts_of(loaders: Sequence[Any]) -> Iterator[Any]:
-    """The loaders and all that they wrap, each once."""
+def is_reshuffled(loaders: Sequence[Any]) -> bool:
+    """Whether new seeds are sure to give these loaders another order, or they have their own part."""
+    return any(
+        isinstance(part, RandomSampler | TeamSampler)
+        or (isinstance(part, DistributedSampler) and part.shuffle)
+        for part in parts_of(loaders)
+    )
+
+
+def parts_of(loaders: Sequence[Any]) -> Iterator[Any]:
+    """The loaders and all loaders and samplers that they hold, each once."""
     seen = set()
     waiting = [*loaders]
     while waiting:
         part = waiting.pop()
         if hasattr(part, "__dict__") and id(part) not in seen:
             seen.add(id(part))
-            waiting += [vars(part).get(name) for name in INNER_PARTS]
+            for name, value in vars(part).items():
+                waiting += [] if name in DATA_NAMES else _parts_in(value)
             yield part
+
+
+def _parts_in(value: Any) -> list[Any]:
+    """A list may also have millions of indices, so its first entry decides."""
+    if isinstance(value, dict):
+        value = value.values()
+    if not isinstance(value, list | tuple | ValuesView):
+        return [value] if _is_part(value) else []
+    return [*filter(_is_part, value)] if _is_part(next(iter(value), None)) else []
+
+
+def _is_part(value: Any) -> bool:
+    kind = type(value)
+    is_data = hasattr(kind, "__getitem__")
+    is_iterator = hasattr(kind, "__next__") and not isinstance(value, Sampler)
+    return hasattr(kind, "__iter__") and not (is_data or is_iterator)
 
 
 def _drawn(generator: torch.Generator) -> int:
