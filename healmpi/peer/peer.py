@@ -304,7 +304,7 @@ class Peer:
         """
         if end is not None:
             return counted_loops.batches_for(self.steps(end), self._course, loader)
-        if self._epochs is None:
+        if self._epochs is None or not self._epochs.is_running:
             raise UsageError("end", end, "expected a number of steps, or a loop over peer.epochs")
         return self._epochs.batches(loader, self._schedulers.before_step)
 

@@ -119,6 +119,7 @@ class Epochs:
         self._count = count
         self._course = course
         self._before_epoch = before_epoch
+        self.is_running = False
         self._epoch = 0
         self._has_measured = False
         self._passes: Passes | None = None
@@ -127,6 +128,7 @@ class Epochs:
         course = self._course
         if noted := (course.notes or {}).get("epoch_steps"):
             course.plan(self._count * noted, is_shared=True)
+        self.is_running = True
         try:
             while self._begin_epoch():
                 own_steps = course.own_steps
@@ -135,6 +137,7 @@ class Epochs:
                     self._measure(course.own_steps - own_steps)
                 self._epoch += 1
         finally:
+            self.is_running = False
             if self._passes is not None:
                 self._passes.close()
 

@@ -127,11 +127,11 @@ def test_the_longest_loader_sets_the_epoch_of_all(team):
 
 def test_bad_arguments_are_refused(team):
     peer = team.add(0)
+    assert [*peer.epochs(0)] == []
     with pytest.raises(UsageError, match=r"expected a number of steps, or a loop over peer.epochs"):
         peer.batches(LOADER)
     with pytest.raises(UsageError, match="expected a whole number of epochs"):
         peer.epochs(2.5)
-    assert [*peer.epochs(0)] == []
 
 
 @pytest.mark.parametrize("pace", ["epochs", "fractions", "twice"])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+from operator import itemgetter
 from typing import Any
 
 from torch.utils.data import DataLoader, IterableDataset
@@ -56,11 +57,12 @@ class Passes:
     def _new_division(self) -> Division:
         self._loaders = loaders_of(self._trainer)
         epochs = epochs_of(self._trainer, self._training.follows_fastest)
-        return self._training.division_of(self._loaders, epochs, unit=1)
+        return self._training.division_of(self._loaders, epochs)
 
     def __next__(self) -> Any:
         """With `done`, this stands in for Lightning's fetcher."""
-        return self.division.take(self._fetcher)
+        batches = map(itemgetter(0), iter(self._fetcher.__next__, None))
+        return self.division.take(batches), 0, 0  # Lightning reads neither index
 
     @property
     def done(self) -> bool:

@@ -304,9 +304,10 @@ class Training:
         )
         return batches
 
-    def division_of(self, loaders: Sequence[Any], epochs: Epochs, unit: int) -> Division:
-        has_own_passes = epochs.limit is not None and math.isfinite(epochs.batches)
-        return Division(self.course, loaders, unit, OWN_PASSES if has_own_passes else "")
+    def division_of(self, loaders: Sequence[Any], epochs: Epochs) -> Division:
+        has_own_passes = math.isfinite(epochs.batches) and not self.follows_fastest
+        obstacle = OWN_PASSES if has_own_passes else ""
+        return Division(self.course, loaders, epochs.accumulation, obstacle)
 
     def step(
         self, samples: int | None, steps: int, batches: int, marks: str, ends_epoch: bool

@@ -54,7 +54,7 @@ class TrainerData:
         self._training = training
         self._args = args
         self._loss: Any = 0.0  # of the present step
-        self.division = training.division_of([loader], self.epochs, self.epochs.accumulation)
+        self.division = training.division_of([loader], self.epochs)
 
     @property
     def samples(self) -> int | None:
@@ -107,13 +107,20 @@ class TrainerData:
         training.step(self.samples, steps, batches, self.division.marks, ends_epoch)
         _callback_states(state)[STATE_KEY] = training.position._asdict()
 
-    def arguments_of_epoch(self, checkpoint: str | None) -> dict[str, Any]:
+    def arguments_of_epoch(self, given: dict[str, Any], checkpoint: str | None) -> dict[str, Any]:
         """Those of the Trainer's `_run_epoch`. checkpoint: whose random state it shall load."""
         if hasattr(self.loader, "set_epoch"):  # a loader that skips may hide its sampler
             self.loader.set_epoch(self.epoch)
-        return {
+        read = self.division.batches
+        accumulation = self.epochs.accumulation
+        # A stream's pass ends after `max_steps`, among which the Trainer counts those of other sites.
+        of_others = max(0, read // accumulation - self._training.position.steps)
+        extension = of_others if math.isinf(self.epochs.batches) else 0
+        return given | {
             "epoch": self.epoch,
             "epochs_trained": self.epoch,
-            "steps_trained_in_current_epoch": self.division.batches,
-            "resume_from_checkpoint": checkpoint or ("" if self.division.batches else None),
+            "steps_in_epoch": given["steps_in_epoch"] + extension * accumulation,
+            "num_update_steps_per_epoch": given["num_update_steps_per_epoch"] + extension,
+            "steps_trained_in_current_epoch": read,
+            "resume_from_checkpoint": checkpoint or ("" if read else None),
         }

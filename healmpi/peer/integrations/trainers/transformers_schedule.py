@@ -141,7 +141,7 @@ class TrainerSchedule:
             trainer.control.should_epoch_stop = False
             self._data.begin_epoch()
             self._begin_epoch()
-            run_epoch(**given | self._data.arguments_of_epoch(checkpoint))
+            run_epoch(**self._data.arguments_of_epoch(given, checkpoint))
             checkpoint = None
             is_last_pass = self._data.epoch + 1 >= self._state.num_train_epochs
             trainer.control.should_training_stop |= is_last_pass and not self._has_left_own_steps

@@ -1,5 +1,6 @@
 """Two sites run one script with default options, the same data and the same folders."""
 
+import contextlib
 import csv
 import itertools
 import json
@@ -8,7 +9,7 @@ from pathlib import Path
 import pytest
 import torch
 from support import launch
-from support.peer.integrations.twin_sites import SAMPLES
+from support.peer.integrations.twin_sites import SAMPLES, Stream
 from support.peer.peers import free_address
 from torch.utils.data import DataLoader
 
@@ -84,3 +85,44 @@ def test_a_site_that_counts_its_own_epochs_refuses_the_batches_of_another(
     with pytest.raises(UsageError, match=r"another peer has the same batches.*Shuffle"):
         run.train()
     assert not run.steps
+
+
+@pytest.mark.parametrize("accumulation", [1, 2])
+@pytest.mark.parametrize("order", ["sequential", "stream"])
+def test_a_restart_goes_on_in_its_part_of_the_data(
+    library, team, run_of, callback_of, tmp_path, monkeypatch, order, accumulation
+):
+    """The founder has the same batches, and makes no step. The site dies after 12 of its 20."""
+    monkeypatch.setattr(division, "ANSWER_TIMEOUT_S", 280)
+    data = Stream() if order == "stream" else SAMPLES
+    founder = team.add(1, model=torch.nn.ParameterDict({"weight": torch.zeros(1)}))
+    settings = {"accumulate_grad_batches": accumulation}
+    if library == "transformers":
+        settings = {"gradient_accumulation_steps": accumulation}
+        settings["train_sampling_strategy"] = "sequential"
+    trained = []
+    for last in 12 * accumulation + 1, None:
+        place = {"listen": free_address(), "join": team.addresses[1]}
+        callback = callback_of(**place, checkpoint=tmp_path / "state", linger=0)
+        run = run_of(callback, **settings)
+        if library == "transformers":
+            run.trainer.train_dataset = data
+            loader = run.trainer.get_train_dataloader()
+        else:
+            loader = run.loader = DataLoader(data, 4)
+        if last:
+            helper = team.add(2, [1], torch.nn.ParameterDict({"weight": torch.zeros(1)}))
+            launch.wait_until(lambda: founder.world_size == 2, 280, "the founder has company")
+            with monkeypatch.context() as patch:
+                patch.setattr(division, "ANSWER_TIMEOUT_S", 0)
+                next(founder.batches(loader, 100))
+            helper.__exit__(Exception)
+            launch.wait_until(lambda: founder.world_size == 1, 280, "it is alone again")
+        run.before_step = lambda number, last=last: 1 / (number != last)
+        with contextlib.suppress(ZeroDivisionError):
+            run.train()
+        callback.peer.__exit__(ZeroDivisionError)
+        launch.wait_until(lambda: founder.world_size == 1, 280, "the site has gone")
+        trained += [samples[0] // 4 for samples in run.each("samples")]
+    own = [index for index in range(100) if index // accumulation % 2]
+    assert trained == own[: 20 * accumulation]
