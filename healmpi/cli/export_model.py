@@ -73,7 +73,9 @@ def _chosen_stage(first: Path, stage: int | None) -> tuple[Path, str]:
 def _export_team(first: Path, out: Path, node: int | None, force: bool, stage: int | None) -> str:
     """Write the model in a team's checkpoint, and say what it is. Raises UsageError and OSError."""
     from healmpi.learning.models import files
+    from healmpi.learning.privacy.options import NODE
     from healmpi.peer.checkpoint.folder import read_latest
+    from healmpi.peer.checkpoint.local_file import read_local
     from healmpi.peer.training.model.carried import pretrained
     from healmpi.peer.training.model.carried.saved_tensors import SavedTensors
     from healmpi.peer.training.model.vector.plain_names import listed
@@ -100,9 +102,15 @@ def _export_team(first: Path, out: Path, node: int | None, force: bool, stage: i
     except ValueError as error:
         raise UsageError("FOLDER", str(folder), str(error)) from None
     del snapshot  # its vectors take twice the model's memory, and the writer makes copies
-    unfit = [] if out.suffix in files.TORCH else model.keep_real_tensors()
     local = schema.options.get("model", {}).get("local")
     lines = [f"wrote {out}: the team's model after {progress} steps{in_stage}"]
+    lacks_noise = schema.options.get("privacy", {}).get("unit") == NODE
+    if local and not lacks_noise and (own := read_local(folder, "FOLDER")):
+        model.add(own.values)
+        model.absent += own.absent
+        lines[0] += f", with this peer's own model.local = {local}"
+        local = None
+    unfit = [] if out.suffix in files.TORCH else model.keep_real_tensors()
     if not out.suffix:
         frozen = [] if pretrained.ADAPTER_CONFIG in configs else model.absent
         _check_folder(out, configs, lacking=listed([*frozen, *unfit, *(local or ())]))
@@ -115,7 +123,8 @@ def _export_team(first: Path, out: Path, node: int | None, force: bool, stage: i
     if unfit:
         lines.append(f"absent, since only a .pt file takes them: {listed(unfit)}")
     if local:
-        lines.append(f"absent, since each peer has its own: model.local = {local}")
+        why = "they have no noise" if lacks_noise else "each peer has its own"
+        lines.append(f"absent, since {why}: model.local = {local}")
     if model.absent or unfit or local:
         lines.append("load the file with strict=False into a model that has these tensors")
     return "\n".join(lines)

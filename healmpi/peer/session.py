@@ -20,6 +20,7 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.machine import launchers
 from healmpi.peer.arguments import Arguments
 from healmpi.peer.checkpoint.folder import Folder
+from healmpi.peer.checkpoint.local_file import LocalCapture
 from healmpi.peer.checkpoint.lock import LEASE_S
 from healmpi.peer.checkpoint.resume import Restart, start_of
 from healmpi.peer.checkpoint.revocations import SavedRevocations
@@ -166,7 +167,10 @@ class Session:
             self._launch.tell(HAS_PEER)
         with exiting_on_sigterm(), contextlib.ExitStack() as undo:
             self._set_up(plan, given, stage, timeout, undo)
-            self._steps = LastSteps(self._loop, self._thread, access, self.unit)
+            local = None
+            if self.writer and plan.config.model.local:
+                local = LocalCapture(model, self.writer)
+            self._steps = LastSteps(self._loop, self._thread, access, self.unit, local)
             undo.pop_all()
         self.is_open = True
         self._thread.start()

@@ -2,12 +2,13 @@
 
     team-00000041.npz   the checkpoint before the newest
     team-00000042.npz   the newest; the number counts the saves in this folder
+    local.bin           the layers in `model.local` (local_file.py)
     revoked-TEAM.txt    the revoked members (revocations.py)
     team.lock           locked by the process that saves
     given-up/           a folder like this one for each model that was dropped for another team's
 
-A file gets its name only when it is whole and on the disk, and never changes after that. So readers
-need no lock. Hubs use this module, so it imports no torch.
+A checkpoint gets its name only when it is whole and on the disk, and never changes after that. So
+readers need no lock. Hubs use this module, so it imports no torch.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ import errno
 import logging
 import re
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 from healmpi.files import atomic
 from healmpi.files.locks import Taken
@@ -40,6 +42,7 @@ LOG = logging.getLogger("healmpi.peer")
 NAME = re.compile(r"team-([0-9]{8,})\.npz")
 TEMPORARY_NAME = re.compile(r"team-[0-9a-f]{16}\.tmp")
 LOCK_NAME = "team.lock"
+LOCAL_NAME = "local.bin"
 GIVEN_UP = "given-up"
 
 
@@ -93,6 +96,11 @@ class Folder:
         self._keep_last_good(older)
         self._last_saved = _stamp_of(path)
 
+    def save_local(self, data: bytes) -> None:
+        """Replace the file of the local layers. Raises OSError."""
+        with self._replacing(self.path / LOCAL_NAME) as file:
+            file.write(data)
+
     def new_place(self, given_up: Snapshot) -> Path:
         """A new path under given-up/, in which `set_aside` can save this checkpoint."""
         return self.path / GIVEN_UP / f"{given_up.progress}-steps-{secrets.token_hex(4)}"
@@ -100,12 +108,19 @@ class Folder:
     def set_aside(self, given_up: Snapshot, place: Path) -> None:
         """Save a model that is dropped for another team's. It is never deleted. Raises OSError."""
         _make_folder(place)
+        if (self.path / LOCAL_NAME).exists():
+            atomic.write_whole(place / LOCAL_NAME, (self.path / LOCAL_NAME).read_bytes())
         self._write(given_up, place / _name_of(1))
 
     def _write(self, snapshot: Snapshot, path: Path) -> None:
+        with self._replacing(path) as file:
+            write_snapshot(file, snapshot._replace(key=snapshot.key or self.key))
+
+    @contextlib.contextmanager
+    def _replacing(self, path: Path) -> Iterator[BinaryIO]:
         with atomic.replacing(path, self._temporary()) as temporary:
             with atomic.synced_file(temporary) as file:
-                write_snapshot(file, snapshot._replace(key=snapshot.key or self.key))
+                yield file
             self._check_open()
         sync_folder(path.parent)
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
+from healmpi.peer.checkpoint.local_file import restore_local
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.model_info import ModelInfo
@@ -65,6 +66,8 @@ def start_of(
 ) -> tuple[Snapshot, Restart]:
     """The most trained state among a peer's model and its checkpoints. Raises UsageError.
 
+    The model gets the local layers of the peer's own folder, unless it is further than that.
+
     - steps, global_step: how many the model has been trained for, as in `state_of`
     - neighbours: the checkpoint folders of other addresses
     - training_id: of the only training that an empty folder takes from those
@@ -76,6 +79,8 @@ def start_of(
     check_fit(saved, own)
     further = _further_beside(saved, _heads_in(neighbours, model, own), training_id)
     check_fit(further, own)
+    if steps <= (saved.progress if saved else 0):
+        restore_local(model, folder.path)
     best = saved if further is None else further.under_key(folder.key)
     if best is None:
         return state_of(model, own, steps, global_step), Restart()

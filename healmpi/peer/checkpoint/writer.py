@@ -50,12 +50,15 @@ class CheckpointWriter:
 
     - saved: its last good checkpoint
     - error: why its last save has failed, or ''
+    - local: the file of the peer's local layers, for the next save. Any thread may set it
     """
 
     def __init__(self, folder: Folder, interval: int):
         self.folder = folder
         self.saved: Saved | None = None
         self.error = ""
+        self.local = b""
+        self._saved_local = self.local
         self._interval = interval
         self._due = interval
         self._version: Hashable = None  # of the state that is saved, or being saved
@@ -91,9 +94,10 @@ class CheckpointWriter:
         return place
 
     def save(self, now: int, version: Hashable, state: Callable[[], Snapshot]) -> None:
-        """Begin to write `state()`, unless this version is saved. Version None: only backups."""
+        """Begin to write `state()`, unless this version is saved. Version None: only the rest."""
         is_new = version not in (None, self._version)
-        if self.is_busy or not (is_new or self._given_up):
+        has_local = self.local is not self._saved_local  # a loop may train nothing else
+        if self.is_busy or not (is_new or has_local or self._given_up):
             return
         self._version = version
         self._due = now + self._interval
@@ -114,6 +118,9 @@ class CheckpointWriter:
             while self._given_up:
                 self.folder.set_aside(*self._given_up[0])
                 self._given_up.popleft()
+            if (local := self.local) is not self._saved_local:
+                self.folder.save_local(local)
+                self._saved_local = local
             if state is not None:
                 self.folder.save(state)
                 self.saved = Saved(state.progress, now)

@@ -7,10 +7,12 @@ import math
 import secrets
 import socket
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from healmpi.peer.checkpoint.local_file import restore_local
 from healmpi.peer.checkpoint.resume import Restart
 from healmpi.peer.protocol.description import StageId
 from healmpi.peer.session import SEED_BITS, Status
@@ -29,6 +31,7 @@ class EndedStage:
 
     - first: the global step at which the loop comes to this stage, as after unfreezing
     - reached: the global step of the loop so far
+    - folder: has the peer's local layers; None if the model has the latest ones
     - is_outrun: the loop has had more steps than the stage
     """
 
@@ -36,8 +39,15 @@ class EndedStage:
     place = Place()
 
     def __init__(
-        self, model: BorrowedModel, result: Result, optimizer: Any, first: int, reached: int
+        self,
+        model: BorrowedModel,
+        result: Result,
+        optimizer: Any,
+        first: int,
+        reached: int,
+        folder: Path | None,
     ):
+        self._folder = folder
         self._model = model
         self.result = result
         self._accumulation = Accumulation(optimizer)
@@ -59,6 +69,8 @@ class EndedStage:
             start += len(fragment)
         with contextlib.suppress(ValueError):  # as for a newcomer
             self._model.load_carried(snapshot.carried)
+        if self._folder is not None:
+            restore_local(self._model, self._folder)
 
     @property
     def is_outrun(self) -> bool:

@@ -149,9 +149,13 @@ class Stage:
             return self._given.is_managed and progress <= end.progress and not trains_on
         return False
 
-    def _take(self, result: Result, reached: int = 0) -> None:
+    def _take(self, result: Result, reached: int | None = None) -> None:
+        """reached: as in EndedStage; None unless the loop has just trained in this stage."""
+        folder = self.store.folder if self.store and reached is None else None
         first = steps_in(self._given.global_step, "global_step") or 0
-        self._part = EndedStage(self._model, result, self._given.optimizer, first, reached)
+        self._part = EndedStage(
+            self._model, result, self._given.optimizer, first, reached or 0, folder
+        )
         if not self._is_site:
             SHUTDOWN.add(self._part)
 
@@ -168,7 +172,7 @@ class Stage:
             cure = "" if is_final else ". To train on, raise its steps or epochs"
             LOG.info(text, self.id.number, end.global_step, cure)
 
-    def _take_sent(self, passed: StagePassed, reached: int = 0) -> None:
+    def _take_sent(self, passed: StagePassed, reached: int | None = None) -> None:
         try:
             end = End.from_json(passed.end)._replace(epsilon=passed.epsilon)
             snapshot = read_snapshot(io.BytesIO(passed.checkpoint))
@@ -191,7 +195,7 @@ class Stage:
             session = self._part
             assert isinstance(session, Session)
             session.give_up(passed)
-            self._take_sent(passed)
+            self._take_sent(passed, reached=0)
 
     @property
     def standing(self) -> Standing:

@@ -19,6 +19,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi.learning.privacy.options import NONE, SAMPLE
+from healmpi.peer.checkpoint.local_file import LocalCapture
 from healmpi.peer.member_thread import MemberThread
 from healmpi.peer.shutdown import NEEDED_STEP_TIMEOUT_S, NEXT_STEP_TIMEOUT_S, SAVE_TIMEOUT_S
 from healmpi.peer.training.fingerprint import Fingerprint
@@ -57,10 +58,19 @@ class LastSteps:
     """Wraps a Loop, so that the user's thread and the shutdown thread can both end it.
 
     - unit: the option `privacy.unit`
+    - local: None unless the peer has local layers and a checkpoint
     - shutdowns: how many shutdowns have been carried out inside `step`
     """
 
-    def __init__(self, loop: Loop, thread: MemberThread, access: ModelAccess, unit: str):
+    def __init__(
+        self,
+        loop: Loop,
+        thread: MemberThread,
+        access: ModelAccess,
+        unit: str,
+        local: LocalCapture | None = None,
+    ):
+        self._local = local
         self._loop = loop
         self._thread = thread
         self._shared = thread.shared
@@ -108,9 +118,13 @@ class LastSteps:
             self._loop.step(samples, self._trained.note_step)
             if self._loop.is_waiting:
                 self._await_averages()
+            if self._local:
+                self._local.renew_if_due()
             if (shutdown := self._shutdown) is not None:
                 self._shutdown = None
                 self.shutdowns += 1
+                if self._local:
+                    self._local.renew()
                 self._loop.flush()
             if self._loop.loads != loads or self._unit != NONE:  # a guard loads by itself
                 self._trained.accept()
@@ -140,6 +154,8 @@ class LastSteps:
             # With this unit the guard refuses any other change.
             is_trained = self._unit == SAMPLE or self._trained.are_present()
             if is_trained:
+                if self._local:
+                    self._local.renew()
                 self._loop.submit_last(linger_s, patience_s)
             else:
                 self._loop.end_without_model(linger_s)
@@ -204,6 +220,9 @@ class LastSteps:
 
     def _submit(self) -> str:
         """Submit the unsent steps outside `peer.step()`. Returns why that has failed, or ''."""
+        with contextlib.suppress(RuntimeError, MemoryError):  # the earlier copy is saved
+            if self._local and self._trained.are_present():
+                self._local.renew_between_steps()
         if not self._loop.unsent_steps:
             with contextlib.suppress(RuntimeError, MemoryError):  # the earlier capture is saved
                 self._loop.capture_skipped()

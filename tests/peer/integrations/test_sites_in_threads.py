@@ -23,6 +23,7 @@ from healmpi.peer.integrations.sites.parallelism import parallel_model_of
 from healmpi.peer.integrations.sites.process_group import Ranks, check_alone, default_group
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.shared_state import Tuning
+from healmpi.peer.stages.numbering import forget
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.own_statistics import OwnStatistics
 from healmpi.transport.tcp.key import write_key
@@ -405,6 +406,34 @@ def test_a_shutdown_saves_in_the_same_step_on_all_ranks(site, tmp_path, monkeypa
 
     monkeypatch.setattr("healmpi.peer.training.last_steps.NEXT_STEP_TIMEOUT_S", 60)
     on_ranks(work)
+
+
+@each_placement
+def test_a_site_restarts_with_its_local_layers_also_if_it_cuts_them_anew(site, placement):
+    def life(placement, steps, rows=3):
+        net = Net(placement)
+        weight = torch.arange(3.0 * rows).view(rows, 3)
+        if placement is not None:
+            weight = distribute_tensor(weight, net.frozen.device_mesh, [placement])
+        net.home = nn.Parameter(weight)
+        with site(net, options={"model.local": ["home"]}, linger=0) as peer:
+            for _ in range(steps):
+                net.shift(1)
+                net.home.detach().add_(10)
+                peer.step()
+        return whole(net.home)
+
+    def refused(_):
+        with pytest.raises(UsageError, match=r"home is \[4, 3\] here and \[3, 3\] there"):
+            life(placement, 1, rows=4)
+
+    on_ranks(lambda _: life(placement, 2))
+    forget()
+    assert on_ranks(lambda _: life(Shard(0), 1), count=3) == [[*range(30, 39)]] * 3
+    forget()
+    assert on_ranks(lambda _: life(placement, 0)) == [[*range(30, 39)]] * 2
+    forget()
+    on_ranks(refused)
 
 
 def test_the_other_ranks_get_heartbeats_while_a_step_waits(site, monkeypatch):

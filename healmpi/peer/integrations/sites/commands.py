@@ -23,6 +23,7 @@ from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.protocol.schema import SchemaMismatch
 from healmpi.peer.shared_state import OptimizerKind, Tuning
+from healmpi.peer.training.model.local_layers import LocalState
 from healmpi.peer.training.model.vector.plain_names import PlainNames
 from healmpi.settings import UsageError
 
@@ -44,6 +45,8 @@ class Kind(enum.IntEnum):
     LOAD_CARRIED = 6
     TUNE = 7
     CORRECT = 8
+    READ_LOCAL = 9
+    LOAD_LOCAL = 10
 
 
 class Command(NamedTuple):
@@ -190,6 +193,10 @@ class CommandChannel:
             correction = np.empty(command.stop - command.start, np.float32)
             self.ranks.broadcast(correction)
             parallel.own.adjuster.set_correction(command.start, correction)
+        elif command.kind == Kind.READ_LOCAL:
+            parallel.local_state()
+        elif command.kind == Kind.LOAD_LOCAL:
+            _load_local(parallel, self.ranks.broadcast_bytes(b""))
         else:
             _load_carried(parallel, self.ranks.broadcast_bytes(b""))
 
@@ -201,6 +208,7 @@ class SiteModel:
         self._parallel = parallel
         self._commands = commands
         self.module: nn.Module = parallel.module
+        self.is_sharded = not isinstance(parallel, Replicas)
         self.size = parallel.size
         self.buffers = parallel.buffers
         self.places = parallel.places
@@ -253,6 +261,19 @@ class SiteModel:
         with self._commands.command(Command(Kind.LOAD_CARRIED)):
             _load_carried(self._parallel, self._commands.ranks.broadcast_bytes(data))
 
+    def local_state(self) -> LocalState:
+        if not self.is_sharded:
+            return self._parallel.local_state()
+        with self._commands.command(Command(Kind.READ_LOCAL)):
+            return self._parallel.local_state()
+
+    def load_local(self, state: LocalState) -> None:
+        with self._commands.command(Command(Kind.LOAD_LOCAL)):
+            data = self._commands.ranks.broadcast_bytes(state.as_bytes())
+            error = _load_local(self._parallel, data)
+        if error is not None:
+            raise error
+
 
 class _SiteAdjuster:
     """Adjusts the optimizers of all ranks in the same step, with the interface of a StepAdjuster."""
@@ -287,6 +308,15 @@ class _SiteAdjuster:
 def _load_carried(parallel: Replicas | Shards, data: bytes) -> None:
     with contextlib.suppress(ValueError):  # the sender is faulty, and no rank has taken anything
         parallel.load_carried(data)
+
+
+def _load_local(parallel: Replicas | Shards, data: bytes) -> ValueError | None:
+    """The error is returned, since the first rank can report it only after the command."""
+    try:
+        parallel.load_local(LocalState.from_bytes(data))
+    except ValueError as error:
+        return error
+    return None
 
 
 def _report_of(error: Exception) -> bytes:

@@ -27,6 +27,8 @@ class Replicas:
         self.carried = own.carried
         self.carried_digests = own.carried_digests
         self.load_carried = own.load_carried
+        self.local_state = own.local_state
+        self.load_local = own.load_local
         self.after_step = own.after_step
         self.wants_pause = own.wants_pause
         self.close = own.close

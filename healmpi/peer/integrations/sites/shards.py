@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import torch
 from torch import nn
-from torch.distributed.tensor import DTensor, Replicate, Shard
+from torch.distributed.tensor import DTensor, Replicate, Shard, distribute_tensor
 
 from healmpi.peer.integrations.sites.local_view import LocalView
 from healmpi.peer.integrations.sites.process_group import Ranks
@@ -21,6 +21,7 @@ from healmpi.peer.protocol.records import split
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.carried.adapters import replaced_by
 from healmpi.peer.training.model.carried.carried_state import CarriedTensors
+from healmpi.peer.training.model.local_layers import LocalState, check_shape
 from healmpi.peer.training.model.vector.plain_names import PlainNames, distinct
 from healmpi.settings import UsageError
 
@@ -131,10 +132,17 @@ class Shards:
         for name in self._frozen_stripes:
             if name in self._unused:
                 continue
-            tensor = self._tensors[name].detach()
-            assert isinstance(tensor, DTensor)
-            device = tensor.device_mesh.device_type if tensor.is_cpu else tensor.device
-            yield {name: tensor.to(device).full_tensor()}  # type: ignore[attr-defined]
+            yield {name: _gathered(self._tensors[name])}
+
+    def local_state(self) -> LocalState:
+        """The first rank's, with whole tensors."""
+        self._local_view.refresh()
+        state = self.own.local_state()
+        tensors = PlainNames(self.module).tensors
+        sharded = [name for name in state.values if isinstance(tensors.get(name), DTensor)]
+        for name in self._ranks.exchange(sharded)[0]:
+            state.values[name] = _gathered(tensors[name])
+        return state
 
     def read(self, span: Span) -> np.ndarray | None:
         """On the first rank, a read-only copy of the values of a span."""
@@ -199,6 +207,18 @@ class Shards:
         whole = self._carried.digests(self._whole_tensors())
         return self._last_digests | whole | self.own.dynamic_state.digests()
 
+    def load_local(self, state: LocalState) -> None:
+        """Take this rank's shards of whole tensors. Raises ValueError."""
+        self._local_view.refresh()
+        values = dict(state.values)
+        for name, tensor in PlainNames(self.module).tensors.items():
+            if name in values and isinstance(tensor, DTensor):
+                check_shape(name, values[name], tensor)
+                mesh = tensor.device_mesh
+                cut = distribute_tensor(values[name], mesh, tensor.placements, src_data_rank=None)
+                values[name] = cut.to_local()
+        self.own.load_local(state._replace(values=values))
+
     def load_carried(self, data: bytes) -> None:
         """Load a carried state. Raises ValueError, and has changed nothing then."""
         self._local_view.refresh()
@@ -213,3 +233,10 @@ class Shards:
                 rows = records[name].view(stripe.rows, stripe.columns)
                 part = parts[name].detach()
                 part.copy_(rows[:, stripe.left : stripe.right].reshape(part.shape))
+
+
+def _gathered(tensor: torch.Tensor) -> torch.Tensor:
+    """The whole of a DTensor, in a collective call."""
+    assert isinstance(tensor, DTensor)
+    device = tensor.device_mesh.device_type if tensor.is_cpu else tensor.device
+    return tensor.detach().to(device).full_tensor()  # type: ignore[attr-defined]

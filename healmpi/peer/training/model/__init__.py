@@ -5,6 +5,7 @@ the rest of the `state_dict` that newcomers and checkpoints get, but that is nev
 
 borrowed.py          reads and loads the vector in place, with all that the folders below offer
 trained_weights.py   notices weights that are swapped in or loaded
+local_layers.py      reads and loads the layers in `model.local`, for the peer's own folder
 own_statistics.py    what BatchNorm would have without the loads
 
 Each folder imports only from those before it:

@@ -34,6 +34,7 @@ from healmpi.peer.training.model.carried.buffer_roles import roles_of
 from healmpi.peer.training.model.carried.captured_state import CapturedState
 from healmpi.peer.training.model.carried.carried_state import CarriedTensors
 from healmpi.peer.training.model.carried.dynamic_state import DynamicState
+from healmpi.peer.training.model.local_layers import LocalLayers, LocalState
 from healmpi.peer.training.model.optimizers.optimizers import Optimizers
 from healmpi.peer.training.model.optimizers.weight_copies import WeightCopies
 from healmpi.peer.training.model.steps.step_adjuster import StepAdjuster
@@ -102,6 +103,8 @@ class BorrowedModel:
     - most_carried: limit of the bytes in `carried`, apart from those of dynamic_state.py
     """
 
+    is_sharded = False
+
     def __init__(
         self,
         module: Any,
@@ -123,7 +126,8 @@ class BorrowedModel:
             why = "expected patterns that leave a trained parameter to share"
             raise UsageError("model.local", [*local], why)
         frozen = {name: tensor for name, tensor in parameters.items() if name not in trained}
-        saved = distinct(names.saved_buffers(), but=local_ids)
+        buffers = names.saved_buffers()
+        saved = distinct(buffers, but=local_ids)
         self.roles = roles_of(saved, team)
         averaged = self.roles.averaged
         extra_states = [name for name in names.extra_states if not names.matches(name, self._local)]
@@ -146,6 +150,9 @@ class BorrowedModel:
         self.await_devices = self._staging.await_devices
         self._optimizers = Optimizers(optimizer, names.parameters.values())
         self._copies = WeightCopies(trained, self._optimizers, self._staging)
+        self._local_layers = LocalLayers(
+            self.names, self._local, {*buffers}, self._optimizers, self._staging
+        )
         starts = {tensor: self.places[name][0] for name, tensor in trained.items()}
         self.adjuster = StepAdjuster(starts, self._optimizers)
         self.frozen = [*frozen]
@@ -254,6 +261,14 @@ class BorrowedModel:
     def carried_digests(self) -> dict[str, str]:
         """Digests by name of what may be carried, except for BatchNorm's counters."""
         return self._carried.digests(self._carried_tensors()) | self.dynamic_state.digests()
+
+    def local_state(self) -> LocalState:
+        """What `local` keeps out of the vector and of the carried state."""
+        return self._local_layers.state()
+
+    def load_local(self, state: LocalState) -> None:
+        """Raises ValueError, and has changed nothing then."""
+        self._local_layers.load(state.values)
 
     def read(self, span: tuple[int, int] | None = None, as_bfloat16: bool = False) -> np.ndarray:
         """A read-only float32 copy of the values, or of those from span's start to its stop.
@@ -379,6 +394,7 @@ class BorrowedModel:
         Call this after each step, before `read` and `load`.
         """
         self._copies.after_step(self._all_placed)
+        self._local_layers.after_step()
         self.adjuster.after_step()
         if time.monotonic() >= self._next_look:
             self._next_look = time.monotonic() + NEW_TENSORS_POLL_S
@@ -387,6 +403,7 @@ class BorrowedModel:
     def close(self) -> None:
         """Remove all hooks from the optimizers. `read`, `load` and `copy_with` still work."""
         self._copies.close()
+        self._local_layers.close()
         self.adjuster.close()
         self._warn_of_additions()
 

@@ -83,7 +83,7 @@ class DynamicState:
         present = {}
         for name in self.shared:
             if (layer := names.extra_states.get(name)) is not None:
-                if _takes_extra_state(layer):
+                if takes_extra_state(layer):
                     present[name] = layer.get_extra_state()
                 else:
                     self._warn([name], "its layer has no set_extra_state")
@@ -132,7 +132,7 @@ class DynamicState:
             if own is not None and record.kind <= INITIAL and _is_same(own, record):
                 continue
             if name in decoded and _gives_way(name, record, names):
-                _store(name, decoded[name], names)
+                store_value(name, decoded[name], names)
                 taken.append(name)
             elif own is not None and own.kind <= INITIAL:
                 kept.append(name)
@@ -156,21 +156,21 @@ class DynamicState:
             )
 
 
-def _takes_extra_state(layer: nn.Module) -> bool:
+def takes_extra_state(layer: nn.Module) -> bool:
     return type(layer).set_extra_state is not nn.Module.set_extra_state
 
 
 def _gives_way(name: str, record: Record, names: PlainNames) -> bool:
     """Whether a record replaces this peer's value. A buffer without a finite value is blank."""
     if name in names.extra_states:
-        return _takes_extra_state(names.extra_states[name])
+        return takes_extra_state(names.extra_states[name])
     buffer = names.buffers.get(name)
     if buffer is None or not is_dense(buffer):
         return False
     return record.kind > INITIAL or not buffer.isfinite().any()
 
 
-def _store(name: str, value: Any, names: PlainNames) -> None:
+def store_value(name: str, value: Any, names: PlainNames) -> None:
     if name in names.extra_states:
         names.extra_states[name].set_extra_state(value)
         return

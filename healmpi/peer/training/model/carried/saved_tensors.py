@@ -54,6 +54,9 @@ class SavedTensors(nn.Module):
                 self._tensors[name] = self._tensors[first_name]
         self.absent = [name for name in {**blanks, **tied, **named} if name not in self._tensors]
 
+    def add(self, values: Mapping[str, Any]) -> None:
+        self._tensors |= values
+
     def state_dict(self, *args: Any, **kwargs: Any) -> Any:
         return dict(self._tensors)
 
