@@ -16,6 +16,9 @@ FOUND_AFTER_TICKS = 2 * TICKS_IN_S
 
 FIRST_HAS_ENDED = "the script of the team's first peer has ended, so there is no team to join"
 
+LABELS_NAME = "the digest of the numbered labels in the model's config"
+"""It goes with the digests of the frozen parameters, which count only where both sides have them."""
+
 
 class ModelInfo(NamedTuple):
     """Describes a member's own model.
@@ -27,7 +30,7 @@ class ModelInfo(NamedTuple):
     - most_peers, has_first_ended: what a launcher knows of the peers that will not come
     - configs: as in Snapshot
     - room_bytes: the largest carried state (snapshot.py) that fits into memory
-    - frozen_digests: returns the digests of the frozen parameters, by name
+    - frozen_digests: returns the digests of the frozen parameters and of the labels, by name
     - carried, carried_digests: return the carried state, and the digests of its tensors
     """
 
@@ -53,4 +56,9 @@ def frozen_differences(own: Mapping[str, str], other: Mapping[str, str]) -> str:
     ours = {name: own[name] for name in names}
     theirs = {name: other[name] for name in names}
     cure = "frozen values that are meant to differ belong in model.local"
+    if ours.get(LABELS_NAME) != theirs.get(LABELS_NAME):
+        cure = (
+            "all peers and restarts need the same label2id and id2label, so make them from a sorted "
+            "list of all labels, or list the head in model.local"
+        )
     return "" if ours == theirs else f"{differences(ours, theirs)}; {cure}"

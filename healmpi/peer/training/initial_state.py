@@ -18,6 +18,7 @@ from healmpi.peer.protocol.origin import origin_of
 from healmpi.peer.protocol.schema import LARGEST, Schema
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.carried.labels import label_digests
 from healmpi.peer.training.model.carried.pretrained import configs_of
 from healmpi.peer.training.model.vector.plain_names import listed
 from healmpi.settings import UsageError
@@ -62,14 +63,15 @@ def model_info_of(model: BorrowedModel, plan: Plan, stage: StageId = FIRST_STAGE
     own = ModelInfo(layout, schema, plan.has_momentum, configs=configs_of(model.names().layers[""]))
     captured = model.captured
     captured.renew(model)
+    labels = label_digests(model.names(), plan.config.model.local)
     if plan.config.privacy.unit == NONE:
         return own._replace(
-            frozen_digests=captured.frozen_digests,
+            frozen_digests=lambda: labels | captured.frozen_digests(),
             carried=captured.carried,
             carried_digests=captured.carried_digests,
         )
     # What the loop changes later has no noise, and named records may hold ranges of the data.
-    digests = captured.frozen_digests()
+    digests = labels | captured.frozen_digests()
     _, numbered = records.split(captured.carried())
     return own._replace(
         frozen_digests=lambda: digests,
