@@ -106,7 +106,7 @@ def test_arrays_and_values_travel_in_pieces(monkeypatch):
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_model_needs_a_group_if_it_is_sharded_or_has_replicas(count, caplog):
+def test_a_model_needs_a_group_if_it_is_sharded_or_has_replicas(count):
     def work(rank):
         sharded = Net(Shard(0))
         with pytest.raises(UsageError, match="it is sharded"):
@@ -114,11 +114,12 @@ def test_a_model_needs_a_group_if_it_is_sharded_or_has_replicas(count, caplog):
         assert default_group(sharded) is distributed.group.WORLD
         assert (default_group(Net()) is None) == (count == 1)
         replica = nn.parallel.DistributedDataParallel(nn.Linear(1, 1))
-        check_alone(replica)
+        refusal = pytest.raises(UsageError, match=r"one of 2 replicas.*process_group=")
+        with refusal if count == 2 else contextlib.nullcontext():
+            check_alone(replica)
         assert parallel_model_of(replica, [], world()).size == 2
 
     on_ranks(work, count)
-    assert ("will drift apart" in caplog.text) == (count == 2)
     assert default_group(Net()) is None
 
 

@@ -6,7 +6,6 @@ Each wait ends at the group's own timeout, or when a rank's process ends; torch 
 from __future__ import annotations
 
 import json
-import logging
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -17,8 +16,6 @@ from torch import distributed, nn
 
 from healmpi.peer.training.model.vector.local_shards import is_dtensor
 from healmpi.settings import UsageError
-
-LOG = logging.getLogger("healmpi.peer")
 
 PIECE_VALUES = 2**22
 """An array travels in pieces of at most so many values, since each may need a copy on a GPU."""
@@ -175,21 +172,15 @@ def ranks_of_replicas(model: nn.Module) -> set[int]:
 
 
 def check_alone(model: Any) -> None:
-    """For a Peer without a process group: refuse a sharded model, and warn of replicas."""
+    """For a Peer without a process group: refuse a model that several ranks train."""
     if not isinstance(model, nn.Module):
         return
     if is_sharded(model):
         why = f"it is sharded; make the Peer on every rank, with {WITH_GROUP}"
         raise UsageError("model", type(model).__name__, why)
-    for layer in model.modules():
-        if isinstance(layer, nn.parallel.DistributedDataParallel):
-            count = layer.process_group.size()
-            if count > 1:
-                LOG.warning(
-                    "this model is one of %d replicas of DistributedDataParallel, and they will "
-                    "drift apart, since an average changes only this one. Make the Peer on every "
-                    "rank, with %s",
-                    count,
-                    WITH_GROUP,
-                )
-                return
+    if (count := len(ranks_of_replicas(model))) > 1:
+        why = (
+            f"it is one of {count} replicas of DistributedDataParallel, and an average would change "
+            f"only this one; make the Peer on every rank, with {WITH_GROUP}"
+        )
+        raise UsageError("model", type(model).__name__, why)
