@@ -31,6 +31,7 @@ from healmpi.peer.launch.rendezvous import TEAM_TIMEOUT_S, transport_of
 from healmpi.peer.launch.settings import HAS_PEER
 from healmpi.peer.member_thread import MemberThread, real_environment
 from healmpi.peer.options import Plan, require_streamed
+from healmpi.peer.privacy.default_file import default_file
 from healmpi.peer.privacy.guard import Guard
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.description import StageId
@@ -258,6 +259,8 @@ class Session:
             own = own._replace(most_peers=most_peers, has_first_ended=launch.has_first_ended)
         self._guard = None
         if self.unit != NONE and not watches:
+            if spent is None and store is not None:
+                spent = default_file(store, given.are_ranks)
             self._guard = Guard(config.privacy, self._model, config.learner.local_steps, spent)
         self._event_log = None if log is None else EventLog(log, transport.address)
         environment = real_environment(transport, writer, self._event_log)

@@ -137,6 +137,16 @@ class Budget:
         self._written = count
 
 
+def has_uses(path: Path) -> bool:
+    """Whether another peer's file may count anything."""
+    try:
+        return bool(parse_json(path.read_bytes())["uses"])
+    except FileNotFoundError:
+        return False
+    except OSError, ValueError, KeyError, TypeError:
+        return True
+
+
 def _is_possible(use: Spending) -> bool:
     has_steps = type(use.steps) is int and use.steps > 0
     return 0 < use.noise < math.inf and 0 < use.rate <= 1 and has_steps

@@ -40,6 +40,9 @@ class Guard:
     def __init__(
         self, settings: PrivacySettings, model: BorrowedModel, local_steps: int, spent: Path | None
     ):
+        if spent is None and settings.epsilon:
+            why = "a restart would spend it again; give Peer a `checkpoint`, or a file as `spent`"
+            raise settings.refusal("epsilon", why)
         self._settings = settings
         self._model = model
         self._is_node = settings.unit == NODE
@@ -52,7 +55,7 @@ class Guard:
         self._steps = 0  # of the optimizer, at the last call of `step`
         self._has_warned = False
         if spent is None:
-            LOG.warning("without `spent=FILE`, a restart forgets the epsilon that was spent")
+            LOG.warning("without `checkpoint` or `spent`, a restart forgets the spent epsilon")
 
     def make_private(self, optimizer: Any, loader: Any, loss_reduction: Any) -> tuple[Any, Any]:
         """Wrap an optimizer and a loader for DP-SGD, like Opacus' `PrivacyEngine.make_private`."""

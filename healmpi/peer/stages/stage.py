@@ -130,7 +130,7 @@ class Stage:
         if given.launch and not given.launch.resumes:
             _check_key(self.store)
         if given.launch:
-            top = Store(given.checkpoint, StageId(0, 0), address, given.are_ranks, key)
+            top = self.store.top()
             given.launch.claim(top.first, top.firsts_beside)
         result = None if self._trains_on else self.store.result(self.training.id)
         # Whoever starts a loop again by hand wants it to train on. DP-SGD cannot begin later.

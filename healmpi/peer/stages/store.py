@@ -107,6 +107,10 @@ class Store:
         template = self._template / f"trial-{trial}" if trial else self._template
         return path_for(template, address, self._are_ranks, "checkpoint")
 
+    def top(self) -> Store:
+        """That of the first stage of trial 0."""
+        return Store(self._template, StageId(0, 0), self._address, self._are_ranks, self.key)
+
     def result(self, training: int) -> Result | None:
         """That of the member's stage, from its own folder or one beside it.
 

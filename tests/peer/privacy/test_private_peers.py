@@ -406,3 +406,41 @@ def test_a_signal_saves_only_what_the_private_optimizer_has_made(tmp_path, send_
         saved = read_latest(tmp_path / "state", "")
         assert saved.progress == 3
         assert saved.fragments[0].tolist() == with_noise.flatten().tolist()
+
+
+# The budget beside the checkpoint.
+
+
+def spend_one(team, number=0, **arguments):
+    """Returns the epsilon after a life with one training."""
+    with team.add(number, **arguments) as peer:
+        team.models[number].counts.data += 1
+        peer.step()
+    return peer.epsilon
+
+
+@pytest.mark.smoke
+def test_the_budget_lasts_over_restarts_stages_and_trials(tmp_path):
+    with Team(tmp_path, NODE | NO_ROUNDS) as team:
+        lives = [{"trial": 1}, {}, {}, {"stage": 1}, {"trial": 2}]
+        for count, arguments in enumerate(lives, 1):
+            epsilon = spend_one(team, checkpoint=tmp_path / "state", **arguments)
+            assert epsilon == by_opacus((2.0, 1, count))
+
+
+def test_a_limit_needs_a_place_for_the_count_and_holds_after_a_restart(tmp_path):
+    with Team(tmp_path, planned("node", 1) | NO_ROUNDS) as team:
+        with pytest.raises(UsageError, match=r"privacy.epsilon = 4.0 .*`checkpoint`.*`spent`"):
+            team.add(0)
+        assert spend_one(team, checkpoint=tmp_path / "state") == pytest.approx(4, rel=0.01)
+        assert not team.add(0, checkpoint=tmp_path / "state").has_budget
+
+
+def test_a_new_address_begins_no_budget_beside_that_of_a_peer_that_has_gone(tmp_path):
+    folders = {"checkpoint": tmp_path / "state/{peer}"}
+    with Team(tmp_path, NODE | NO_ROUNDS) as team:
+        spend_one(team, **folders)
+        with pytest.raises(UsageError, match="budget of a peer that does not run"):
+            team.add(1, **folders)
+        assert team.add(0, **folders).epsilon == by_opacus((2.0, 1, 1))
+        assert team.add(1, [0], **folders).epsilon == 0
