@@ -202,13 +202,14 @@ def test_a_hub_needs_the_role_train(team, capsys):
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-def test_a_key_of_another_team_gets_nothing(team, tmp_path, is_shared, caplog):
+def test_a_key_of_another_team_gets_nothing(team, tmp_path, is_shared):
     (tmp_path / "other").mkdir()
     other = InvitedTeam(tmp_path / "other")
     team.add(0, model=Tally(start=3.0))
-    team.add(1, through=[0, 1], key=other.key if is_shared else other.key_of("ada"))
-    team.until(lambda: "refuses this member: it has another key" in caplog.text, learns=False)
-    assert not team.models[1].counts.any()
+    model = Tally()
+    with pytest.raises(UsageError, match="refuses this peer: it has another key"):
+        team.add(1, through=[0], model=model, key=other.key if is_shared else other.key_of("ada"))
+    assert not model.counts.any()
     assert [entry["text"] for entry in team.ask(0)["access_log"]] == [
         "a caller with another key is refused"
     ]

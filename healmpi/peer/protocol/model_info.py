@@ -28,6 +28,7 @@ class ModelInfo(NamedTuple):
     - found_after: the ticks after which a trained model founds a team, although `join` forbids it
     - min_peers, gather_ticks: for how many peers its loop waits before it begins, and how long
     - most_peers, has_first_ended: what a launcher knows of the peers that will not come
+    - is_new: it has yet to show that it has the team's key, so seeds that refuse it are an error
     - configs: as in Snapshot
     - room_bytes: the largest carried state (snapshot.py) that fits into memory
     - frozen_digests: returns the digests of the frozen parameters and of the labels, by name
@@ -43,6 +44,7 @@ class ModelInfo(NamedTuple):
     gather_ticks: int = 0
     most_peers: Callable[[], float] = lambda: math.inf
     has_first_ended: Callable[[], bool] = bool
+    is_new: bool = False
     configs: Mapping[str, str] = {}
     room_bytes: float = math.inf
     frozen_digests: Callable[[], Mapping[str, str]] = dict

@@ -67,10 +67,17 @@ class Numbering:
         self._trial = trial
         self._launch = given.launch
         self._file = None
-        self._name = repr((given.listen, given.join, given.key, given.checkpoint, given.trial))
+        self._peer = repr((given.listen, given.join, given.key, given.checkpoint))
         if given.launch is not None:
             self._file = Path(f"{given.launch.report}.stage")
-            self._name = str(trial)
+            self._peer = ""
+        self._name = f"{self._peer}{trial}"
+
+    @property
+    def has_had_team(self) -> bool:
+        """Whether the script has ended a stage of any trial with a team since it was started."""
+        counts = self._read().items()
+        return any(count.trainers for name, count in counts if name.startswith(self._peer))
 
     def begin(self, model: Any, number: int | None) -> Count:
         """The count of a training that begins. number: the argument `stage`. Raises UsageError."""

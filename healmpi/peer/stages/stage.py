@@ -85,7 +85,8 @@ class Stage:
         if given.resumed_stages and self._count.number == given.resumed_stages[0]:
             self._count = self._count._replace(number=given.resumed_stages[1])
         self.id = StageId(trial, self._count.number)
-        self.own = model_info_of(model, plan, self.id)
+        is_new = not (self._numbering.has_had_team or _has_made_key(given))
+        self.own = model_info_of(model, plan, self.id)._replace(is_new=is_new)
         self.store: Store | None = None
         self.training = self._inherited_training()
         self.most_awaited = self._count.trainers
@@ -340,6 +341,12 @@ class Stage:
         if self.store and writer and not (writer.error or session.has_had_signal):
             self.store.keep(result, is_saved=writer.saved is not None)
         return result
+
+
+def _has_made_key(given: Arguments) -> bool:
+    """The launcher's first peer also calls the members that it remembers, whoever is there now."""
+    launch = given.launch
+    return launch is not None and launch.is_first and len(launch.place.get("join", ())) == 1
 
 
 def _check_key(store: Store) -> None:

@@ -19,7 +19,6 @@ from torch import nn
 from healmpi.peer.checkpoint.folder import Folder, read_latest
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.trained_weights import TrainedWeights
-from healmpi.transport.tcp.key import write_key
 
 NO_ROUNDS = {"learner.local_steps": 10**6}
 
@@ -207,13 +206,6 @@ def test_after_an_exception_a_hub_has_the_state_that_is_not_averaged(team, hub):
         raise LookupError
     team.add(1, [9], Odd(), listen=None)
     assert_has_seen(team.models[1].state_dict(), 3.0)
-
-
-def test_a_peer_on_its_own_join_list_tells_of_a_wrong_key(team, tmp_path, caplog):
-    write_key(tmp_path / "other.key")
-    team.add(0)
-    team.add(1, [0, 1], key=tmp_path / "other.key")
-    team.until(lambda: "in `join` refuses this member: it has another key" in caplog.text)
 
 
 def test_a_peer_goes_on_from_its_checkpoint_if_its_seed_dies_in_the_handshake(

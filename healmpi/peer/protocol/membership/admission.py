@@ -4,7 +4,8 @@ A member calls the addresses that it was given. If it may, and nobody answers, i
 that returns with a saved state does so too, and also if the team that answers is less far. Any member
 may begin a later stage of its script, since the first one may have gone. When two
 teams meet, the members of one join the other (precedence.py). The sides of a partition remain one
-team, and find each other again. Teams of unrelated trainings stay apart (refusals.py).
+team, and find each other again. Teams of unrelated trainings stay apart (refusals.py). A new member
+whose key is refused founds no team.
 
 To join, a member pulls the model from the hubs (round/newcomer.py), and then downloads the rest of
 the state from one member (download.py). Until it has both, it keeps its own state.
@@ -21,6 +22,7 @@ from healmpi.peer.protocol.averaging.batches import batches_of
 from healmpi.peer.protocol.averaging.runner import Runner
 from healmpi.peer.protocol.environment import Environment
 from healmpi.peer.protocol.membership import progress_table
+from healmpi.peer.protocol.membership.alerts import REFUSED_CALLS
 from healmpi.peer.protocol.membership.download import Download, Upload
 from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import CONNECT_TIMEOUT_TICKS, Contact, PeerTable
@@ -88,15 +90,17 @@ class Admission:
     # Founding a team.
 
     def founding(self, now: int) -> Entry | None:
-        """The member's own team, if it is time to found it."""
+        """The member's own team, if it is time to found it. Raises UsageError."""
         if (start := self._replica.start) is None:
             return None
         transport = self._environment.transport
         may_found = transport.may_found
-        has_waited = now >= FOUND_AFTER_TICKS or not transport.has_join
-        if self.is_awaited or (may_found and has_waited):
+        if self.is_awaited:
             return self.new_team(start)
-        is_refused = any(seed.state is State.REFUSED for seed in self._peer_table.seeds)
+        if self._is_refused(could_found=may_found or start.progress > 0):
+            return None
+        if may_found and (now >= FOUND_AFTER_TICKS or not transport.has_join):
+            return self.new_team(start)
         begins_stage = self._replica.begins_later_stage and not transport.is_rank
         found_after = self._replica.model.found_after
         if begins_stage:
@@ -105,7 +109,7 @@ class Admission:
             if not (start.progress or begins_stage or self.is_downloading(now)):
                 raise UsageError(FIRST_HAS_ENDED)
             found_after = 0
-        if may_found or is_refused or not (start.progress or begins_stage) or now < found_after:
+        if may_found or not (start.progress or begins_stage) or now < found_after:
             return None
         if not begins_stage:
             LOG.warning(
@@ -114,6 +118,23 @@ class Admission:
                 start.progress,
             )
         return self.new_team(start)
+
+    def _is_refused(self, could_found: bool) -> bool:
+        """Whether a seed refuses a new member, and none accepts it. Raises once that is certain.
+
+        One that could not train alone waits for its other seeds.
+        """
+        seeds = self._peer_table.seeds
+        if not self._replica.model.is_new or any(seed.state is State.UP for seed in seeds):
+            return False
+        refusing = [seed for seed in seeds if seed.state is State.REFUSED]
+        certain = [seed.address for seed in refusing if seed.refusals >= REFUSED_CALLS]
+        if certain and (could_found or len(certain) == len(seeds)):
+            raise UsageError(
+                f"{certain[0]} in `join` refuses this peer: {State.REFUSED.value}. Copy one key to "
+                "all machines, or correct that address"
+            )
+        return bool(refusing)
 
     def note_rival(self, rival: Contact, now: int) -> None:
         """Another member has no team either. If both began a stage at once, one would lose steps."""
