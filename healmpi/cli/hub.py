@@ -5,14 +5,18 @@ from __future__ import annotations
 import argparse
 import contextlib
 import logging
+import re
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 from healmpi.cli.first_rank import by_first_rank
 from healmpi.job.process import FAULT, VALID
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 from healmpi.transport.identity import Role
+
+LOG = logging.getLogger("healmpi.peer")
 
 MOST_VALUES = 10**9
 
@@ -32,7 +36,10 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     hub.add_argument("--join", nargs="+", action="extend", metavar="ADDRESS", help=text)
     text = "HOST:PORT under which others reach it (default: that of --listen)"
     hub.add_argument("--advertise", metavar="ADDRESS", help=text)
-    text = "keep the team's state there, and continue from it"
+    text = (
+        "keep the team's state there, and continue from it (default: a folder beside the key, "
+        "named after the key and this hub's address)"
+    )
     hub.add_argument("--checkpoint", type=path_of, metavar="FOLDER", help=text)
     text = "time between two checkpoints (default: 60)"
     hub.add_argument("--checkpoint-every", type=float, metavar="SECONDS", help=text)
@@ -54,8 +61,9 @@ def execute(options: argparse.Namespace) -> int:
 
     if options.max_values < 1:
         raise UsageError("--max-values", options.max_values, "expected at least 1")
-    interval = interval_of("--checkpoint-every", options.checkpoint_every, options.checkpoint)
     key = open_key(options.key, roles=(Role.TRAIN,))
+    path = options.checkpoint or _usual_folder(options, fingerprint_of(key))
+    interval = interval_of("--checkpoint-every", options.checkpoint_every, path)
 
     def open_transport() -> TcpTransport:
         join = ",".join(options.join or ())
@@ -64,12 +72,12 @@ def execute(options: argparse.Namespace) -> int:
 
     with _logging(), contextlib.ExitStack() as undo:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # nothing is lost while it waits for a lock
-        folder = None
-        if options.checkpoint is not None:
-            folder = Folder(options.checkpoint, "--checkpoint", fingerprint_of(key))
-            undo.callback(folder.close)
-            if isinstance(key, Keyring):
-                undo.callback(SavedRevocations(key, folder.path, "--checkpoint").close)
+        folder = Folder(path, "--checkpoint", fingerprint_of(key))
+        undo.callback(folder.close)
+        if isinstance(key, Keyring):
+            undo.callback(SavedRevocations(key, folder.path, "--checkpoint").close)
+        if options.checkpoint is None:
+            LOG.info("the hub keeps its checkpoints in %s", folder.path)
         signals: list[int] = []
         for number in (*STOP_SIGNALS, *other_fatal_signals()):
             signal.signal(number, lambda number, _: signals.append(number))
@@ -79,16 +87,26 @@ def execute(options: argparse.Namespace) -> int:
     return VALID if has_saved else FAULT
 
 
+def _usual_folder(options: argparse.Namespace, fingerprint: str) -> Path:
+    """Each team and hub has its own, and finds it again from any working directory."""
+    from healmpi.peer.transport.tcp import address_in
+
+    address = address_in("--listen", options.listen)
+    if options.advertise is not None:
+        address = address_in("--advertise", options.advertise, address.port)
+    place = re.sub(r"[^\w.]+", "-", str(address)).strip("-")
+    return path_of(options.key).with_name(f"hub-{fingerprint[:8]}-{place}")
+
+
 @contextlib.contextmanager
 def _logging() -> Iterator[None]:
-    logger = logging.getLogger("healmpi.peer")
-    level = logger.level
+    level = LOG.level
     handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
-    logger.addHandler(handler)
-    logger.setLevel(logging.INFO)
+    LOG.addHandler(handler)
+    LOG.setLevel(logging.INFO)
     try:
         yield
     finally:
-        logger.removeHandler(handler)
-        logger.setLevel(level)
+        LOG.removeHandler(handler)
+        LOG.setLevel(level)

@@ -1,7 +1,6 @@
 """The checkpoints and results of a dedicated hub, laid out as those of a peer (stages/store.py).
 
-Only its first trial differs: whatever its number, it lies in the folder itself. Without
-`--checkpoint`, a temporary folder has the stages that the hub has left.
+Only its first trial differs: whatever its number, it lies in the folder itself.
 """
 
 from __future__ import annotations
@@ -10,8 +9,7 @@ import contextlib
 import logging
 import os
 import re
-import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,9 +17,8 @@ from healmpi.files import atomic
 from healmpi.peer.checkpoint.file_format import Damaged, LaterVersion, read_snapshot
 from healmpi.peer.checkpoint.folder import Folder, next_checkpoint_in, read_latest_head
 from healmpi.peer.checkpoint.writer import CheckpointWriter
-from healmpi.peer.protocol.description import FIRST_STAGE, StageId, printable
+from healmpi.peer.protocol.description import StageId, printable
 from healmpi.peer.protocol.environment import Environment, StoredResult
-from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.stages.end import End
 from healmpi.peer.stages.store import END, saved_stages_in, served_from, stage_folder
 from healmpi.settings import UsageError
@@ -63,35 +60,27 @@ class HubFolders:
 
     - top: that of `--checkpoint`. Its lock covers those inside
     - interval: the ticks between two checkpoints
-    - present: the folder of the stage that was opened last, if that has one
+    - present: the folder of the stage that was opened last
     """
 
-    def __init__(self, top: Folder | None, interval: int):
+    def __init__(self, top: Folder, interval: int):
         self._top = top
         self._interval = interval
-        self._temporary: tempfile.TemporaryDirectory[str] | None = None
-        self._root = top.path if top else None
+        self._root = top.path
         self._first_trial = 0
-        self._stage = FIRST_STAGE
         self._kept: set[StageId] = set()
         self._arrival: _Arrival | None = None
         self.present: Folder | None = None
         self.lacking: list[StageId] = []
-        if top and (numbers := saved_stages_in(top.path)):
+        if numbers := saved_stages_in(top.path):
             head = read_latest_head(stage_folder(top.path, numbers[-1]), ARGUMENT)
             self._first_trial = StageId.of(head.schema.description).trial if head else 0
 
     def _path_of(self, stage: StageId) -> Path:
-        """Raises OSError."""
-        if self._root is None:
-            self._temporary = tempfile.TemporaryDirectory(prefix="healmpi-hub-")
-            self._root = Path(self._temporary.name)
         is_first = stage.trial == self._first_trial
         return stage_folder(self._root / ("" if is_first else f"trial-{stage.trial}"), stage.number)
 
     def _saved(self) -> list[StageId]:
-        if self._root is None:
-            return []
         names = (TRIAL_NAME.fullmatch(path.name) for path in self._root.glob("trial-*"))
         trials = sorted({self._first_trial, *(int(name[1]) for name in names if name)})
         return [
@@ -107,48 +96,29 @@ class HubFolders:
 
     def open(self, stage: StageId, environment: Environment) -> Environment:
         """Begin a stage. Returns the surroundings of its hub. Raises UsageError."""
-        self._close_stage()
+        self.close()
         saved = self._saved()
         if not saved:
             self._first_trial = stage.trial
-        self._stage = stage
         numbers = range(max(0, stage.number - MOST_STAGES), stage.number)
         earlier = {other for other in saved if other < stage}
         self._kept = {*filter(self._has_result, earlier)}
         earlier.update(StageId(stage.trial, number) for number in numbers)
         self.lacking = sorted(earlier - self._kept)
-        if self._top or stage in saved:
-            self.present = self._folder_of(stage)
-        writer = None
-        if self._top and self.present:
-            writer = CheckpointWriter(self.present, self._interval)
+        self.present = self._folder_of(stage)
+        writer = CheckpointWriter(self.present, self._interval)
         return environment._replace(writer=writer, results=self._served)
 
     def _folder_of(self, stage: StageId) -> Folder:
         path = self._path_of(stage)
-        if self._top is None:
-            return Folder(path, ARGUMENT)
         return self._top if path == self._top.path else Folder(path, ARGUMENT, self._top.key)
 
-    def keep_unsaved(self, state: Callable[[], Snapshot]) -> None:
-        """Call this when the hub leaves its stage. It may have to come back."""
-        if self._top is None:
-            try:
-                self.present = self.present or self._folder_of(self._stage)
-                self.present.save(state())
-            except (OSError, UsageError) as error:
-                LOG.warning("the model of stage %d cannot be kept (%s)", self._stage.number, error)
-
-    def _close_stage(self) -> None:
+    def close(self) -> None:
+        """Leave the present stage."""
         self.break_off()
         if self.present and self.present is not self._top:
             self.present.close()
         self.present = None
-
-    def close(self) -> None:
-        self._close_stage()
-        if self._temporary:
-            self._temporary.cleanup()
 
     # Results.
 

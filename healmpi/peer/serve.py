@@ -39,7 +39,7 @@ STOP_POLL_S = 0.1
 
 def serve(
     open_transport: Callable[[], BlockingTransport],
-    folder: Folder | None,
+    folder: Folder,
     interval: int,
     most_values: int,
     must_stop: Callable[[], bool],
@@ -68,8 +68,7 @@ def serve(
             if hub is not None:
                 _run(hub, transport, must_stop)
                 has_saved = not (hub.environment.writer and hub.environment.writer.error)
-                if (leader := hub.following.leader) and hub.replica.version():
-                    folders.keep_unsaved(hub.replica.snapshot)
+                leader = hub.following.leader
                 del hub, environment
                 gc.collect()  # the next model needs the memory
     return has_saved

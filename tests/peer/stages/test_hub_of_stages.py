@@ -17,6 +17,7 @@ import healmpi
 from healmpi.cli.dispatch import main
 from healmpi.peer.peer import TrainerPeer
 from healmpi.peer.status import Inquiry
+from healmpi.transport.tcp.key import write_key
 
 
 class Hub:
@@ -27,13 +28,11 @@ class Hub:
         self.folder = folder
         self.address = free_address()
         self.log = folder / "hub.log"
-        self.temporary = folder / "temporary"
-        self.temporary.mkdir()
 
-    def start(self, saves=True):
-        command = ["env", f"TMPDIR={self.temporary}", sys.executable, "-m", "healmpi", "hub"]
+    def start(self, names_folder=True):
+        command = [sys.executable, "-m", "healmpi", "hub"]
         command += ["--listen", self.address, "--key", self.team.key]
-        command += ["--checkpoint", self.folder / "hub"] if saves else []
+        command += ["--checkpoint", self.folder / "hub"] if names_folder else []
         with self.log.open("w") as log:
             self.process = self.team.enter_context(subprocess.Popen(command, stderr=log))
         self.team.callback(self.process.kill)
@@ -142,18 +141,31 @@ def test_a_hub_without_a_folder_that_comes_late_collects_all_results(hub):
             for _ in peer.steps(1):
                 model.counts.data += 1
                 peer.step()
-    hub.start(saves=False)
+    hub.start(names_folder=False)
     with hub.peer(Tally(start=30.0), stage=2):
         for stage in range(2):
             hub.await_line(f"keeps the result of stage {stage}")
         for stage, value in enumerate([11, 21]):
             assert hub.train(0.0, 1, machine=1, saves=False, stage=stage) == (0, value)
+
+
+def test_a_hub_keeps_the_model_by_default_in_a_folder_that_it_names(hub):
+    hub.start(names_folder=False)
+    assert hub.train(10.0, 3, saves=False) == (3, 13)
     hub.stop()
-    assert [*hub.temporary.iterdir()] == []
+    (folder,) = hub.folder.glob(f"hub-*-{hub.address.replace(':', '-')}")
+    assert f"keeps its checkpoints in {folder}" in hub.log.read_text()
+    hub.start(names_folder=False)
+    assert hub.train(0.0, 5, machine=1, saves=False) == (2, 15)
+    hub.stop()
+    hub.team.key.unlink()
+    write_key(hub.team.key)
+    hub.start(names_folder=False)
+    assert hub.train(0.0, 5, machine=2, saves=False) == (5, 5)
 
 
 def test_a_stage_without_steps_does_not_keep_the_one_before_from_going_on(hub):
-    hub.start(saves=False)
+    hub.start(names_folder=False)
     assert hub.train(10.0, 3) == (3, 13)
     assert hub.train(50.0, 0, awaits="keeps the result of stage 0") == (0, 50)
     assert hub.train(0.0, 5, machine=1) == (2, 15)
@@ -218,7 +230,7 @@ def test_a_restarted_hub_follows_a_team_that_has_stored_no_result(hub):
 
 
 def test_a_later_team_does_not_get_the_plan_of_an_earlier_one(hub):
-    hub.start(saves=False)
+    hub.start(names_folder=False)
     for machine, end in enumerate([100, 10]):
         with hub.peer(Tally(), machine, kind=TrainerPeer) as peer:
             peer.course.plan(end, is_shared=True)
