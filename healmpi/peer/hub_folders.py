@@ -15,12 +15,12 @@ from typing import NamedTuple
 
 from healmpi.files import atomic
 from healmpi.peer.checkpoint.file_format import Damaged, LaterVersion, read_snapshot
-from healmpi.peer.checkpoint.folder import Folder, next_checkpoint_in, read_latest_head
+from healmpi.peer.checkpoint.folder import END, Folder, next_checkpoint_in, read_latest_head
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.protocol.description import StageId, printable
 from healmpi.peer.protocol.environment import Environment, StoredResult
 from healmpi.peer.stages.end import End
-from healmpi.peer.stages.store import END, saved_stages_in, served_from, stage_folder
+from healmpi.peer.stages.store import saved_stages_in, served_from, stage_folder
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")

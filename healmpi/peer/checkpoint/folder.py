@@ -18,6 +18,7 @@ import errno
 import logging
 import re
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
@@ -35,6 +36,7 @@ from healmpi.peer.checkpoint.file_format import (
 )
 from healmpi.peer.checkpoint.lock import LEASE_S, take_lock
 from healmpi.peer.protocol.snapshot import Snapshot
+from healmpi.peer.protocol.training_history import DORMANT, DORMANT_AFTER_S, UNKNOWN
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
@@ -43,6 +45,7 @@ NAME = re.compile(r"team-([0-9]{8,})\.npz")
 TEMPORARY_NAME = re.compile(r"team-[0-9a-f]{16}\.tmp")
 LOCK_NAME = "team.lock"
 LOCAL_NAME = "local.bin"
+END = "end.json"
 GIVEN_UP = "given-up"
 
 
@@ -82,7 +85,14 @@ class Folder:
     def load(self) -> Snapshot | None:
         """The newest checkpoint that opens; None if there is no file yet. Raises UsageError."""
         saved = _newest(self.path, self._argument, read_snapshot)
-        return None if saved is None else saved.under_key(self.key)
+        return None if saved is None else self.as_start(saved)
+
+    def as_start(self, saved: Snapshot) -> Snapshot:
+        """A checkpoint of this or another folder, with what tells whether it may be forgotten."""
+        assert saved.folder is not None
+        if _is_dormant(saved.folder):
+            saved = saved._replace(training=saved.training._replace(source=DORMANT))
+        return saved.under_key(self.key)
 
     def save(self, snapshot: Snapshot) -> None:
         """Add a checkpoint, and keep the last good one beside it. Raises OSError.
@@ -162,6 +172,13 @@ class Folder:
         return True
 
 
+def _is_dormant(folder: Path) -> bool:
+    with contextlib.suppress(OSError, IndexError):  # its member is saving
+        idle_s = time.time() - checkpoints_in(folder)[0].stat().st_mtime
+        return idle_s > DORMANT_AFTER_S or (folder / END).exists()
+    return False
+
+
 def _stamp_of(path: Path) -> object:
     """The metadata of a file that show whether it has been written to."""
     status = path.stat()
@@ -180,6 +197,17 @@ def read_latest(path: Path, argument: str) -> Snapshot:
 def read_latest_head(path: Path, argument: str) -> Snapshot | None:
     """The metadata of the newest checkpoint; None if there is no file. Raises UsageError."""
     return _newest(path, argument, read_head)
+
+
+def only_training(heads: dict[Path, Snapshot]) -> int:
+    """The id that the folders beside an empty one have in common. Raises UsageError."""
+    folders = {head.training.id: path for path, head in heads.items()}
+    if len(folders) > 1:
+        raise UsageError(
+            f"this peer's checkpoint folder is new, and those beside it have several trainings, as "
+            f"in {' and '.join(map(str, folders.values()))}. Move away those that it shall not continue"
+        )
+    return next(iter(folders), UNKNOWN)
 
 
 def _newest(folder: Path, argument: str, read: Callable[[Path], Snapshot]) -> Snapshot | None:

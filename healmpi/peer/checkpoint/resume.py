@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
-from healmpi.peer.checkpoint.folder import read_latest, read_latest_head
+from healmpi.peer.checkpoint.folder import only_training, read_latest, read_latest_head
 from healmpi.peer.checkpoint.local_file import restore_local
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.protocol.description import StageId
@@ -81,7 +81,7 @@ def start_of(
     check_fit(further, own)
     if steps <= (saved.progress if saved else 0):
         restore_local(model, folder.path)
-    best = saved if further is None else further.under_key(folder.key)
+    best = saved if further is None else folder.as_start(further)
     if best is None:
         return state_of(model, own, steps, global_step), Restart()
 
@@ -128,16 +128,8 @@ def _further_beside(
     """The furthest checkpoint of the same training, if it is further than the peer's own."""
     if not heads:
         return None
-    training = (
-        saved.training.id if saved else wanted or heads[max(heads, key=_changed_at)].training.id
-    )
+    training = saved.training.id if saved else wanted or only_training(heads)
     related = [path for path, head in heads.items() if head.training.id == training]
-    if saved is None and not wanted and len(related) < len(heads):
-        LOG.warning(
-            "the folders beside this peer's have several trainings; it takes the one that was "
-            "saved last, as in %s",
-            related[0],
-        )
     least = saved.progress if saved else 0
     for path in sorted(related, key=lambda path: -heads[path].progress):
         if heads[path].progress <= least:
@@ -175,9 +167,3 @@ def _heads_in(
 
 def _warn_of_unreadable(path: Path, error: UsageError) -> None:
     LOG.warning("the checkpoint in %s is not used: %s", path, error)
-
-
-def _changed_at(folder: Path) -> float:
-    with contextlib.suppress(OSError):  # it has just been removed
-        return folder.stat().st_mtime
-    return 0.0

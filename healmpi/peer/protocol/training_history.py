@@ -2,8 +2,9 @@
 
 A training begins when an untrained peer founds a team, and lasts over all restarts. But such a peer
 may also be the first to return to an earlier training, with an empty disk. So a new training gives
-way to a saved one while it is young, unless their keys differ. Under `healmpi launch` the id follows
-from the key and the command, so a peer that returns has it again, and no training gives way.
+way to a saved one while it is young, if that was interrupted lately and has the same key. Under
+`healmpi launch` the id follows from the key and the command, so a peer that returns has it again,
+and no training gives way.
 """
 
 from __future__ import annotations
@@ -12,15 +13,19 @@ import contextlib
 from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
+from healmpi.peer.protocol.membership.precedence import is_older
 from healmpi.peer.protocol.messages import LARGEST, Header
 from healmpi.transport.clock import TICKS_IN_S
 
 UNKNOWN = 0
 """The id of a model that its user has restored. It fits any training."""
 
-NEW, SAVED, SAVED_WITH_OTHER_KEY, DECLARED = range(4)
+NEW, SAVED, DORMANT, SAVED_WITH_OTHER_KEY, DECLARED = range(5)
 """Where a team has its state from. SAVED: a folder, or a hub that has outlived its peers.
+DORMANT: a folder whose training has ended, or was last saved over DORMANT_AFTER_S ago.
 DECLARED: a launched script."""
+
+DORMANT_AFTER_S = 3600
 
 YOUNG_TRAINING_TICKS = 600 * TICKS_IN_S
 
@@ -34,7 +39,7 @@ class Training(NamedTuple):
     """The training to which one state belongs.
 
     - id: the number of its first team
-    - source: NEW, SAVED, SAVED_WITH_OTHER_KEY or DECLARED
+    - source: NEW, SAVED, DORMANT, SAVED_WITH_OTHER_KEY or DECLARED
     - history: the branches that the state has passed, each with its progress there. A *branch* is
       a team, or one of its members while that is alone
     """
@@ -88,6 +93,13 @@ def are_unrelated(theirs: Header, ours: Header) -> bool:
     if not all((side.progress or side.source == DECLARED) and side.training for side in both):
         return False
     sources = {side.source for side in both}
-    may_have_returned = any(side.source == NEW and side.age < YOUNG_TRAINING_TICKS for side in both)
-    never_yields = not sources.isdisjoint((SAVED_WITH_OTHER_KEY, DECLARED))
-    return never_yields or (SAVED in sources and not may_have_returned)
+    if not sources.isdisjoint((SAVED_WITH_OTHER_KEY, DECLARED)):
+        return True
+    may_have_returned = _may_have_returned(theirs, ours) or _may_have_returned(ours, theirs)
+    return sources != {NEW} and not may_have_returned
+
+
+def _may_have_returned(new: Header, saved: Header) -> bool:
+    """Whether a team may consist of members of a saved training that have lost their disks."""
+    is_forgotten = saved.source == DORMANT and is_older(new, saved)
+    return new.source == NEW and new.age < YOUNG_TRAINING_TICKS and not is_forgotten

@@ -25,23 +25,24 @@ from typing import Any
 from healmpi.files.atomic import write_whole
 from healmpi.files.nesting import parse_json
 from healmpi.peer.checkpoint.folder import (
+    END,
     GIVEN_UP,
     Folder,
     checkpoints_in,
+    only_training,
     read_latest,
     read_latest_head,
 )
 from healmpi.peer.event_log import path_for
 from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.environment import StoredResult
-from healmpi.peer.protocol.training_history import UNKNOWN
+from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.stages.end import End, Result
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError
 
 LOG = logging.getLogger("healmpi.peer")
 
-END = "end.json"
 NOTES = "notes.json"
 STAGE_NAME = re.compile(r"stage-([1-9][0-9]*)")
 
@@ -119,17 +120,25 @@ class Store:
         if result := self._result_in(self.first):
             return result
         own = read_latest_head(self.folder, "checkpoint") if self.folder.is_dir() else None
-        training = own.training.id if own else training
+        training = own.training.id if own else training or only_training(self._ended_beside())
         for first in self.firsts_beside:
             with contextlib.suppress(UsageError):  # another member's damage stops nobody
                 result = self._result_in(first)
                 if not (result and result.end.is_common):
                     continue
                 is_further = own is None or result.end.progress >= own.progress
-                if is_further and training in (UNKNOWN, result.snapshot.training.id):
+                if is_further and training == result.snapshot.training.id:
                     position = own.position if own else None
                     return result._replace(snapshot=result.snapshot._replace(position=position))
         return None
+
+    def _ended_beside(self) -> dict[Path, Snapshot]:
+        heads = {}
+        for folder in self.beside:
+            with contextlib.suppress(UsageError):
+                if _end_in(folder) and (head := read_latest_head(folder, "checkpoint")):
+                    heads[folder] = head
+        return heads
 
     def _result_in(self, first: Path) -> Result | None:
         folder = stage_folder(first, self._stage.number)

@@ -152,10 +152,10 @@ def test_the_furthest_folder_of_the_same_training_wins(writer, tmp_path, caplog,
     assert caplog.text == ""
 
 
-def test_a_new_folder_continues_the_training_that_was_saved_last(writer, tmp_path, caplog):
+def test_a_new_folder_does_not_choose_among_several_trainings(writer, tmp_path):
     neighbours = folders_with(tmp_path, state(50), state(1, training=2))
-    assert resumed(writer, neighbours=neighbours) == (1, 1)
-    assert "several trainings" in caplog.text
+    with pytest.raises(UsageError, match=r"several trainings, as in .*0 and .*1\."):
+        resumed(writer, neighbours=neighbours)
 
 
 def test_neighbours_that_are_empty_damaged_or_of_another_model_are_skipped(

@@ -1,7 +1,9 @@
 """Trainings are told apart, and a state that is replaced is kept."""
 
+import os
 import re
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,9 @@ from support.peer.protocol.peer_network import Network
 from healmpi import UsageError
 from healmpi.peer.checkpoint.folder import Folder, read_latest
 from healmpi.peer.protocol import training_history
+from healmpi.peer.protocol.messages import Header
+from healmpi.peer.protocol.training_history import are_unrelated
+from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.tcp.key import write_key
 
 NO_ROUNDS = {"learner.local_steps": 10**6}
@@ -61,13 +66,18 @@ def test_the_folder_of_another_training_is_refused_and_both_go_on(team, caplog, 
     assert live(team, 1, 0, "old") == old_steps
 
 
-@pytest.mark.parametrize("sign", ["another key", "its age"])
+@pytest.mark.parametrize("sign", ["another key", "its age", "the other's end", "the other's age"])
 def test_a_training_that_has_never_restarted_is_protected_by(team, monkeypatch, sign):
     live(team, 1, 5000, "old")
+    if sign != "the other's end":
+        Path("old/end.json").unlink()  # as after a kill
     if sign == "another key":
         team.key.unlink()
         write_key(team.key)
-    else:
+    elif sign == "the other's age":
+        two_hours_ago = time.time() - 7200
+        os.utime(saved_files(Path("old"))[-1], (two_hours_ago, two_hours_ago))
+    elif sign == "its age":
         monkeypatch.setattr(training_history, "YOUNG_TRAINING_TICKS", 0)
     new = team.add(0)
     team.until(lambda: new.global_model().counts[0] > 0)
@@ -77,6 +87,7 @@ def test_a_training_that_has_never_restarted_is_protected_by(team, monkeypatch, 
 
 def test_an_empty_peer_that_returns_first_yields_and_its_steps_are_kept(team, caplog):
     live(team, 1, 5000, "saved")
+    Path("saved/end.json").unlink()  # as after a kill
     empty = team.add(0, checkpoint="empty")
     team.until(lambda: empty.global_model().counts[0] > 0)
     team.add(1, [0], checkpoint="saved")
@@ -143,6 +154,14 @@ def test_folders_of_other_models_and_trainings_and_damaged_ones_are_left_alone(t
     assert "damaged is not used" in caplog.text
 
 
+def test_a_new_address_does_not_choose_among_the_results_of_several_trainings(team):
+    for number, name in enumerate("ab"):
+        live(team, number, 10, f"state/{name}")
+        Path(f"state/{name}/stage-1").mkdir()
+    with pytest.raises(UsageError, match="several trainings"):
+        team.add(2, checkpoint="state/{peer}")
+
+
 # With a simulated network.
 
 
@@ -161,6 +180,14 @@ def test_steps_that_another_team_overtakes_before_any_round_are_counted(caplog):
     network.add(1, [0], progress=500)
     network.run(4)
     assert re.search(r"the last [2-5]\d steps are lost", caplog.text)
+
+
+@pytest.mark.parametrize(("restarted_s_ago", "is_refused"), [(1, True), (100, False)])
+def test_an_old_folder_is_refused_only_by_a_new_team_that_was_first(restarted_s_ago, is_refused):
+    new = Header("a", "", team=1, training=1, progress=5, age=20 * TICKS_IN_S)
+    old = Header("b", "", team=2, training=2, progress=900, age=restarted_s_ago * TICKS_IN_S)
+    old = old._replace(source=training_history.DORMANT)
+    assert are_unrelated(new, old) == are_unrelated(old, new) == is_refused
 
 
 def test_a_hub_protects_a_young_training_whose_peers_have_left():

@@ -15,7 +15,7 @@ from healmpi.peer.protocol.membership.progress_tracker import ProgressTracker
 from healmpi.peer.protocol.messages import Header
 from healmpi.peer.protocol.model_info import ModelInfo
 from healmpi.peer.protocol.snapshot import Snapshot
-from healmpi.peer.protocol.training_history import SAVED, UNKNOWN, Training
+from healmpi.peer.protocol.training_history import DORMANT, SAVED, UNKNOWN, Training
 from healmpi.peer.round.fragment import Fragment
 from healmpi.peer.round.newcomer import Newcomer
 from healmpi.peer.shared_state import Update
@@ -134,7 +134,7 @@ class Replica:
         return newcomer_for(self._context, self.start) if self._context.plan.streamed else None
 
     def _adopt(self, training: Training) -> None:
-        if training.id == UNKNOWN and self.training.source == SAVED:
+        if training.id == UNKNOWN and self.training.source in (SAVED, DORMANT):
             training = training.merged_with(self.training.id, SAVED)
         if training.id != self.training.id:
             self.folder = None
