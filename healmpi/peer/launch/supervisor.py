@@ -36,6 +36,9 @@ RESTART_PAUSE_S = 1.0
 LEFTOVER_TIMEOUT_S = NEEDED_STEP_TIMEOUT_S + SAVE_TIMEOUT_S
 """The time to save that the processes of a script get once their parent has gone."""
 
+TORCHRUN_TIMEOUT_S = 60
+"""After a signal, torchrun would kill its ranks in 30 s, which a peer alone may need."""
+
 FIRST_PEER_S = 300
 """After this time the user is told of a script that has no peer yet."""
 
@@ -79,6 +82,7 @@ class Script:
         Path(f"{self._launch.report}.stage").unlink(missing_ok=True)
         given = self._supervision.environment
         environment = {name: given[name] for name in given if not OF_TASKS.fullmatch(name)}
+        environment.setdefault("TORCH_ELASTIC_SHUTDOWN_TIMEOUT", str(TORCHRUN_TIMEOUT_S))
         environment[VARIABLE] = self._launch.as_json()
         environment["HEALMPI_HOOK"] = folder = os.path.dirname(hook.__file__)
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [folder, given.get("PYTHONPATH")]))

@@ -178,3 +178,12 @@ def test_local_peers_get_their_number_and_any_failure_is_passed_on(tmp_path):
     done = run_launcher(tmp_path, *words, "script.py", "out-{peer}")
     assert (done.code, lives(tmp_path)) == (4, 2)
     assert "peer 1: the script has ended with exit code 4" in done.err
+
+
+@pytest.mark.parametrize(
+    ("given", "seconds"), [({}, 60), ({"TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "7"}, 7)]
+)
+def test_torchrun_leaves_its_ranks_the_time_to_save(tmp_path, given, seconds):
+    config = "from torch.distributed.launcher.api import LaunchConfig\n"
+    write(tmp_path, config + "print(LaunchConfig(1, 1, 1).shutdown_timeout)")
+    assert int(run_launcher(tmp_path, "script.py", **given).out) == seconds
