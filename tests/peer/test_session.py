@@ -23,7 +23,7 @@ def team(tmp_path, monkeypatch):
         ({"timeout": -0.5}, "timeout.*expected seconds"),
         ({"linger": 10**6 + 1}, "linger.*from 0 to 1000000$"),
         ({"linger": True}, "linger.*expected seconds"),
-        ({"wait": 1}, "wait.*expected True or False"),
+        ({"wait": 1}, "wait.*expected True, False or None"),
         ({"wait": True, "options": {"run.algorithm": "gossip"}}, "wait=True` one with a streamed"),
         ({"spent": "file"}, "it needs privacy.unit"),
         ({"log": "same", "checkpoint": "same"}, "another file than `checkpoint`"),
