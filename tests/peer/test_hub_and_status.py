@@ -151,7 +151,7 @@ def start_small_hub(team, free_bytes, *arguments):
     # A thread that starts late would reserve an arena of 64 MiB after the limit is set.
     settings = {"stderr": subprocess.PIPE, "env": os.environ | {"MALLOC_ARENA_MAX": "1"}}
     hub = start(team, "hub", "--listen", team.addresses[HUB], *arguments, **settings)
-    assert "waits for its first peer" in hub.stderr.readline()
+    assert any("waits for its first peer" in line for line in hub.stderr)
     status = Path(f"/proc/{hub.pid}/status").read_text()
     limit = 1024 * int(re.search(r"VmSize:\s+(\d+)", status)[1]) + free_bytes
     resource.prlimit(hub.pid, resource.RLIMIT_AS, (limit, limit))
@@ -243,7 +243,7 @@ def test_the_status_needs_the_key(team, tmp_path, capsys):
         ("status 127.0.0.1 --timeout nan", "--timeout = nan"),
         ("hub --listen 0.0.0.0", "unless `advertise` gives that"),
         ("hub --listen 127.0.0.1 --max-values 0", "--max-values = 0"),
-        ("hub --listen 127.0.0.1 --checkpoint-every 5", "only with a folder"),
+        ("hub --listen 127.0.0.1 --checkpoint-every 0", "at least 0.5"),
     ],
 )
 def test_bad_arguments_are_refused(team, capsys, arguments, told):

@@ -52,10 +52,12 @@ def test_members_that_name_each_other_meet_also_when_a_place_passes_to_another(t
 def test_with_a_name_in_join_only_that_member_is_accepted_there(team, caplog):
     place = team.addresses[0]
     team.add(0, model=Tally(start=3.0), advertise="localhost")
-    team.add(1, join=[f"hub@{place}", team.addresses[1]])
-    team.until(lambda: f"ada answers at {place}" in caplog.text, learns=False)
+    refused = Tally()
+    with pytest.raises(UsageError, match=f"hub@{place} in `join` refuses"):
+        team.add(1, model=refused, join=[f"hub@{place}"])
+    assert f"ada answers at {place}" in caplog.text
     team.add(2, join=[f"ada@{place}"], listen=None)
-    assert (team.models[1].counts[0], team.models[2].counts[0]) == (0, 3)
+    assert (refused.counts[0], team.models[2].counts[0]) == (0, 3)
     with pytest.raises(UsageError, match="a shared key proves no name"):
         team.add(3, join=[f"ada@{place}"], key=team.key)
 

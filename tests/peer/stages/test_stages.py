@@ -5,6 +5,8 @@ import random
 import runpy
 import shutil
 import signal
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -198,6 +200,34 @@ def test_a_scripts_own_folder_of_another_team_is_refused_unless_it_resumes(
         train(healmpi.Peer, 0.0, 2, checkpoint=tmp_path / "machine-0")
     start_command(resumes=True)
     assert train(healmpi.Peer, 0.0, 3, checkpoint=tmp_path / "machine-0") == ([2], 3)
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+def test_a_launched_restart_that_is_refused_ends_unless_its_machine_has_made_the_key(
+    team, start_command, tmp_path, is_first
+):
+    own, other = team.addresses[0], team.addresses[1]
+    start_command()
+    model = Tally()
+    with pytest.raises(LookupError), healmpi.Peer(model) as peer:
+        model.counts.data += 1
+        peer.step()
+        raise LookupError
+    write_key(tmp_path / "other.key")
+    command = [sys.executable, "-m", "healmpi", "hub", "--listen", other]
+    hub = subprocess.Popen([*command, "--key", tmp_path / "other.key"], stderr=subprocess.PIPE)
+    team.enter_context(hub)
+    team.callback(hub.kill)
+    assert any(b"waits for its first peer" in line for line in hub.stderr)
+    (tmp_path / "host.members").write_text(f"{own}\n{other}\n")
+    join = [own if is_first else other]
+    place = {"listen": own, "advertise": None, "join": join, "key": str(team.key)}
+    start_command(place=place, is_first=is_first)
+    if is_first:
+        assert train(healmpi.Peer, 0.0, 3) == ([1, 2], 3)
+    else:
+        with pytest.raises(UsageError, match="refuses this peer"):
+            healmpi.Peer(Tally())
 
 
 def test_a_mended_stage_with_another_model_begins_anew_as_the_refusal_says(start_command, tmp_path):
