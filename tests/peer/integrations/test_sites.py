@@ -221,15 +221,15 @@ def test_a_failure_on_one_rank_ends_all_without_waiting_for_a_timeout(sites, how
         assert error in end.err
 
 
-def test_replicas_without_a_process_group_get_a_warning_that_names_the_cure(sites):
-    sites.start(programs.warn, 2, has_own_group=False)
-    (warning,) = sites.results(0)[0]
-    assert "one of 2 replicas" in warning
-    assert "process_group=torch.distributed.group.WORLD" in warning
+def test_replicas_without_a_process_group_are_refused_with_the_cure(sites):
+    sites.start(programs.without_group, 2, has_own_group=False)
+    refusal = sites.results(0)[0]["refusal"]
+    assert "one of 2 replicas" in refusal
+    assert "process_group=torch.distributed.group.WORLD" in refusal
 
 
 def test_ddp_with_a_single_rank_gets_no_warning(sites):
-    sites.start(programs.warn, 2, has_own_group=True)
+    sites.start(programs.without_group, 2, has_own_group=True)
     assert sites.results(0) == [[], []]
 
 

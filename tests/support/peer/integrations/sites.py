@@ -448,14 +448,17 @@ def fail(place, how):
     return None
 
 
-def warn(place, has_own_group):
+def without_group(place, has_own_group):
     singles = [distributed.new_group([number]) for number in range(place.count)]
     group = singles[place.rank] if has_own_group else None
     model = nn.parallel.DistributedDataParallel(Counter(), process_group=group)
     with warnings_of_healmpi() as warnings:
         if place.rank == 0:
-            with place.peer(nn.Sequential(model), process_group=None) as peer:
-                peer.step()
+            try:
+                with place.peer(nn.Sequential(model), process_group=None) as peer:
+                    peer.step()
+            except healmpi.UsageError as error:
+                return {"refusal": str(error)}
     return warnings
 
 
