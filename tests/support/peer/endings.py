@@ -70,7 +70,7 @@ def slow_down_saves():
     def sync_slowly(descriptor):
         Path("saving").touch()
         time.sleep(0.3)
-        Path("saving").unlink()
+        Path("saving").unlink(missing_ok=True)  # a private loop syncs its budget meanwhile
         sync(descriptor)
 
     os.fsync = sync_slowly
