@@ -90,15 +90,17 @@ class Peer:
       that are under way get further time
     - log: an HDF5 file to write or continue. `{peer}` in its name stands for this peer's address,
       and is added among ranks if it is missing
-    - spent: with `privacy`, a small file that keeps `epsilon` over restarts; also with `{peer}`,
-      unless the peer only dials out. After a kill it may count one training too many
-    - checkpoint: a folder in which it keeps the team's state, and from which it continues; also
-      with `{peer}`
+    - spent: with `privacy`, the file that keeps `epsilon` over restarts, stages and trials; by default
+      one in `checkpoint`. `privacy.epsilon` needs one of the two. It may have `{peer}`, unless the
+      peer only dials out. After a kill it may count one training too many
+    - checkpoint: a folder in which it keeps the team's state and its own layers in `model.local`, and
+      from which it continues; also with `{peer}`
     - checkpoint_every: the seconds between two checkpoints: 60
     - progress, global_step: the two counts of steps that `model` has had, if you have loaded a
       checkpoint of your own. Each is the other's default. The model with the most progress wins
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
-      one peer. All make the same calls, and only the first one's other arguments count
+      one peer. All make the same calls, and only the first one's other arguments count. A model with
+      replicas or shards needs it
     - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with a streamed
       round, such as the default
     - trial: the number of a trial or fold. Peers of different trials never share a model, and each
@@ -107,7 +109,8 @@ class Peer:
       again. Later peers count on from it
 
     After an exception, and on a signal such as SIGTERM, it submits its last steps and saves.
-    Raises UsageError, also if the team has another model, other options or an unrelated training.
+    Raises UsageError, also if the team refuses the key, or has another model, other numbers for its
+    labels, other options or an unrelated training.
     """
 
     _for_trainer: ClassVar[bool] = False
