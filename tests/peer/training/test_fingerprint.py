@@ -1,5 +1,7 @@
 """Peers are stopped if they have the same batches, and only then."""
 
+import copy
+
 import pytest
 import torch
 from support.launch import wait_until
@@ -33,11 +35,15 @@ class Learner:
         self.optimizer.step()
 
 
-def fingerprint_of(model, step, average=lambda: None, calls=1):
-    shared = SharedState()
+def recorder_of(model, shared):
     borrowed = BorrowedModel(model)
     borrowed.close()
-    recorder = Fingerprint(borrowed, shared, is_private=False)
+    return Fingerprint(borrowed, shared, is_private=False)
+
+
+def fingerprint_of(model, step, average=lambda: None, calls=1):
+    shared = SharedState()
+    recorder = recorder_of(model, shared)
     for _ in range(STEPS):
         step()
         for _ in range(calls):
@@ -48,11 +54,31 @@ def fingerprint_of(model, step, average=lambda: None, calls=1):
 
 
 @pytest.mark.parametrize("kind", [torch.optim.Adam, torch.optim.SGD])
-def test_a_late_peer_that_replays_the_batches_is_recognised(kind):
-    first, late = Learner(1, kind), Learner(1, kind)
-    of_first = fingerprint_of(first.model, first.step)
-    late.model.load_state_dict(first.model.state_dict())
-    assert are_alike(of_first, fingerprint_of(late.model, late.step))
+def test_a_peer_with_the_same_batches_is_recognised(kind):
+    learners = Learner(1, kind), Learner(1, kind)
+    learners[1].model[0].weight.data += 1e-3  # as by an average that is late
+    assert are_alike(*(fingerprint_of(each.model, each.step) for each in learners))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_other_batches_are_not_alike_at_a_rate_that_throws_both_models_about(seed):
+    torch.manual_seed(seed)
+    truth = torch.randn(8, 4)
+    model = nn.Sequential(nn.Linear(8, 32), nn.ReLU(), nn.Linear(32, 4))
+    models = [model, copy.deepcopy(model)]
+    states = [SharedState(), SharedState()]
+    recorders = [*map(recorder_of, models, states, strict=True)]
+    for _ in range(STEPS):
+        for own in models:
+            x = torch.randn(512, 8)
+            own.zero_grad()
+            nn.functional.cross_entropy(own(x), (x @ truth).argmax(1)).backward()
+            nn.utils.clip_grad_norm_(own.parameters(), 1)
+            torch.optim.SGD(own.parameters(), 10).step()
+        with recorders[0].averaging(), recorders[1].averaging():
+            for one, other in zip(*(own.parameters() for own in models), strict=True):
+                other.data.copy_(one.data.lerp_(other.data, 0.5))
+    assert not are_alike(*(state.fingerprint for state in states))
 
 
 @pytest.mark.parametrize(("batch", "calls"), [(1, 1), (2048, 1), (8, 3)])

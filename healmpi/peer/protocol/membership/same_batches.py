@@ -1,29 +1,25 @@
 """Stops a peer that makes the same changes as another, since healmpi could not part their batches.
 
-It compares fingerprints (training/fingerprint.py) step by step from each loop's start, so the two
-need not have begun together.
-
-It can miss a peer that repeats another's batches hundreds of steps later, or whose weights have 16
-bits. It misses loops that have only a few different batches.
+It compares complete fingerprints (training/fingerprint.py) step by step from each loop's start. A
+wrong refusal would cost a machine, so they must be nearly equal. That misses peers whose steps also
+differ in another way: by dropout, by a late start, or by the rounding of 16 bits.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.membership.progress_table import Row
 from healmpi.peer.protocol.membership.roster import rank_of
-from healmpi.peer.shared_state import FINGERPRINT_BITS
+from healmpi.peer.shared_state import FINGERPRINT_BITS, FINGERPRINT_STEPS
 from healmpi.settings import UsageError
 
-FEWEST_STEPS = 24
+LEAST_CORRELATION = 0.9
+"""The same batches give 0.97 or more. Different ones reach 0.77 at rates that are far too high."""
 
 SHIFTS = range(1, 9)
+MOST_SHIFTED_CORRELATION = 0.5
 """What also agrees so many steps apart comes from an oscillation or the optimizer, not the batches."""
-
-DEVIATIONS = 4.5
-"""Over n steps, chance gives a correlation of up to about 1 / sqrt(n)."""
 
 
 def refuse_same_batches(name: str, trainers: Sequence[Row]) -> None:
@@ -40,11 +36,12 @@ def refuse_same_batches(name: str, trainers: Sequence[Row]) -> None:
 
 def are_alike(one: str, other: str) -> bool:
     """Whether two fingerprints agree far more than those of different batches would."""
-    steps = min(len(one), len(other))
-    if steps < FEWEST_STEPS:
+    if (
+        min(len(one), len(other)) < FINGERPRINT_STEPS
+        or _correlation(one, other) < LEAST_CORRELATION
+    ):
         return False
-    margin = _correlation(one, other) - DEVIATIONS / math.sqrt(steps)
-    return margin > 0 and all(margin > _correlation(one[shift:], other) for shift in SHIFTS)
+    return all(_correlation(one[shift:], other) < MOST_SHIFTED_CORRELATION for shift in SHIFTS)
 
 
 def _correlation(one: str, other: str) -> float:
