@@ -101,6 +101,7 @@ class SyncRequest(NamedTuple):
     """The loop shall submit these fragments when its count of steps has reached `step`.
 
     - waits: the loop shall then wait until each of them has an offer with the serial of its update
+    - step_time: if not 0, it may wait for them as far as its budget allows; the ticks of a step
     """
 
     epoch: int
@@ -108,6 +109,7 @@ class SyncRequest(NamedTuple):
     step: int
     fragments: tuple[int, ...] = (0,)
     waits: bool = False
+    step_time: int = 0
 
 
 class Freshness(NamedTuple):
@@ -130,6 +132,7 @@ class OptimizerKind(NamedTuple):
     """What is known of the loop's optimizers.
 
     - has_gradients, is_sgd: the peer can read and correct their gradients; all are torch's SGD
+    - has_room: the memory has room for control variates
     - trained_part: of the model's trained values that they have
     - step_factor, warmth: of their last step, the factor and the part that a warm-up would leave
     """
@@ -141,6 +144,7 @@ class OptimizerKind(NamedTuple):
     trained_part: float = 1.0
     step_factor: float = 1.0
     warmth: float = 1.0
+    has_room: bool = True
 
 
 class Tuning(NamedTuple):
@@ -150,6 +154,7 @@ class Tuning(NamedTuple):
     - momentum: a loop with such steps adds this part of the team's last move to its model
     - is_eased, is_scaled: fresh optimizers get a warm-up; not only torch's Adams do
     - corrects: their gradients get control variates
+    - damps: where their steps oscillate, the loop loads only a part of an average
     """
 
     factor: float = 1.0
@@ -157,6 +162,7 @@ class Tuning(NamedTuple):
     is_eased: bool = False
     is_scaled: bool = False
     corrects: bool = False
+    damps: bool = False
 
 
 class OtherSteps(NamedTuple):
@@ -203,7 +209,8 @@ class SharedState:
     - fingerprint: of its first steps (training/fingerprint.py)
     - flushed: an event for the thread to set once the updates so far are delivered and saved
     - waits: whether its steps wait for their averages. It is set before the thread starts
-    - chooses_wait: the user has left that choice to the team
+    - chooses_wait: the user has left that open, so they wait where that costs little
+    - is_waiting: a step is waiting now
     - taken: by fragment, the last offer that it has continued from. Between an update and the next
       offer, the thread may replace it
 
@@ -243,6 +250,7 @@ class SharedState:
         self.offers: list[Offer] = []
         self.waits = False
         self.chooses_wait = False
+        self.is_waiting = False
         self.board = Board()
         self.has_offered = threading.Event()
         self.reset: Reset | None = None

@@ -8,7 +8,7 @@ from drawn_teams_parts.settings import drawn
 from drawn_teams_parts.team import DrawnTeam
 from support.jobs.benchmark_scripts import run_script, tables
 
-from healmpi.peer.protocol.averaging import step_tuning
+from healmpi.peer.training.model.steps import step_adjuster
 
 PLAIN = {"rule": {"step": "mean"}}
 
@@ -35,8 +35,8 @@ def test_peers_with_their_own_classes_come_near_ddp():
     assert outcome_of(drawn(4), {}).points_behind < 3
 
 
-def test_a_large_model_with_own_classes_gets_a_warning_with_the_option(monkeypatch, caplog):
-    monkeypatch.setattr(step_tuning, "MOST_CORRECTED_VALUES", 0)
+def test_peers_with_own_classes_and_no_free_memory_get_a_warning(monkeypatch, caplog):
+    monkeypatch.setattr(step_adjuster, "has_room_for", lambda tensors: False)
     assert outcome_of(drawn(4), {}).points_behind > 3
     assert "rule.control_variates = true" in caplog.text
 

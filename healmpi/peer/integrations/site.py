@@ -69,7 +69,7 @@ class Site:
         self._last_model: np.ndarray | None = None
         self.is_open = True
         self.shutdowns = 0
-        self._waits = given.wait is True
+        self._waits = given.wait is not False
         self._steps = 0
         self._finished_steps = 0
         self._in_step = threading.Lock()

@@ -43,7 +43,9 @@ def planned_scaling(members: Sequence[Profile], before: Scaling) -> Scaling:
     weights = np.array([member.weight for member in active], float)
 
     paced_weight = max(weights @ speeds, weights.max() / LARGEST_WEIGHT)
-    boost = 1 if all_wait else sum(member.weight for member in trainers) / paced_weight
+    # Corrections are many steps old. Adam's steps are bounded, but SGD's would swing ever wider.
+    may_swing = any(member.has_own_data and member.has_sgd for member in trainers)
+    boost = 1 if all_wait or may_swing else sum(one.weight for one in trainers) / paced_weight
     if any(member.has_own_data for member in members):  # longer stale pulls would make it swing
         speeds[speeds < 1] = 0
     batches = max(1, (weights @ speeds) ** 2 / (weights**2 @ speeds))

@@ -46,6 +46,7 @@ class Profile(NamedTuple):
     - is_leaving: its changes are urgent
     - scales: it wants the team's step to be as long as DDP's (scaling.py)
     - has_own_data, can_correct: the team needs control variates; its loop can take them
+    - has_sgd: its steps grow with its gradients
     - is_behind: it is catching up, so it is no hub, and nobody waits for it
     - unreached: the members that it cannot reach
     - term: is raised by a member that takes over from a leader which not all can reach
@@ -65,6 +66,7 @@ class Profile(NamedTuple):
     scales: bool = False
     has_own_data: bool = False
     can_correct: bool = False
+    has_sgd: bool = False
     is_behind: bool = False
     unreached: tuple[int, ...] = ()
     term: int = 0

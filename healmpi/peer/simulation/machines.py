@@ -56,7 +56,7 @@ class TeamOnMachines(SimulatedTeam):
         self, number: int, start: float | np.ndarray = 0, saved: Snapshot | None = None
     ) -> None:
         """Start a peer that joins the others. Its loop pauses, and its link has no limit yet."""
-        self.add(number, through=[*self.members], step_s=None, start=start, saved=saved)
+        self.add(number, through=[*self.members], step_s=None, start=start, saved=saved, waits=None)
         # A round trip passes the links of both ends twice.
         self.transports[number].delay_s = self._machines.round_trip_ms / 1000 / 4
         self.transports[number].bytes_in_s *= max(1, self.scale)

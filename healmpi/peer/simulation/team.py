@@ -18,14 +18,16 @@ from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.shared_state import SharedState
 from healmpi.peer.simulation.network import SimulatedLink, SimulatedNetwork, ticks
 from healmpi.peer.training.initial_state import model_info_of, state_of
-from healmpi.peer.training.loop import Loop
+from healmpi.peer.training.loop import NS_IN_S, Loop
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.transport.clock import TICKS_IN_S
 
 SHORTEST_SLEEP_TICKS = 100
 """Time passes even if a member asks for its next tick at once."""
 
 FIRST_STEP_S = 0.01
 WAITING_POLL_S = 0.01
+SHORT_WAIT_POLL_STEPS = 0.01
 
 IDLE_POLL_S = 0.1
 """How often a frozen member or a paused loop looks whether it may go on."""
@@ -39,6 +41,7 @@ class SimulatedTeam(SimulatedNetwork):
     - learn: makes a step of the peer with this number, and may return its number of samples
     - models: the arrays that `learn` changes
     - step_s: the mean time of each peer's steps; None: its loop pauses
+    - jitter: a step takes up to this part more or less
     - evaluators: the peers whose loops make steps without learning
     - cpu_s_for_byte: the processor time that members count for each byte that they move
     - wake_ticks: members wake only at multiples of this, and so handle several messages at once
@@ -64,6 +67,7 @@ class SimulatedTeam(SimulatedNetwork):
         self.loops: dict[int, Loop] = {}
         self.models: dict[int, np.ndarray] = {}
         self.step_s: dict[int, float | None] = {}
+        self.jitter = 0.2
         self.evaluators: set[int] = set()
         self.cpu_s_for_byte = 0.0
         self.wake_ticks = 1
@@ -87,7 +91,7 @@ class SimulatedTeam(SimulatedNetwork):
         listens: bool = True,
         progress: int = 0,
         saved: Snapshot | None = None,
-        waits: bool = False,
+        waits: bool | None = False,
     ) -> None:
         """Start a peer.
 
@@ -95,20 +99,22 @@ class SimulatedTeam(SimulatedNetwork):
         - start, progress: its model's values, or one for all, and the steps that these have had
         - listens: false if it only dials out
         - saved: the checkpoint from which it continues
-        - waits: its steps wait for their averages
+        - waits: as `wait` in Peer
         """
         environment = self._environment(number, through, listens)
-        environment.shared.waits = waits
+        environment.shared.waits = waits is True
+        environment.shared.chooses_wait = waits is None
         model = self._new_model(number, start)
         info = model_info_of(model, self._plan)._replace(layout=self._layout)
         member = Member(self._plan, info, saved or state_of(model, info, progress), environment)
         wake = self.transports[number].wake
-        self.loops[number] = Loop(
-            model, self._layout, member.shared, wake, None, clock_ns=lambda: 0
-        )
+        self.loops[number] = Loop(model, self._layout, member.shared, wake, None, self._clock_ns)
         self.step_s[number] = step_s
         self._start(number, member)
         self.at(self.now + ticks(FIRST_STEP_S), self._step, number, member)
+
+    def _clock_ns(self) -> int:
+        return self.now * NS_IN_S // TICKS_IN_S
 
     def _new_model(self, number: int, start: float | np.ndarray) -> BorrowedModel:
         values = torch.nn.Parameter(torch.empty(self._size).copy_(torch.as_tensor(start)))
@@ -202,7 +208,8 @@ class SimulatedTeam(SimulatedNetwork):
         elif step_s is not None and number not in self.frozen:
             samples = None if number in self.evaluators else self.learn(number)
             loop.step(samples or 0)
-        duration_s = (step_s or IDLE_POLL_S) * self.rng.uniform(0.8, 1.2)
+        duration_s = (step_s or IDLE_POLL_S) * self.rng.uniform(1 - self.jitter, 1 + self.jitter)
         if loop.is_waiting:
-            duration_s = WAITING_POLL_S
+            is_short = member.shared.chooses_wait
+            duration_s = SHORT_WAIT_POLL_STEPS * duration_s if is_short else WAITING_POLL_S
         self.at(self.now + ticks(duration_s), self._step, number, member)

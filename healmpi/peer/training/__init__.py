@@ -2,6 +2,8 @@
 
 loop.py            submits the model's changes to the background thread, and loads averages
 loop_fragment.py   its record of one fragment, with the states of that
+wait_budget.py     how long its steps may wait for their averages by default
+damping.py         loads only a part of a late average where its steps oscillate
 watching_loop.py   the same for a peer that may only download
 update_guard.py    what the loop of a private peer needs of privacy/
 team_step.py       fits the steps of the loop's optimizers to the team

@@ -3,8 +3,8 @@
 The model is one vector, cut into fragments as in Streaming DiLoCo. When the background thread
 requests a fragment, the loop submits its values and trains on. When that thread offers the team's
 values, the loop continues from them, plus the steps that it has not submitted yet. The loop waits
-only to join, to end, and after a request that says so. loop_fragment.py has the states of a fragment,
-and peer/shared_state.py what the two threads exchange.
+only to join, to end, and after a request that says so or leaves it to wait_budget.py. loop_fragment.py
+has the states of a fragment, and peer/shared_state.py what the two threads exchange.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 import numpy as np
 
@@ -21,11 +22,13 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.changes import BFLOAT16, norm_of_bfloat16, widened
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.shared_state import Offer, Rate, SharedState, SyncRequest, Update
+from healmpi.peer.training.damping import Damping
 from healmpi.peer.training.loop_fragment import Event, LoopFragment
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.team_statistics import TeamStatistics
 from healmpi.peer.training.team_step import TeamStep
 from healmpi.peer.training.update_guard import UpdateGuard
+from healmpi.peer.training.wait_budget import WaitBudget
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -44,6 +47,16 @@ A newcomer that differs in those must not be refused, even if no round has begun
 
 WARMUP_AFTER_STEPS = 100
 """A loop that joins a team with at least so many steps gets a warm-up (model/steps/warmup.py)."""
+
+NS_IN_S = 10**9
+
+
+class _ShortWait(NamedTuple):
+    """A wait that the budget pays for, and the time of a step."""
+
+    begun_ns: int
+    deadline_ns: int
+    step_ns: int
 
 
 class Loop:
@@ -75,6 +88,9 @@ class Loop:
         self._clock_ns = clock_ns
         self._statistics = TeamStatistics(model, shared)
         self._team_step = TeamStep(model.adjuster, layout, shared)
+        self._damping = Damping(layout, model.read)
+        self._budget = WaitBudget()
+        self._short_wait: _ShortWait | None = None
         self.global_step = 0
         self.loads = 0
         self.is_interrupted = False
@@ -159,6 +175,7 @@ class Loop:
         shared.steps += 1
         shared.rate = Rate(self.global_step, self._model.adjuster.rate)
         self._count_step()
+        self._budget.count_step()
         self._position = shared.position
         if shared.steps <= FIRST_CAPTURED_STEPS:
             self._model.captured.renew(self._model)
@@ -172,22 +189,50 @@ class Loop:
         if not (offers or sync_request):
             return
         waits = sync_request is not None and sync_request.waits
-        if not waits and self._model.wants_pause():  # a pause would put waiting peers out of step
+        step_time = sync_request.step_time if sync_request and self._budget.longest_wait else 0
+        is_awaited = waits or bool(step_time)
+        if not is_awaited and self._model.wants_pause():  # it would put waiting peers out of step
             return
         due = sync_request.fragments if sync_request else ()
         not_due = [index for index in offers if index not in due]
+        shared.is_waiting = is_awaited  # before the thread can have an answer
         with self._syncing():
             self._follow_reset()
             for index in not_due[: shared.portion]:
                 self._take(index, offers[index])
                 self._last_taken = index
             for index in due:
-                self._submit(index, offers.get(index), is_awaited=waits)
+                self._submit(index, offers.get(index), is_awaited=is_awaited)
             if len(self._layout.fragments) - 1 in due:
                 self._model.captured.renew_if_due(self._model)
-        if waits:
+        if is_awaited:
             for index in due:
                 self._fragments[index].advance(Event.WAIT_BEGAN)
+        if step_time:
+            self._begin_short_wait(step_time * NS_IN_S // TICKS_IN_S)
+
+    def _begin_short_wait(self, step_ns: int) -> None:
+        now_ns = self._clock_ns()
+        deadline_ns = now_ns + round(self._budget.longest_wait * step_ns)
+        self._short_wait = _ShortWait(now_ns, deadline_ns, step_ns)
+
+    @property
+    def wait_left_s(self) -> float:
+        """Until a short wait ends without its averages; infinite for any other."""
+        if self._short_wait is None:
+            return math.inf
+        return max(0, self._short_wait.deadline_ns - self._clock_ns()) / NS_IN_S
+
+    def _end_wait(self) -> None:
+        """Later steps load what is missing."""
+        self._shared.is_waiting = False
+        for fragment in self._fragments:
+            fragment.advance(Event.WAIT_ENDED)
+        if wait := self._short_wait:
+            is_late = not self.wait_left_s
+            self._short_wait = None
+            waited_ns = self._clock_ns() - wait.begun_ns
+            self._budget.spend(math.inf if is_late else waited_ns / wait.step_ns)
 
     def _refuse_loaded(self) -> None:
         """Drop weights that the loop has loaded, if they would undo the steps of others."""
@@ -232,6 +277,8 @@ class Loop:
                 elif self._fragments[index].is_awaited:
                     self._follow_reset()
                     self._take(index, offer)
+        if not (self.is_waiting and self.wait_left_s):
+            self._end_wait()
 
     def await_averages(self, is_cancelled: Callable[[], bool]) -> None:
         """Block while `is_waiting`. If the wait is cut short, later steps load what is missing."""
@@ -239,8 +286,7 @@ class Loop:
             while self.is_waiting and self._await_fragment(is_cancelled):
                 pass
         finally:
-            for fragment in self._fragments:
-                fragment.advance(Event.WAIT_ENDED)
+            self._end_wait()
 
     def _count_awaited(self) -> int:
         return sum(fragment.is_awaited for fragment in self._fragments)
@@ -264,7 +310,7 @@ class Loop:
                     OFFER_TIMEOUT_S,
                 )
                 return False
-            has_offered.wait(CANCEL_POLL_S)
+            has_offered.wait(min(CANCEL_POLL_S, self.wait_left_s))
 
     @contextlib.contextmanager
     def _syncing(self) -> Iterator[None]:
@@ -439,6 +485,7 @@ class Loop:
         self.global_step = self._shared.progress.global_step
         self._serial = 0
         self._statistics = TeamStatistics(self._model, self._shared)
+        self._damping = Damping(self._layout, self._model.read)
         if not self._shared.steps and self.progress:
             given = self._model.read(self._layout.fragments[0])
             self._has_taken_training |= not np.array_equal(given, offers[0].model)
@@ -474,21 +521,22 @@ class Loop:
         self._shared.taken[index] = offer
         start, stop = self._layout.fragments[index]
         self._follow_precision(index)
+        target = self._damping.target(index, fragment, offer.model, self._shared.steps)
         self._look_ahead(index, offer.model)
-        if not self._guard and self._model.rebase(fragment.stored_base, offer.model, start):
+        if not self._guard and self._model.rebase(fragment.stored_base, target, start):
             self.loads += 1
-            fragment.base = offer.model
+            fragment.base = target
             return None
         trained = self._layout.trained_in(index)
         own = self._model.read((start, stop))
         wanted = own - fragment.stored_base
-        wanted[:trained] += offer.model[:trained]
-        wanted[trained:] = offer.model[trained:]
+        wanted[:trained] += target[:trained]
+        wanted[trained:] = target[trained:]
         stored = self._load(index, wanted)
         self._statistics.note_average(start, own, stored)
-        fragment.base = offer.model
+        fragment.base = target
         if stored is not wanted and not self._guard:  # rounding is no progress
-            fragment.base = offer.model + (stored - wanted)
+            fragment.base = target + (stored - wanted)
         return stored if trained == len(own) else np.concatenate((stored[:trained], own[trained:]))
 
     def _look_ahead(self, index: int, head: np.ndarray) -> None:
@@ -588,6 +636,8 @@ class Loop:
         fragment.submitted_step = step
         if self._team_step.momentum and fragment.start is None:
             fragment.start = base
+        if self._team_step.damps and not self._is_ending:
+            self._damping.note_update(index, values, base)
         fragment.advance(Event.SUBMITTED)
         if index == 0:
             self._cost_ns = 0

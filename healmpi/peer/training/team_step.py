@@ -28,6 +28,10 @@ class TeamStep:
     def momentum(self) -> float:
         return self._tuning.momentum if self._shared.optimizer.step_factor > 1 else 0
 
+    @property
+    def damps(self) -> bool:
+        return self._tuning.damps
+
     def ease_in(self) -> None:
         """Warm up the optimizers if they are fresh, since the model is far ahead of them."""
         self._shared.is_newcomer = True

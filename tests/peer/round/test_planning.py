@@ -6,7 +6,7 @@ import pytest
 
 from healmpi.peer.round.link_meter import LinkMeter
 from healmpi.peer.round.planning import Planner
-from healmpi.peer.round.views import Profile, Speed, View
+from healmpi.peer.round.views import UNIT, Profile, Speed, View
 
 STEP = 100_000
 PLANNER = Planner(fragments=16, fragment_values=2**14, most_bytes=2**24)
@@ -161,3 +161,18 @@ def test_a_lasting_queue_does_not_lengthen_the_round_trip_but_a_far_team_does():
     assert meter.round_trip == 1000
     meter.note_round_trips({1: 1000, 2: STEP, 3: STEP})
     assert meter.round_trip == STEP
+
+
+@pytest.mark.parametrize(
+    ("has_own_data", "has_sgd", "boost"),
+    [(False, True, 4 / 1.75), (True, False, 4 / 1.75), (True, True, 1)],
+)
+def test_sgd_on_own_data_gets_no_boost(has_own_data, has_sgd, boost):
+    """One trainer makes 4 steps while three make 1 each."""
+    members = [
+        trainer(number, step_time=4 * STEP if number else STEP)._replace(
+            scales=True, has_own_data=has_own_data, has_sgd=has_sgd
+        )
+        for number in range(4)
+    ]
+    assert PLANNER.plan(members, View()).scaling.boost / UNIT == pytest.approx(boost)

@@ -134,3 +134,12 @@ def test_a_warning_names_the_rate_for_an_optimizer_that_cannot_get_the_factor(ca
     for message in caplog.messages:
         assert "steps of Unreadable" in message
         assert "use 2.0 times the learning rate" in message
+
+
+def test_equal_peers_get_no_boost_while_their_momentum_builds_up():
+    """Their steps are far shorter than the time between two reports to the leader."""
+    team = OptimizerTeam(functools.partial(optim.SGD, momentum=0.9), [0.02] * 4)
+    team.jitter = 0.05
+    team.run(1.5)
+    ways = [sum(lengths) for lengths in team.lengths.values()]
+    assert team.weights[0].item() == pytest.approx(np.mean(ways), rel=0.03)

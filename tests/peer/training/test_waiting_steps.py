@@ -12,6 +12,7 @@ from support.peer.training.lone_loop import LoneLoop
 from healmpi.peer.shutdown import Shutdown
 from healmpi.peer.training import last_steps, loop
 from healmpi.peer.training.last_steps import LastSteps, ModelAccess
+from healmpi.transport.clock import TICKS_IN_S
 
 
 @pytest.fixture
@@ -174,3 +175,26 @@ def test_a_handler_may_close_the_peer_during_the_wait(peer, steps):
     )
     steps.step(1)
     assert peer.submitted() == [11, 21, 31, 41, 100, 200, 31, 41]
+
+
+def test_short_waits_without_an_answer_end_after_a_step_and_become_rare():
+    """As when one thread steps two peers in turn. A step takes a second."""
+    clock = SimpleNamespace(seconds=0)
+    waits = {}
+
+    def wait(seconds):
+        clock.seconds += seconds
+
+    with LoneLoop(clock_ns=lambda: round(clock.seconds * 1e9)) as peer:
+        steps = LastSteps(peer.loop, peer, ModelAccess(peer.model, peer.model.read), "none")
+        steps.join(0)
+        peer.shared.has_offered.wait = wait
+        for step in range(1000):
+            peer.request(0, 1, serial=2 * step)
+            peer.shared.sync_request = peer.shared.sync_request._replace(step_time=TICKS_IN_S)
+            peer.train()
+            begun = clock.seconds
+            steps.step(1)
+            waits[step] = clock.seconds - begun
+    assert max(waits.values()) == pytest.approx(1)
+    assert 3 <= clock.seconds <= 20

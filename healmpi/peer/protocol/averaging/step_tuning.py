@@ -37,9 +37,6 @@ MOMENTUM_INTERVALS = 8, 24
 """From the first to the second of these steps between averages, the momentum grows from 0. A peer
 with a factor adds that part of the team's last move to its next change (Nesterov's momentum)."""
 
-MOST_CORRECTED_VALUES = 2**24
-"""A larger model gets control variates only if the user asks, since they take two copies of it."""
-
 LEAST_TRAINED_PART = 0.5
 """If most values change without an optimizer, their pull says nothing about gradients."""
 
@@ -66,20 +63,32 @@ class StepTuning:
 
     @property
     def _can_correct(self) -> bool:
-        has_room = self._is_automatic and self._values <= MOST_CORRECTED_VALUES
+        has_room = self._is_automatic and self._shared.optimizer.has_room
         return self._shared.optimizer.has_gradients and (self._is_asked or has_room)
 
     def completed(self, profile: Profile) -> Profile:
         shared = self._shared
         length = shared.optimizer.warmth if shared.is_newcomer or shared.tuning.is_eased else 1
-        if shared.optimizer.is_sgd:  # its momentum has to build up
-            length *= 1 - shared.optimizer.momentum ** (shared.steps + 1)
+        if shared.optimizer.is_sgd:
+            length *= self._built_up_part()
         return profile._replace(
             speed=profile.speed._replace(step_length=round(UNIT * length) if self._scales else 0),
             scales=self._scales,
             has_own_data=self._has_own_data,
             can_correct=self._can_correct,
+            has_sgd=shared.optimizer.is_sgd,
         )
+
+    def _built_up_part(self) -> float:
+        """How far SGD's momentum has built up, beside that of the fastest peer.
+
+        The leader cannot compare the two, since its reports are of different times. Equal peers
+        would get a boost of 2 in their first steps.
+        """
+        shared = self._shared
+        momentum = shared.optimizer.momentum
+        most_steps = max(shared.steps, shared.progress.global_step)
+        return (1 - momentum ** (shared.steps + 1)) / (1 - momentum ** (most_steps + 1))
 
     def note(self, update: Update, common: Sequence[np.ndarray]) -> None:
         optimizer = self._shared.optimizer
@@ -100,8 +109,12 @@ class StepTuning:
         if self._can_correct:
             LOG.info("%s; this peer corrects that with control variates", cause)
         elif self._shared.optimizer.has_gradients:
-            cure = "rule.control_variates = true corrects that, with %.0f MB on each peer's device"
-            LOG.warning(f"%s. {cure}", cause, 2 * np.float32().itemsize * self._values / 1e6)
+            LOG.warning(
+                "%s. Control variates would correct that, but too little memory is free for their "
+                "%.0f MB. They begin once there is room; rule.control_variates = true forces them",
+                cause,
+                2 * np.float32().itemsize * self._values / 1e6,
+            )
         else:
             LOG.warning(
                 "%s. Control variates cannot reach the gradients of sharded or master weights, or "
@@ -131,7 +144,8 @@ class StepTuning:
         factor, momentum = self._lengthening(rounds, schedule.interval)
         if momentum and node.is_rounded:  # the step to the exact values would seem a move
             momentum = 0
-        shared.tuning = Tuning(factor, momentum, is_straggler, self._scales, corrects)
+        damps = self._scales and not node.is_alone
+        shared.tuning = Tuning(factor, momentum, is_straggler, self._scales, corrects, damps)
         if corrects:
             shared.gradient_requests.update(self._wanted)
             shared.corrections.update(self._corrections)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Counts
-from healmpi.algorithms.codecs.changes import BFLOAT16, widened
+from healmpi.algorithms.codecs.changes import BFLOAT16, packed_bytes, widened
 from healmpi.algorithms.heal.settings import BY_SAMPLES
 from healmpi.config.waits import TICKS_IN_MS, given_slack
 from healmpi.messages import Message
@@ -61,6 +61,9 @@ SPARE_BYTES = 2**24
 
 LEAST_TRAINING_MS = 1
 """With these milliseconds, an empty change counts as a step and takes its turn."""
+
+COSTLY_WAIT_STEPS = 0.25
+"""A loop does not try to wait if its link and the slowest awaited peer would take so long."""
 
 
 class StreamedRunner(Runner):
@@ -296,7 +299,7 @@ class StreamedRunner(Runner):
         self._follow_heads(now)
         if self._left_out:
             self._follow_outliers(now)
-        if self._shared.waits:  # the loop goes on as soon as it has the offers
+        if self._shared.waits or self._shared.is_waiting:  # it goes on once it has the offers
             self._request_turn(now)
             self._make_offers()
         else:
@@ -387,7 +390,8 @@ class StreamedRunner(Runner):
         elif not self.node.owes(index):
             record.advance(Event.ANSWERED)
             record.kept = None
-            self._schedule.answered(index, now, self._shared.steps, record.open_steps)
+            shared = self._shared
+            self._schedule.answered(index, now, shared.steps, record.open_steps, shared.is_waiting)
             if not self.has_finished:
                 self._compare(self.common[index], index)
 
@@ -468,9 +472,26 @@ class StreamedRunner(Runner):
             room = max(0, window - (len(order) - len(free)))
             turn = self._schedule.turn(free[:room], called, pause, now, shared.steps)
         self._next_turn = turn.wake
+        is_whole = len(turn.fragments) == len(order) and not is_idle
+        step_time = self._share.step_time if is_whole and self._may_wait() else 0
         shared.sync_request = SyncRequest(
-            self._epoch, self._serial, turn.step, turn.fragments, waits
+            self._epoch, self._serial, turn.step, turn.fragments, waits, step_time
         )
+
+    def _may_wait(self) -> bool:
+        """Whether the loop's next average should come soon, and have the steps of other peers."""
+        view = self.node.view
+        if not (self._shared.chooses_wait and self._share.current) or view.pace.limit:
+            return False
+        if self._context.node not in view.awaited or len(view.awaited) < 2:
+            return False
+        link = self.node.link_speed
+        model_bytes = len(self.common) * packed_bytes(view.pace.codec, self._context.layout.longest)
+        transfer = TICKS_IN_S * model_bytes / link.rate if link.rate else 0
+        slowest = max(other.speed.step_time for other in view.members if other.id in view.awaited)
+        step_time = self._share.step_time
+        wait = link.round_trip + transfer + max(0, slowest - step_time)
+        return wait < COSTLY_WAIT_STEPS * step_time
 
     # The end.
 

@@ -82,14 +82,20 @@ class SyncSchedule:
         if update.fragment == 0:
             self._loop_cost = update.cost
 
-    def answered(self, index: int, now: int, step: int, steps: int) -> None:
-        """An average contains the last update of a fragment, which had so many steps."""
+    def answered(
+        self, index: int, now: int, step: int, steps: int, is_awaited: bool = False
+    ) -> None:
+        """An average contains the last update of a fragment, which had so many steps.
+
+        - is_awaited: the loop loads it before it makes a further step
+        """
         times = self._times[index]
         times.averaged_at = now
         times.averaged_step = step
         weight = SMOOTHING / len(self._times)
         self.interval = _smoothed(self.interval, steps, weight)
-        self.age = _smoothed(self.age, step + 1 - times.submitted_step, weight)
+        loaded_step = step if is_awaited else step + 1
+        self.age = _smoothed(self.age, loaded_step - times.submitted_step, weight)
 
     def steps_since_submission(self, index: int, step: int) -> int:
         return step - self._times[index].submitted_step

@@ -2,13 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import collections
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 import numpy as np
 import torch
 
+from healmpi.machine import memory
 from healmpi.peer.protocol.layout import Span
+
+BYTES_OF_VALUE = 2 * torch.float32.itemsize
+
+NEGLIGIBLE_BYTES = 2**24
+
+DEVICE_PART = 0.5
+HOST_PART = 0.25
+"""The parts of the free memory that they may take. Other peers on a host see the same free bytes."""
+
+
+def has_room_for(tensors: Iterable[torch.Tensor]) -> bool:
+    """Whether the control variates of these parameters fit beside them, on each of their devices."""
+    needed = collections.Counter[torch.device]()
+    for tensor in tensors:
+        needed[tensor.device] += BYTES_OF_VALUE * tensor.numel()
+    return all(
+        count <= NEGLIGIBLE_BYTES or count <= _room_on(device) for device, count in needed.items()
+    )
+
+
+def _room_on(device: torch.device) -> float:
+    if device.type not in ("cuda", "xpu"):
+        return HOST_PART * memory.available_bytes()
+    backend = torch.get_device_module(device)
+    free, _ = backend.mem_get_info(device)
+    # Between two steps, torch's cache has the memory that the next batch will need again.
+    spare = backend.memory_reserved(device) - backend.max_memory_allocated(device)
+    return DEVICE_PART * (free + spare)
 
 
 @dataclass(slots=True)

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import enum
+import functools
+import types
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -31,7 +34,7 @@ DECAY_KEYS = "weight_decay", "wd"
 DECAY = 1000.0
 """The third trial has this decay at a hundredth of the rate. Only a decoupled one moves it far."""
 
-PLAIN = bool, int, float, str, type(None), torch.dtype, torch.device
+PLAIN = bool, int, float, str, type(None), enum.Enum, torch.dtype, torch.device
 
 
 class Traits(NamedTuple):
@@ -46,18 +49,33 @@ class Traits(NamedTuple):
 
 
 SGD = Traits(normalizes=False)
+EMPTY = Traits(normalizes=False)
+"""Stands for a group without parameters. Only `is` tells it from SGD."""
 
 
 def traits_of(optimizer: optim.Optimizer) -> list[Traits]:
-    groups = optimizer.param_groups
+    """Those of each group."""
+    filled = iter(_traits_of_filled(optimizer))
+    return [next(filled) if group["params"] else EMPTY for group in optimizer.param_groups]
+
+
+def _filled_groups(optimizer: optim.Optimizer) -> list[dict[str, Any]]:
+    return [group for group in optimizer.param_groups if group["params"]]
+
+
+def _traits_of_filled(optimizer: optim.Optimizer) -> list[Traits]:
+    groups = _filled_groups(optimizer)
     if isinstance(optimizer, TORCH_SGDS):
         return [SGD] * len(groups)
     if not isinstance(optimizer, TORCH_ADAMS):
-        with contextlib.suppress(Exception):  # a foreign class may need what the twin lacks
-            first = _last_steps(optimizer, RATE)
-            second = _last_steps(optimizer, RATE * RATE_FACTOR, gradient=GRADIENT_FACTOR)
-            third = _last_steps(optimizer, RATE / 100, decay=DECAY)
-            return [*map(_traits_by_steps, first, second, third, strict=False)]
+        # Most classes need an empty state at first. Some Muons note in it which weights are theirs.
+        for keeps_flags in False, True:
+            with contextlib.suppress(Exception):  # a foreign class may need what the twin lacks
+                trial = functools.partial(_last_steps, optimizer, keeps_flags)
+                first = trial(RATE)
+                second = trial(RATE * RATE_FACTOR, gradient=GRADIENT_FACTOR)
+                third = trial(RATE / 100, decay=DECAY)
+                return [*map(_traits_by_steps, first, second, third, strict=False)]
     is_usually_decoupled = not isinstance(optimizer, (optim.Adamax, optim.RMSprop))
     return [
         Traits(
@@ -80,27 +98,41 @@ def has_adams_keys(group: Mapping[str, Any]) -> bool:
 
 @torch.no_grad()
 def _last_steps(
-    optimizer: optim.Optimizer, rate: float, gradient: float = 1, decay: float = 0
+    optimizer: optim.Optimizer,
+    keeps_flags: bool,
+    rate: float,
+    gradient: float = 1,
+    decay: float = 0,
 ) -> list[float]:
-    """The length of a twin's last step in each group."""
+    """The length of a twin's last step in each group that has parameters."""
     twin = object.__new__(type(optimizer))
     vars(twin).update(_settings_in(vars(optimizer)), defaults=_settings_in(optimizer.defaults))
     groups = [_settings_in(group) | {"lr": rate} for group in optimizer.param_groups]
     weights = []
+    state = collections.defaultdict[torch.Tensor, dict[str, Any]](dict)
     for group, original in zip(groups, optimizer.param_groups, strict=True):
-        tensor = original["params"][0]
-        weights.append(torch.ones([SIDE] * tensor.dim(), device=tensor.device).requires_grad_())
-        group.update(dict.fromkeys(group.keys() & DECAY_KEYS, decay), params=weights[-1:])
-    optim.Optimizer.__setstate__(
-        twin, {"state": collections.defaultdict(dict), "param_groups": groups}
-    )
+        group.update(dict.fromkeys(group.keys() & DECAY_KEYS, decay), params=[])
+        for tensor in original["params"][:1]:
+            weight = torch.ones([SIDE] * tensor.dim(), device=tensor.device).requires_grad_()
+            weights.append(weight)
+            group["params"].append(weight)
+            if keeps_flags:
+                entries = optimizer.state.get(tensor, {}).items()
+                state[weight] = {key: flag for key, flag in entries if isinstance(flag, bool | str)}
+    optim.Optimizer.__setstate__(twin, {"state": state, "param_groups": groups})
     generator = torch.Generator().manual_seed(0)
     for _ in range(STEPS):
         before = [weight.clone() for weight in weights]
         for weight in weights:
-            weight.grad = gradient * torch.randn(weight.shape, generator=generator).to(weight)
+            noise = torch.randn(weight.shape, generator=generator, device=generator.device)
+            weight.grad = gradient * noise.to(weight)
         twin.step()
     return [float(weight.dist(former)) for weight, former in zip(weights, before, strict=True)]
+
+
+def _is_plain_function(value: object) -> bool:
+    """A closure may hold the original, like the `step` that a scheduler puts into it."""
+    return isinstance(value, types.FunctionType) and value.__closure__ is None
 
 
 def _settings_in(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -109,8 +141,10 @@ def _settings_in(values: Mapping[str, Any]) -> dict[str, Any]:
     for name, value in values.items():
         if isinstance(value, torch.Tensor) and value.numel() == 1:
             settings[name] = value.clone()
-        elif isinstance(value, PLAIN):
+        elif isinstance(value, PLAIN) or _is_plain_function(value):
             settings[name] = value
+        elif type(value) is dict and all(isinstance(item, PLAIN) for item in value.values()):
+            settings[name] = value.copy()
         elif isinstance(value, tuple | list) and all(isinstance(item, PLAIN) for item in value):
             settings[name] = value[:]
     return settings

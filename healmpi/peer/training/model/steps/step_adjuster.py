@@ -21,20 +21,24 @@ from healmpi.peer.shared_state import OptimizerKind, Tuning
 from healmpi.peer.training.model.optimizers.optimizers import Optimizers, parameters_of, unwrapped
 from healmpi.peer.training.model.optimizers.step_hook import has_hooks
 from healmpi.peer.training.model.steps import optimizer_probe as probe
-from healmpi.peer.training.model.steps.gradient_corrections import GradientCorrections
+from healmpi.peer.training.model.steps.gradient_corrections import GradientCorrections, has_room_for
 from healmpi.peer.training.model.steps.warmup import Warmup, has_fixed_rate
 from healmpi.peer.training.model.vector.local_shards import whole_of
 
 LARGEST_MOMENTUM = 0.999
 
+ROOM_INTERVAL_STEPS = 32
+"""How often the free memory is measured, as long as there are no control variates."""
+
 
 class _Replaced(NamedTuple):
-    """An entry of a parameter group during a step."""
+    """An entry of a parameter group during a step. ours: the user's, times the factor."""
 
     group: dict[str, Any]
     key: str
     users: Any
     ours: Any
+    factor: float
 
 
 class StepAdjuster:
@@ -54,6 +58,7 @@ class StepAdjuster:
         self._seen = weakref.WeakSet[Optimizer]()
         self._traits = weakref.WeakKeyDictionary[Optimizer, list[probe.Traits]]()  # by group
         self._hooks: list[RemovableHandle] = []
+        self._pre_hook_ids = weakref.WeakKeyDictionary[Optimizer, int]()
         self._tuning = Tuning()
         self._warmup = Warmup(self._ours)
         self._corrections: GradientCorrections | None = None
@@ -61,6 +66,8 @@ class StepAdjuster:
         self._replaced: list[_Replaced] = []
         self._missed: set[str] = set()
         self._named = [optimizer for optimizer in optimizers.named if self._is_ours(optimizer)]
+        self._steps = 0
+        self._has_room = True
         self._used_factor = 1.0  # the largest since `after_step`
         self._warmth = 1.0
         self._highest_rate = 0.0
@@ -79,6 +86,7 @@ class StepAdjuster:
         self._seen.add(optimizer)
         if self._is_ours(optimizer):
             self._hooks.append(optimizer.register_step_pre_hook(self._begin_step))
+            self._pre_hook_ids[optimizer] = self._hooks[-1].id
             self._hooks.append(optimizer.register_step_post_hook(self._end_step))
             # It comes first, since a hook of the user may step a scheduler.
             optimizer._optimizer_step_post_hooks.move_to_end(self._hooks[-1].id, last=False)  # type: ignore[attr-defined]
@@ -119,11 +127,23 @@ class StepAdjuster:
     def after_step(self) -> None:
         """Leave the optimizers as they were, even if a step has raised."""
         self._stepping.clear()
-        self._restore()
+        self._restore(is_in_step=False)
+        for optimizer, hook_id in [*self._pre_hook_ids.items()]:
+            # It comes last, since a later hook of the user may set the rate.
+            if hook_id in (hooks := optimizer._optimizer_step_pre_hooks):
+                hooks.move_to_end(hook_id)  # type: ignore[attr-defined]
+        self._review_room()
         self.kind = self.kind._replace(step_factor=self._used_factor, warmth=self._warmth)
         self._used_factor = self._warmth = 1.0
         self.rate = self._highest_rate
         self._highest_rate = 0.0
+
+    def _review_room(self) -> None:
+        """After a step, the optimizer's state has its memory, and the peak of a batch is known."""
+        if self._corrections is None and not self._steps % ROOM_INTERVAL_STEPS:
+            self._has_room = has_room_for(self._starts)
+        self._steps += 1
+        self.kind = self.kind._replace(has_room=self._has_room)
 
     def close(self) -> None:
         self._step_hook.remove(self)
@@ -183,7 +203,9 @@ class StepAdjuster:
 
     def _replace_rates(self, optimizer: Optimizer, warmth: float) -> None:
         groups = optimizer.param_groups
-        if len(self._traits[optimizer]) != len(groups) and self._tuning.factor * warmth != 1:
+        are_filled = [bool(group["params"]) for group in groups]
+        were_filled = [traits is not probe.EMPTY for traits in self._traits[optimizer]]
+        if are_filled != were_filled and self._tuning.factor * warmth != 1:
             self._traits[optimizer] = probe.traits_of(optimizer)
         for group, traits in zip(groups, self._traits[optimizer], strict=False):
             if (warmth == 1 and traits == probe.SGD) or not self._has_ours(group):
@@ -195,24 +217,29 @@ class StepAdjuster:
                 continue
             factor = self._tuning.factor if traits.normalizes else 1.0
             self._used_factor = max(self._used_factor, factor)
-            self._replace(group, "lr", group["lr"] * (factor * warmth))
+            self._replace(group, "lr", factor * warmth)
             for key in filter(group.get, traits.decay_keys):
-                self._replace(group, key, group[key] * (1 - self._tuning.momentum) / factor)
+                self._replace(group, key, (1 - self._tuning.momentum) / factor)
 
-    def _replace(self, group: dict[str, Any], key: str, value: Any) -> None:
-        self._replaced.append(_Replaced(group, key, group[key], value))
-        group[key] = value
+    def _replace(self, group: dict[str, Any], key: str, factor: float) -> None:
+        ours = group[key] * factor
+        self._replaced.append(_Replaced(group, key, group[key], ours, factor))
+        group[key] = ours
 
     def _end_step(self, optimizer: Optimizer, *_: object) -> None:
         if not torch.compiler.is_compiling():
             self._stepping.discard(optimizer)
             self._restore()
 
-    def _restore(self) -> None:
+    def _restore(self, is_in_step: bool = True) -> None:
+        """What the optimizer has written has the factor in it. What the loop has written has not."""
         while self._replaced:
-            group, key, users, ours = self._replaced.pop()
-            if group[key] is ours:  # or the loop has set a new one meanwhile
+            group, key, users, ours, factor = self._replaced.pop()
+            present = group[key]
+            if present is ours or (isinstance(present, float) and present == ours):
                 group[key] = users
+            elif is_in_step and factor and present is not None:
+                group[key] = present / factor
 
 
 def _rates_of(optimizer: Optimizer) -> list[float]:

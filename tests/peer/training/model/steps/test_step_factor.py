@@ -10,6 +10,7 @@ from support import checkout  # noqa: F401
 from support.peer.training.optimizer_teams import Combined, Descent, SignDescent
 from torch import nn, optim
 
+from healmpi.machine import memory
 from healmpi.peer.shared_state import Tuning
 from healmpi.peer.training.model.borrowed import BorrowedModel
 
@@ -137,3 +138,96 @@ def test_a_step_that_a_cuda_graph_may_capture_keeps_its_rate_and_is_unreached():
     with lengthened(module, optimizer) as adjuster:
         assert torch.equal(train(module, optimizer), expected)
         assert adjuster.unreached() == ["SignDescent"]
+
+
+class StoresItsRate(SignDescent):
+    """Like fairseq's Adafactor, it writes the rate that it uses into its group."""
+
+    def __init__(self, parameters, lr, shrink):
+        super().__init__(parameters, lr)
+        self.shrink = shrink
+
+    def step(self):
+        for group in self.param_groups:
+            group["lr"] = self.shrink * group["lr"]
+        super().step()
+
+
+@pytest.mark.parametrize("shrink", [1.0, 0.5])
+def test_the_factor_does_not_compound_in_an_optimizer_that_stores_its_rate(shrink):
+    plain = weights()
+    expected = train(plain, StoresItsRate(plain.parameters(), FACTOR * RATE, shrink))
+    module = weights()
+    optimizer = StoresItsRate(module.parameters(), RATE, shrink)
+    with lengthened(module, optimizer):
+        assert torch.equal(train(module, optimizer), expected)
+    assert optimizer.param_groups[0]["lr"] == RATE * shrink**8
+
+
+def test_a_rate_that_a_later_hook_sets_gets_the_factor_and_stays_the_hooks():
+    plain = weights()
+    expected = train(plain, SignDescent(plain.parameters(), FACTOR * RATE))
+    module = weights()
+    optimizer = SignDescent(module.parameters(), 1.0)
+    with lengthened(module, optimizer) as adjuster:
+        optimizer.register_step_pre_hook(lambda *_: optimizer.param_groups[0].update(lr=RATE))
+        adjuster.after_step()
+        assert torch.equal(train(module, optimizer), expected)
+    assert optimizer.param_groups[0]["lr"] == RATE
+
+
+def with_empty_groups(parameters, lr):
+    return SignDescent([{"params": []}, {"params": parameters}, {"params": []}], lr)
+
+
+class Configured(SignDescent):
+    """It has a function and a table of settings, and flags in its state as Moonshot's Muon has."""
+
+    def __init__(self, parameters, lr):
+        super().__init__(parameters, lr)
+        self.direction_of = lambda gradient: gradient.sign()
+        self.settings = {"is_on": True}
+        for weight in self.param_groups[0]["params"]:
+            self.state[weight]["is_mine"] = True
+
+    def step(self):
+        assert all(self.state[weight]["is_mine"] for weight in self.param_groups[0]["params"])
+        assert self.settings["is_on"]
+        super().step()
+
+
+@pytest.mark.parametrize(
+    ("make_optimizer", "default_device"),
+    [(with_empty_groups, "cpu"), (Configured, "cpu"), (SignDescent, "meta")],
+)
+def test_the_trial_finds_unusual_optimizers_on_any_default_device(make_optimizer, default_device):
+    module = weights()
+    expected = module[0].detach() - FACTOR * RATE
+    module[0].grad = module[1].grad = torch.ones_like(module[0])
+    optimizer = make_optimizer(module.parameters(), RATE)
+    with lengthened(module, optimizer) as adjuster:
+        with torch.device(default_device):
+            optimizer.step()
+        assert not adjuster.unreached()
+    assert torch.equal(module[0], expected)
+
+
+def test_a_group_that_is_filled_later_gets_the_factor():
+    module = weights()
+    expected = module[1].detach() - FACTOR * RATE
+    module[0].grad = module[1].grad = torch.ones_like(module[0])
+    optimizer = with_empty_groups([module[0]], RATE)
+    with lengthened(module, optimizer):
+        optimizer.step()
+        optimizer.param_groups[0]["params"].append(module[1])
+        optimizer.step()
+    assert torch.equal(module[1], expected)
+
+
+@pytest.mark.parametrize(("free_gb", "has_room"), [(1, True), (0.5, False)])
+def test_the_free_memory_decides_on_control_variates(free_gb, has_room, monkeypatch):
+    """Those of 20 million values take 0.16 GB."""
+    monkeypatch.setattr(memory, "available_bytes", lambda: free_gb * 1e9)
+    with lengthened(nn.ParameterList([torch.empty(20_000_000)])) as adjuster:
+        adjuster.after_step()
+        assert adjuster.kind.has_room == has_room
