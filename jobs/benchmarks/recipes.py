@@ -1,16 +1,18 @@
 """Measures which share of ideal DDP's gain peers reach around the recipes that people run.
 
-    python jobs/benchmarks/recipes.py lora muon cnn long --model EleutherAI/pythia-14m
+    python jobs/benchmarks/recipes.py lora muon cnn lstm long --model EleutherAI/pythia-14m
 
 lora   LoRA on a pretrained language model, with the Hugging Face Trainer and a small rate.
 muon   A tiny GPT with a hand-written Muon beside AdamW, clipping and weight decay.
 cnn    A CNN with BatchNorm and SGD, on digits.
+lstm   An LSTM with plain SGD at the rate 20, and gradients clipped to 0.25.
 long   The tiny GPT with AdamW for 1,500 steps, and an average every 1, 4, 16 and 64 steps.
 
 Four real peers with default options are processes on loopback, which begin each step together. They
 make as many steps as one process does, and as ideal DDP: one process with the batches of all four.
 Each recipe is judged twice: with the script's rate for all, and with the best of three rates for
-each side. That is the first seed's best, unless the script's is better over all seeds.
+each side. That is the first seed's best, unless the script's is better over all seeds. Where peers
+lengthen their steps by a factor, the control is one process with that factor in the script's rate.
 
 Finished runs are kept in the file of --results and are not repeated, so delete its lines of peers when
 the code has changed. To measure another version of healmpi, put it on PYTHONPATH. This needs Linux
@@ -46,22 +48,26 @@ class Recipe(NamedTuple):
 
     - rates: the script's own, and two others
     - periods: the steps between averages; 0: the team chooses
+    - factor: by which four peers lengthen the steps of its optimizers
     """
 
     steps: int
     rates: tuple[float, float, float]
     periods: tuple[int, ...] = (0,)
+    factor: float = 2
 
 
 RECIPES = {
     "lora": Recipe(200, (5e-5, 2e-4, 8e-4)),
     "muon": Recipe(400, (0.02, 0.01, 0.04)),
-    "cnn": Recipe(300, (0.05, 0.025, 0.1)),
+    "cnn": Recipe(300, (0.05, 0.025, 0.1), factor=1),
+    "lstm": Recipe(400, (20, 10, 5), factor=1),
     "long": Recipe(1500, (0.003, 0.0015, 0.006), periods=(1, 4, 16, 64)),
 }
 LOOPS: dict[str, Script] = {
     "muon": loops.gpt_with_muon,
     "cnn": loops.cnn_with_batchnorm,
+    "lstm": loops.lstm_with_clipped_sgd,
     "long": loops.gpt_with_adamw,
 }
 
@@ -78,6 +84,7 @@ class Comparison(NamedTuple):
         recipe = RECIPES[name]
         alone = Run(name, self.steps or recipe.steps, step_s=0, method=ALONE)
         ideal = replace(alone, method=IDEAL, processes=TEAM)
+        control = self._series(alone, recipe.factor * recipe.rates[0])
         choices = {"the script's": recipe.rates[:1]}
         if self.searches_rate:
             choices["each side's best"] = recipe.rates
@@ -85,8 +92,8 @@ class Comparison(NamedTuple):
             for period in recipe.periods:
                 team = replace(ideal, method=PEER, step_s=WAIT_S / max(1, period), period=period)
                 sides = [self._best(run, rates) for run in (alone, ideal, team)]
-                if all(sides):
-                    yield _row(name, title, *sides)
+                if control and all(sides):
+                    yield _row(name, title, control, *sides)
 
     def _best(self, run: Run, rates: tuple[float, ...]) -> Series | None:
         trials = self.results.of([replace(run, rate=rate, seed=self.seeds[0]) for rate in rates])
@@ -104,7 +111,7 @@ class Comparison(NamedTuple):
         return Series(run, outcomes, f"{rate:g}") if outcomes else None
 
 
-def _row(name: str, title: str, alone: Series, ideal: Series, team: Series) -> Row:
+def _row(name: str, title: str, control: Series, alone: Series, ideal: Series, team: Series) -> Row:
     sides = {"one process": alone, "ideal DDP": ideal, "peers": team}
     return {
         "recipe": name,
@@ -112,6 +119,8 @@ def _row(name: str, title: str, alone: Series, ideal: Series, team: Series) -> R
         "steps between averages": f"{team.run.steps / max(1, team.mean('averages')):.1f}",
         **{side: f"{one.mean('loss'):.3f} at {one.rate_text}" for side, one in sides.items()},
         "gain in %": share_of_gain(team.losses, alone.losses, ideal.losses),
+        "control's gain in %": share_of_gain(control.losses, alone.losses, ideal.losses),
+        "steps in a second": f"{team.mean('steps_in_s'):.1f}",
     }
 
 

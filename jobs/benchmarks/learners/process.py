@@ -154,7 +154,7 @@ def train_as_peer(learner: Learner) -> None:
         listen=addresses[learner.index],
         join=None if founds else addresses[:1],
         key=board.key,
-        wait=learner.run.method == WAITING_PEER,
+        wait=True if learner.run.method == WAITING_PEER else None,
     ) as peer:
         learner.begin()
         if founds:

@@ -17,6 +17,7 @@ from torch import nn, optim
 import healmpi
 from healmpi.peer.demo.workload import (
     HELD_OUT_SAMPLES,
+    LETTERS,
     Samples,
     Split,
     Transformer,
@@ -29,6 +30,25 @@ MUON_DECAY_PART = 0.4
 
 ADAMW_TO_MUON = 0.15
 """The ratio of their rates."""
+
+LSTM_DECAY_PART = 0.2
+"""The last part of the steps, which has a quarter of the rate."""
+
+
+class Lstm(nn.Module):
+    """Predicts the next letter. It begins like the model of torch's example word_language_model."""
+
+    def __init__(self, width: int = 48):
+        super().__init__()
+        self.letters = nn.Embedding(LETTERS, width)
+        self.lstm = nn.LSTM(width, width, batch_first=True)
+        self.head = nn.Linear(width, LETTERS)
+        for weight in self.letters.weight, self.head.weight:
+            nn.init.uniform_(weight, -0.1, 0.1)
+
+    def forward(self, text: torch.Tensor) -> torch.Tensor:
+        hidden, _ = self.lstm(self.letters(text))
+        return self.head(hidden)
 
 
 @functools.cache
@@ -57,7 +77,7 @@ def gpt_with_adamw(worker: Worker) -> Result:
         cosine = 0.55 + 0.45 * math.cos(math.pi * step / worker.run.steps)
         return min((step + 1) / GPT_WARMUP_STEPS, cosine)
 
-    return train(worker, model, [optimizer], schedule, split_shakespeare(), batch=8, clips=True)
+    return train(worker, model, [optimizer], schedule, split_shakespeare(), batch=8, clip=1.0)
 
 
 def gpt_with_muon(worker: Worker) -> Result:
@@ -75,7 +95,7 @@ def gpt_with_muon(worker: Worker) -> Result:
     def schedule(step: int) -> float:
         return min(1, (1 - step / worker.run.steps) / MUON_DECAY_PART)
 
-    return train(worker, model, optimizers, schedule, split_shakespeare(), batch=8, clips=True)
+    return train(worker, model, optimizers, schedule, split_shakespeare(), batch=8, clip=1.0)
 
 
 def cnn_with_batchnorm(worker: Worker) -> Result:
@@ -92,7 +112,18 @@ def cnn_with_batchnorm(worker: Worker) -> Result:
     def schedule(step: int) -> float:
         return 0.5 + 0.5 * math.cos(math.pi * step / worker.run.steps)
 
-    return train(worker, model, [optimizer], schedule, split_digits(), batch=16, clips=False)
+    return train(worker, model, [optimizer], schedule, split_digits(), batch=16, clip=None)
+
+
+def lstm_with_clipped_sgd(worker: Worker) -> Result:
+    """Plain SGD with the clipping and the batch of that example, whose rate is 20."""
+    model = Lstm()
+    optimizer = optim.SGD(model.parameters(), worker.run.rate)
+
+    def schedule(step: int) -> float:
+        return 1 if step < (1 - LSTM_DECAY_PART) * worker.run.steps else 0.25
+
+    return train(worker, model, [optimizer], schedule, split_shakespeare(), batch=20, clip=0.25)
 
 
 def train(
@@ -102,7 +133,7 @@ def train(
     schedule: Callable[[int], float],
     split: Split,
     batch: int,
-    clips: bool,
+    clip: float | None,
 ) -> Result:
     schedulers = [optim.lr_scheduler.LambdaLR(optimizer, schedule) for optimizer in optimizers]
     torch.manual_seed(worker.data_seed)
@@ -115,8 +146,8 @@ def train(
             worker.begin_step()
             model.zero_grad()
             split.training.at(rows).loss(model).backward()
-            if clips:
-                nn.utils.clip_grad_norm_(model.parameters(), 1.0, foreach=True)
+            if clip:
+                nn.utils.clip_grad_norm_(model.parameters(), clip, foreach=True)
             for optimizer, scheduler in zip(optimizers, schedulers, strict=True):
                 optimizer.step()
                 scheduler.step()

@@ -12,12 +12,16 @@ from learners.runs import IDEAL, PEER, Run
 
 
 class Worker(NamedTuple):
-    """One process of a run. The peers of a team meet at the gate before each step."""
+    """One process of a run. The peers of a team meet at the gate before each step.
+
+    - step_times: when a peer has passed the gate
+    """
 
     run: Run
     rank: int
     folder: Path
     gate: Barrier
+    step_times: list[float]
 
     @property
     def is_peer(self) -> bool:
@@ -39,10 +43,16 @@ class Worker(NamedTuple):
             "options": {"learner.local_steps": self.run.period} if self.run.period else {},
         }
 
+    @property
+    def steps_in_s(self) -> float:
+        times = self.step_times
+        return (len(times) - 1) / (times[-1] - times[0]) if len(times) > 1 else 0
+
     def begin_step(self) -> None:
         """Keep equal peers at one pace on shared cores, and wait as if for a GPU."""
         if self.is_peer:
             self.gate.wait()
+            self.step_times.append(time.monotonic())
             time.sleep(self.run.step_s)
 
 

@@ -38,7 +38,7 @@ def train_as_peer(board: Board, machine: Machine) -> None:
         join=join,
         key=board.key,
         options=options,
-        wait=board.run.method == WAITING_PEER,
+        wait=True if board.run.method == WAITING_PEER else None,
     ) as peer:
         for tick in ticks(board, machine, student):
             student.backward(machine, tick)
