@@ -107,7 +107,7 @@ def _last_steps(
     """The length of a twin's last step in each group that has parameters."""
     twin = object.__new__(type(optimizer))
     vars(twin).update(_settings_in(vars(optimizer)), defaults=_settings_in(optimizer.defaults))
-    groups = [_settings_in(group) | {"lr": rate} for group in optimizer.param_groups]
+    groups = [_settings_in({**group, "lr": rate}) for group in optimizer.param_groups]
     weights = []
     state = collections.defaultdict[torch.Tensor, dict[str, Any]](dict)
     for group, original in zip(groups, optimizer.param_groups, strict=True):
