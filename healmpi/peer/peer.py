@@ -101,8 +101,9 @@ class Peer:
     - process_group: the torch ranks that train `model` together, with DDP or `fully_shard`. They are
       one peer. All make the same calls, and only the first one's other arguments count. A model with
       replicas or shards needs it
-    - wait: whether `step` waits for its average, as DDP does. It needs an algorithm with a streamed
-      round, such as the default
+    - wait: whether `step` waits for its average, as DDP does. By default it waits where that takes
+      at most 7 % of the loop's time, and never longer than a step. True always waits, and needs an
+      algorithm with a streamed round. False never waits
     - trial: the number of a trial or fold. Peers of different trials never share a model, and each
       trial above 0 has its own folder inside `checkpoint`
     - stage: the number of this stage, from 0, if the script leaves out earlier ones or joins one
@@ -236,7 +237,7 @@ class Peer:
         return self._session.needs_samples
 
     def step(self, samples: int | None = None) -> None:
-        """Call this after each step of your optimizer. By default it does not wait for the network.
+        """Call this after each step of your optimizer. By default it waits only for a quick average.
 
         When a round begins, it sends what the steps have changed. When an average has arrived, it
         changes the parameters in place, and keeps what they have learnt in the meantime.
