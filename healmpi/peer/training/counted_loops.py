@@ -66,6 +66,7 @@ class Passes:
         self._division = Division(course, [loader])
         self._reseeding = Reseeding()
         self._source: Iterator[Any] | None = None
+        self._has_begun = False
 
     def following(self) -> Any:
         """The next batch of the present pass, or _NO_BATCH."""
@@ -79,11 +80,9 @@ class Passes:
 
     def begin(self, step: int) -> Any:
         """The first batch of a new pass. Raises UsageError."""
-        course = self._course
-        if not (course.keeps_generators or course.is_private):  # that has secret seeds
-            entropy = course.session.status.seed, step
-            ranks = course.session.in_site.size
-            self._reseeding.reseed([self.loader], entropy, course.session.exchange, ranks)
+        if not self._has_begun:  # the ranks of a site may begin later passes at different steps
+            self._has_begun = True
+            self._reseed(step)
         sampler: Any = getattr(self.loader, "sampler", None)
         if hasattr(sampler, "set_epoch"):
             sampler.set_epoch(step)  # that is the same on all ranks, and new after a restart
@@ -93,6 +92,13 @@ class Passes:
             why = f"it has no batch for step {step}; expected one that can be passed over again"
             raise UsageError("loader", type(self.loader).__name__, why)
         return batch
+
+    def _reseed(self, step: int) -> None:
+        course = self._course
+        session = course.session
+        if not (course.keeps_generators or course.is_private):  # that has secret seeds
+            entropy = session.status.seed, step
+            self._reseeding.reseed([self.loader], entropy, session.exchange, session.in_site.size)
 
     def close(self) -> None:
         self._reseeding.undo()

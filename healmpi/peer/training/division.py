@@ -132,15 +132,17 @@ class Division:
         peers = self._course.session.place.size
         if peers == 1 and self._part.size == 1:
             return
-        part = _Part(
-            *self._course.session.on_first(lambda _: self._find_part(index, is_first_batch))
-        )
+        fields = self._course.session.on_first(lambda _: self._new_part(index, is_first_batch))
+        if fields is None:
+            return
+        part = _Part(*fields)
         if not self._obstacle:
             self._part = part
         elif part.rank > 0:
             raise UsageError(f"another peer has the same batches, and {self._obstacle}")
 
-    def _find_part(self, index: int, awaits_answers: bool) -> _Part:
+    def _new_part(self, index: int, awaits_answers: bool) -> _Part | None:
+        """None if the twins are the same. Further ranks then keep their own count of passes."""
         board = self._course.board
         if board is None:  # the stage has ended
             return _Part(passes=self._part.passes)
@@ -155,7 +157,7 @@ class Division:
         former = self._twins
         self._twins = [one for one in board.readers if marks.agree(one.cursor, board.cursor)]
         if [one.name for one in former] == [one.name for one in self._twins]:
-            return self._part
+            return None
         return self._behind(index, former)
 
     def _await_answers(self, board: Board) -> None:

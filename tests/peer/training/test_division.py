@@ -6,10 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 from support.launch import wait_until
-from support.peer.peers import DEADLINE_S, QUICK, Team
+from support.peer.integrations.thread_ranks import on_ranks
+from support.peer.peers import DEADLINE_S, QUICK, Tally, Team, free_address
+from torch import distributed
 from torch.utils.data import DataLoader, Dataset, DistributedSampler, IterableDataset
 
-from healmpi import UsageError
+from healmpi import Peer, UsageError
 from healmpi.peer.training import division, marks
 
 END = 10**6
@@ -198,6 +200,26 @@ def test_a_newcomer_goes_on_behind_the_team_and_a_survivor_behind_it(team):
     wait_until(lambda: not founder._course.board.readers, DEADLINE_S, "it has gone")
     rest = [*itertools.islice(own, 5)]
     assert rest == [*range(rest[0], rest[0] + 5)] and rest[0] >= 90
+
+
+def test_the_ranks_of_a_site_drop_the_same_batches_even_of_unequal_loaders(team):
+    """The founder has the batches of the first rank. The second rank's passes end earlier."""
+    next(team.add(0).batches(range(12), END))
+    place = {"listen": free_address(), "join": team.addresses[0], "key": team.key}
+
+    def work(rank):
+        group = distributed.group.WORLD
+        with Peer(Tally(), **place, options=QUICK, linger=0, process_group=group) as peer:
+            batches = []
+            for batch in peer.batches([range(12), range(100, 108)][rank], 8):
+                batches.append(batch)
+                peer.step()
+            return batches, peer.is_writer
+
+    assert on_ranks(work) == [
+        ([1, 3, 5, 7, 9, 11, 0, 2], False),
+        ([101, 103, 105, 107, 100, 102, 104, 106], False),
+    ]
 
 
 def test_a_peer_for_which_no_batch_is_left_is_refused(team):
