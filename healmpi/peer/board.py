@@ -75,6 +75,7 @@ class Board:
 
     - wake: makes it look at the board
     - readers: the other peers that train, once this loop has shown marks
+    - last_cursors: by name, also those of the peers that have just finished or gone
     - is_writer: as in Peer
     - contributions: those of all machines, once the loop has its last model
     """
@@ -85,6 +86,7 @@ class Board:
         self.loss: float | None = None
         self.wake: Callable[[], None] = lambda: None
         self.readers: list[Reader] = []
+        self.last_cursors: dict[str, Cursor] = {}
         self.is_writer = True
         self.contributions: list[Contribution] = []
         self._losses: list[SupportsFloat] = []

@@ -158,7 +158,9 @@ class Division:
         self._twins = [one for one in board.readers if marks.agree(one.cursor, board.cursor)]
         if [one.name for one in former] == [one.name for one in self._twins]:
             return None
-        return self._behind(index, former)
+        names = {reader.name for reader in board.readers}
+        gone = [one for one in former if one.name not in names]  # a live one has other batches
+        return self._behind(index, [board.last_cursors.get(one.name, one.cursor) for one in gone])
 
     def _await_answers(self, board: Board) -> None:
         deadline = time.monotonic() + ANSWER_TIMEOUT_S
@@ -168,13 +170,12 @@ class Division:
                 return
             time.sleep(ANSWER_POLL_S)
 
-    def _behind(self, index: int, former: list[Reader]) -> _Part:
+    def _behind(self, index: int, gone: list[Cursor]) -> _Part:
         """The part among the present twins. It leaves out what they or the former ones have had."""
         size = 1 + len(self._twins)
         rank = sum(twin.comes_before for twin in self._twins)
-        gone = [one for one in former if one.name not in {twin.name for twin in self._twins}]
         reached = [(self._part.passes, index)]
-        reached += [(one.cursor.passes, one.cursor.batches) for one in gone]
+        reached += [(cursor.passes, cursor.batches) for cursor in gone]
         for _, cursor, *_ in self._twins:
             has_made_room = cursor.twins == size
             reached.append((cursor.passes, cursor.since if has_made_room else cursor.batches))

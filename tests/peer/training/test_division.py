@@ -193,13 +193,14 @@ def test_a_newcomer_goes_on_behind_the_team_and_a_survivor_behind_it(team):
     seen = [*itertools.islice(own, 50)]
     newcomer = team.add(1, [0])
     wait_until(lambda: founder.world_size == newcomer.world_size == 2, DEADLINE_S, "they have met")
-    seen += itertools.islice(newcomer.batches(itertools.count(), END), 20)
+    theirs = newcomer.batches(itertools.count(), END)
+    seen += itertools.islice(theirs, 20)
     seen += itertools.islice(own, 20)
     assert sorted(seen) == [*range(90)]
+    assert [*itertools.islice(theirs, 100)][-1] == 289
     team.remove(1)
     wait_until(lambda: not founder._course.board.readers, DEADLINE_S, "it has gone")
-    rest = [*itertools.islice(own, 5)]
-    assert rest == [*range(rest[0], rest[0] + 5)] and rest[0] >= 90
+    assert [*itertools.islice(own, 3)] == [291, 292, 293]
 
 
 def test_the_ranks_of_a_site_drop_the_same_batches_even_of_unequal_loaders(team):

@@ -171,7 +171,10 @@ class ProgressTracker:
     def _list_readers(self, now: int) -> None:
         assert self._marked_at is not None
         asked_ms_ago = (now - self._marked_at) // TICKS_IN_MS
-        present = progress_table.present(self._table.fresh(now // TICKS_IN_MS))
+        fresh = self._table.fresh(now // TICKS_IN_MS)
+        cursors = {row.name: roster.cursor_of(row) for row, _ in reversed(fresh)}
+        self._shared.board.last_cursors = cursors
+        present = progress_table.present(fresh)
         others = (heard for heard in present if heard.row.name != self._name)
         self._shared.board.readers = [
             roster.reader_of(heard, self._table.own, asked_ms_ago)

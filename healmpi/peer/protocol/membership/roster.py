@@ -27,9 +27,13 @@ def writer_among(names: Iterable[str], rows: Sequence[AgedRow]) -> str:
     return min(names, key=lambda name: (name not in founders, name))
 
 
+def cursor_of(row: Row) -> Cursor:
+    return Cursor(row.marks, row.passes, row.batches, row.twins, row.since)
+
+
 def reader_of(heard: AgedRow, own: Row, asked_ms_ago: int) -> Reader:
     row = heard.row
-    cursor = Cursor(row.marks, row.passes, row.batches, row.twins, row.since)
+    cursor = cursor_of(row)
     has_none = not row.marks and row.steps > 0
     has_answered = heard.age_ms <= asked_ms_ago and (cursor.has_marks or has_none)
     return Reader(row.name, cursor, rank_of(row) < rank_of(own), has_answered)
