@@ -67,6 +67,7 @@ ALLOWED_IMPORTERS = {
         "learning/", "datasets/", "peer/demo/", "peer/training/model/", "peer/privacy/dp_sgd/", "peer/integrations/sites/",
         "peer/simulation/team.py", "api/result.py", "peer/peer.py", "bench/buffers.py", "peer/integrations/trainers/",
         "peer/training/sampler.py", "peer/privacy/change_detector.py", "peer/stages/generators.py", "peer/stages/tensors.py",
+        "peer/training/marks.py", "peer/training/reseeding.py",
     ),
     "cryptography": ("ledger/", "peer/keys/certificates.py"),
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),

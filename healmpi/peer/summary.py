@@ -38,5 +38,7 @@ def summary_of(
 
 def _line_of(machine: Contribution) -> str:
     away = f"away for {machine.away_s:,.0f} s" if machine.away_s >= LEAST_AWAY_S else "never away"
-    line = f"  {machine.name}: {machine.steps:,} steps, {away}"
+    name = f"rank {machine.name}" if machine.name.isdigit() else machine.name
+    steps = "1 step" if machine.steps == 1 else f"{machine.steps:,} steps"
+    line = f"  {name}: {steps}, {away}"
     return f"{line}, {machine.interval:.1f} steps between averages" if machine.interval else line

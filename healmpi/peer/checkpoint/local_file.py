@@ -9,8 +9,6 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-import torch
-
 from healmpi.peer.checkpoint.folder import LOCAL_NAME
 from healmpi.peer.checkpoint.writer import CheckpointWriter
 from healmpi.peer.training.model.borrowed import BorrowedModel
@@ -58,10 +56,9 @@ class LocalCapture:
         """Layers that have diverged do not replace good ones."""
         state = self._model.local_state()
         parameters = self._model.names().parameters
-        with torch.no_grad():
-            weights = (value for name, value in state.values.items() if name in parameters)
-            if all(weight.isfinite().all() for weight in weights):
-                self._writer.local = state.as_bytes()
+        weights = (value for name, value in state.values.items() if name in parameters)
+        if all(weight.detach().isfinite().all() for weight in weights):
+            self._writer.local = state.as_bytes()
         pause_s = max(CAPTURE_INTERVAL_S, len(self._writer.local) / BYTES_PER_S)
         self._due_at = time.monotonic() + pause_s
 

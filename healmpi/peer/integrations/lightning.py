@@ -8,8 +8,6 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from torch import Tensor
-
 from healmpi.peer.checkpoint.migrations import with_global_step, without_phases
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers import lightning_counters as counters
@@ -24,7 +22,7 @@ from healmpi.peer.integrations.trainers.lightning_names import (
     extract_batch_size,
 )
 from healmpi.peer.integrations.trainers.position import Position
-from healmpi.peer.integrations.trainers.reporting import record_figures
+from healmpi.peer.integrations.trainers.reporting import loss_in, record_figures
 from healmpi.peer.integrations.trainers.schedule import PROGRESS, count_of
 from healmpi.peer.integrations.trainers.training import Training, counts_at
 from healmpi.peer.launch.settings import launched
@@ -196,7 +194,7 @@ class PeerCallback(Callback):
         step = counters.step_of(trainer)
         if step == loop.step_before_batch:  # gradients accumulate
             return
-        if (loss := _loss_in(outputs)) is not None:  # Lightning has divided that of a batch
+        if (loss := loss_in(outputs)) is not None:  # Lightning has divided that of a batch
             training.course.note_loss(loss * trainer.accumulate_grad_batches)
         position = training.position
         passes = loop.passes
@@ -272,12 +270,6 @@ class PeerCallback(Callback):
     def _close(self) -> None:
         assert self.peer is not None
         self.peer.close()
-
-
-def _loss_in(outputs: Any) -> Any:
-    """That which `training_step` has returned, or None."""
-    loss = outputs.get("loss") if isinstance(outputs, dict) else outputs
-    return loss.detach() if isinstance(loss, Tensor) and loss.numel() == 1 else None
 
 
 def _log_team(trainer: Any, training: Training) -> None:

@@ -67,6 +67,7 @@ def test_the_script_has_its_arguments_and_the_users_environment_but_no_key(tmp_p
     assert environment.keys() - plain.keys() <= {
         "HEALMPI_LAUNCH",
         "HEALMPI_HOOK",
+        "TORCH_ELASTIC_SHUTDOWN_TIMEOUT",
         "GLOO_SOCKET_IFNAME",
         "PYTHONUNBUFFERED",
     }

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 from support.launch import SUPPORT, mpirun, run_command, wait_until
-from support.peer.peers import DEADLINE_S, Tally, Team
+from support.peer.peers import DEADLINE_S, Tally, Team, without_summary
 from torch import nn
 from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset
 
@@ -138,7 +138,7 @@ def test_an_update_is_clipped_and_keeps_its_direction(tmp_path):
 @pytest.mark.mpi
 def test_the_last_mean_of_ranks_has_noise(tmp_path):
     done = run_command([*mpirun("mpich", 2), SUPPORT / "peer/privacy/private_ranks.py"], tmp_path)
-    assert (done.code, done.err) == (0, ""), done.err
+    assert (done.code, without_summary(done.err)) == (0, ""), done.err
     for deviation, weights, epsilon in json.loads(done.out):
         assert 0.49 < max(weights) < 1.01
         assert deviation == pytest.approx(math.hypot(*weights), rel=0.04)

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from support.launch import PREFIXES, SUPPORT, mpirun, run_command
-from support.peer.peers import Tally, Team
+from support.peer.peers import Tally, Team, without_summary
 
 import healmpi
 
@@ -16,7 +16,7 @@ on_each_mpi = pytest.mark.parametrize("flavour", PREFIXES)
 def found_by_ranks(flavour, ranks, scene, folder):
     command = [*mpirun(flavour, ranks), SUPPORT / "peer/transport/peer_ranks.py", scene]
     done = run_command(command, folder, FORK_SERVER_IMPORTS="pytest")  # launch.py imports it
-    assert (done.code, done.err) == (0, ""), done.err
+    assert (done.code, without_summary(done.err)) == (0, ""), done.err
     return json.loads(done.out)
 
 

@@ -204,6 +204,8 @@ def active() -> Iterator[None]:
         "get_device_capability": (8, 0),
         "is_current_stream_capturing": False,
         "max_memory_allocated": 0,
+        "memory_reserved": 0,
+        "mem_get_info": (2**34, 2**34),
         **dict.fromkeys(("set_device", "reset_peak_memory_stats")),
     }
     with pytest.MonkeyPatch.context() as patch:

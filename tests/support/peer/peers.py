@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import re
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -33,6 +34,11 @@ def free_address():
     host, port = holder.getsockname()
     _holders.append(holder.detach())
     return f"{host}:{port}"
+
+
+def without_summary(text):
+    """What peers have printed beside the lines that end a training."""
+    return re.sub(r"healmpi: the training has ended at .*\n(healmpi:   .*\n)+", "", text)
 
 
 class Tally(torch.nn.Module):
