@@ -4,8 +4,6 @@ Sums are taken for each owner and added in the order of the owners. So their bit
 which rank has which file, or on whether one process has all of them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -16,9 +14,6 @@ from healmpi.datasets.lazy_rows import BLOCK_VALUES, Samples
 from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.settings import UsageError
 from healmpi.state import record
-
-_ROUNDING = 1e-12
-"""Relative size up to which a difference of two sums is only their rounding."""
 
 _ROWS_AT_ONCE = 4096
 
@@ -165,63 +160,12 @@ def moments(
         deviation = math.sqrt(size * squares - total**2) / size
         return np.asarray(total / size), np.asarray(deviation**2)
 
-    of_owners = owner_moments(peers, topic, x, owners, per_feature)
-    return of_owners.mean, of_owners.variance
-
-
-class OwnerMoments(NamedTuple):
-    """The moments of all samples, and those of each owner that has samples: float64.
-
-    - counts: int64 [owners], their numbers of samples
-    - means, variances: [owners, ...]
-    """
-
-    mean: np.ndarray
-    variance: np.ndarray
-    counts: np.ndarray
-    means: np.ndarray
-    variances: np.ndarray
-
-
-def owner_moments(
-    peers: Peers, topic: str, x: Samples, owners: np.ndarray, per_feature: bool = True
-) -> OwnerMoments:
-    """Like `moments`, with what the same sums say about each owner."""
     axis = 0 if per_feature else None
-    values_in_sample = 1 if per_feature else math.prod(x.shape[1:])
-
     sums = _sums(peers, topic, x, owners, lambda rows: rows.sum(axis=axis))
-    counts = np.array([count for count, _ in sums])
-    size = int(counts.sum()) * values_in_sample
+    size = sum(count for count, _ in sums) * (1 if per_feature else math.prod(x.shape[1:]))
     mean = np.asarray(sum(total for _, total in sums) / size)
-
     squares = _sums(peers, topic, x, owners, lambda rows: ((rows - mean) ** 2).sum(axis=axis))
-    variance = np.asarray(sum(total for _, total in squares) / size)
-
-    means = np.array([total / (count * values_in_sample) for count, total in sums])
-    around_mean = np.array([total / (count * values_in_sample) for count, total in squares])
-    variances = around_mean - (means - mean) ** 2
-    variances[variances < _ROUNDING * around_mean] = 0
-    return OwnerMoments(mean, variance, counts, means, variances)
-
-
-def without_gaps(
-    moments: OwnerMoments, peers: Peers, gaps: np.ndarray, owners: np.ndarray
-) -> OwnerMoments:
-    """The moments of the values that were not filled in. `counts` becomes [owners, features].
-
-    - gaps: bool [samples, features], the values that were set to the mean of all
-    """
-    sums = _sums(peers, "numbers of samples", gaps, owners, lambda rows: rows.sum(axis=0))
-    known = np.array([count - filled for count, filled in sums]).astype(np.int64)
-    # A value at the mean of all adds nothing to the sums around that mean.
-    factor, offsets = moments.counts[:, None] / np.maximum(known, 1), moments.means - moments.mean
-    around_mean = factor * (moments.variances + offsets**2)
-    variances = around_mean - (factor * offsets) ** 2
-    variances[variances < _ROUNDING * around_mean] = 0
-    return moments._replace(
-        counts=known, means=moments.mean + factor * offsets, variances=variances
-    )
+    return mean, np.asarray(sum(total for _, total in squares) / size)
 
 
 def _sums(

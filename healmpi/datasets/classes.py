@@ -1,7 +1,5 @@
 """Finds the classes among labels, for all formats."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np
@@ -23,10 +21,6 @@ class NoClasses(ValueError):
     """Labels cannot be classes. The message says what was expected."""
 
 
-class Measurements(NoClasses):
-    """The labels are numbers that regression could predict."""
-
-
 def classes_of(labels: np.ndarray, peers: Peers = ALONE, count: int = 0) -> dict[Any, str]:
     """The different labels in ascending order, each with the name of its class.
 
@@ -40,10 +34,8 @@ def classes_of(labels: np.ndarray, peers: Peers = ALONE, count: int = 0) -> dict
     if distinct.dtype.kind == "f":
         is_whole = np.isfinite(distinct) & (distinct == np.floor(distinct))
         if not is_whole.all():
-            fraction = distinct[~is_whole][0]
-            raise Measurements(
-                f"labels must be text or whole numbers, but one is {fraction:g}; {PREDICTS}"
-            )
+            fraction = peers.quoted(distinct[~is_whole][0].item())
+            raise NoClasses(f"labels must be text or whole numbers, not {fraction}; {PREDICTS}")
     if peers.is_local:
         _refuse_measurements(distinct, count)
         peers.gather("checks", None)  # no rank sends its labels if one has measurements
@@ -64,6 +56,4 @@ def _refuse_measurements(distinct: np.ndarray, count: int) -> None:
         f"the labels look like measurements, not classes: there are {len(distinct)} different "
         f"values in {count} samples"
     )
-    if distinct.dtype.kind in "iuf":
-        raise Measurements(f"{problem}; {PREDICTS}")
-    raise NoClasses(problem)
+    raise NoClasses(f"{problem}; {PREDICTS}" if distinct.dtype.kind in "iuf" else problem)

@@ -1,10 +1,8 @@
 """The corrections of how data are read, and which of them some data need.
 
-A reader calls `record` where a correction makes a difference, and only there. A run from before
-that correction has trained on other features, classes or samples than the readers give now.
+Most changes show in the numbers of samples, features and classes, which each run records. These
+do not, so a reader calls `record` where one makes a difference.
 """
-
-from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
@@ -27,27 +25,9 @@ OVERLAPS = Correction(3, "test samples do not overlap training samples")
 IGNORED_LABEL = Correction(3, "the label -100 is no class")
 EXTRAS = Correction(3, "masks, token types and positions are read")
 END_TOKEN = Correction(3, "the end token is no padding")
-DIFFERENT_TEXTS = Correction(3, "a column whose texts nearly all differ is left out")
-SENTENCES = Correction(3, "a column of sentences is tokenized")
 CLASS_NUMBERS = Correction(4, "classes are matched by their names")
-OTHER_FORMATS = Correction(6, "the files of all owners are read, whatever their format")
-CATEGORIES = Correction(6, "categories that consist of digits stay categories")
-TABLE_OPTIONS = Correction(6, "all options of a table apply, and each file has its own notation")
-TABLE_LOG = Correction(6, "the log of a table says which files belong to it")
-KEY_ORDER = Correction(6, "the columns have the order of the keys in the records")
 DEEP_COLOUR = Correction(6, "images keep all 16 bits")
-IMAGE_FOLDERS = Correction(6, "folders of images that are named like parts are classes or owners")
-ROW_NUMBERS = Correction(9, "a column of row numbers is left out")
-
-
-class MatchedClasses(str):
-    """The note on data that have needed CLASS_NUMBERS.
-
-    Datasets are aligned when they are given, which can be before a recording starts.
-    """
-
-    __slots__ = ()
-
+COPIES = Correction(11, "copies of a sample lie on one side of the split")
 
 _recordings: ContextVar[tuple[set[Correction], ...]] = ContextVar("recordings", default=())
 
@@ -63,7 +43,7 @@ def recording() -> Iterator[set[Correction]]:
         _recordings.reset(before)
 
 
-def record(correction: Correction) -> None:
+def record(correction: Correction, is_needed: object = True) -> None:
     """Record that the data which are being read need this correction."""
-    for made in _recordings.get():
+    for made in _recordings.get() if is_needed else ():
         made.add(correction)

@@ -4,8 +4,6 @@ Samples stay in the type in which they are stored; only `Dataset.scaled` creates
 also be read only when they are needed (lazy_rows.py), as may targets that are tokens.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import os.path
@@ -17,16 +15,16 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 import numpy as np
 
 from healmpi import streams
-from healmpi.datasets import census, corrections, gaps, lazy_rows, summaries
+from healmpi.datasets import census, corrections, lazy_rows, summaries
 from healmpi.datasets.census import Census, Sites
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, may_vary, selected
 from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.datasets.scaling import for_scaling, moments
+from healmpi.datasets.splits import copies
 from healmpi.datasets.splits.windows import refuse_windows, split_windows
-from healmpi.datasets.summaries import summary
 from healmpi.datasets.targets import CLASSES, IGNORED
 from healmpi.plugins.finding import path_of
-from healmpi.settings import NoSettings, Section, option
+from healmpi.settings import NoSettings, Section, UsageError, option
 from healmpi.state import record
 
 if TYPE_CHECKING:
@@ -122,25 +120,11 @@ class Data:
         return 0
 
 
-_KEPT_WITH_VALIDATION = (
-    "input_shape",
-    "mean",
-    "std",
-    "augment",
-    "features",
-    "origin",
-    "is_running_text",
-    "may_lack_channel",
-    "digest",
-    "encoding",
-    "has_random_training",
+_OF_A_SPLIT = (
+    *("train_x", "train_y", "train_extras", "train_gaps", "owners", "owner_names"),
+    *("test_x", "test_y", "test_extras", "test_owners", "census", "is_drawn"),
 )
-"""Fields of a Dataset that `split` does not know, and that stay when a validation set is split off."""
-
-_TRANSFORMED_VALIDATION = (
-    "the validation samples have the random transforms of train, so their scores are too low; to "
-    "score without them, pass your validation samples as test and leave data.validation_fraction at 0"
-)
+"""The fields of a Dataset that change when a validation set is split off."""
 
 
 @record
@@ -184,7 +168,7 @@ class Dataset:
     - census: with `data.local`, the numbers of the samples of all owners; else None
     - train_gaps: bool in the shape of train_x, the values that `with_gaps_filled` has put in
     - has_random_training: whether the training samples have random transforms
-    - notes_on_test: those of `notes` that no longer hold if a validation set is scored instead
+    - is_benchmark: whether it is a well-known data set, in which copies of a sample are not sought
     """
 
     name: str
@@ -218,7 +202,7 @@ class Dataset:
     census: Census | None = None
     train_gaps: np.ndarray | None = None
     has_random_training: bool = False
-    notes_on_test: tuple[str, ...] = ()
+    is_benchmark: bool = False
 
     def __post_init__(self) -> None:
         """Check the arrays. Raises ValueError."""
@@ -356,6 +340,10 @@ class Dataset:
           owner
         - seed: seed of the run
         """
+        if self.has_random_training:
+            allowed = "expected 0, since held-out samples would have the random transforms of train"
+            advice = "pass your validation samples as test"
+            raise UsageError("data.validation_fraction", fraction, f"{allowed}; {advice}")
         x = self.train_x
         if self.train_gaps is not None:
             x = np.where(self.train_gaps, np.float32("nan"), x[:])
@@ -374,6 +362,7 @@ class Dataset:
                 letters=self.letters,
                 sites=self.sites,
                 measures=False,
+                is_benchmark=self.is_benchmark,
             )
             if self.train_gaps is not None:
                 divided = divided.with_gaps_filled()
@@ -385,10 +374,8 @@ class Dataset:
             f"{test_samples} samples is not used"
         )
         source = f"{self.source}; {remark}" if self.source else remark
-        kept = {name: getattr(self, name) for name in _KEPT_WITH_VALIDATION}
-        kept["notes"] = tuple(note for note in self.notes if note not in self.notes_on_test)
-        transformed = _TRANSFORMED_VALIDATION if self.has_random_training else ""
-        return replace(divided, **kept, source=source).noting(*divided.notes, transformed)
+        changed = {name: getattr(divided, name) for name in _OF_A_SPLIT}
+        return replace(self, **changed, source=source).noting(*divided.notes)
 
     def tested_on(self, rows: np.ndarray) -> Dataset:
         """A copy with only these test samples."""
@@ -406,8 +393,26 @@ class Dataset:
         return replace(self, notes=tuple(dict.fromkeys(filter(None, (*self.notes, *notes)))))
 
     def with_gaps_filled(self) -> Dataset:
-        """A copy in which each NaN is the mean of that feature in the training samples."""
-        return replace(self, **gaps.filled(self.train_x, self.test_x, self.sites, self.owners))
+        """A copy in which each NaN is the mean of that feature in the training samples, or 0.
+
+        Unlike the median, the mean follows from each owner's counts and sums.
+        """
+        train_x = self.train_x[:]
+        test_x = self.test_x[:]
+        gaps = np.isnan(train_x)
+
+        def sums(rows: Any) -> np.ndarray:
+            known = ~gaps[rows]
+            return np.stack([known.sum(axis=0), train_x[rows].sum(0, np.float64, where=known)])
+
+        if self.sites is None or self.owners is None:
+            counts, totals = sums(slice(None))
+        else:
+            own = {owner: sums(rows) for owner, rows in census.rows_by_owner(self.owners)}
+            counts, totals = np.sum([*self.peers.merged("sums of features", own).values()], axis=0)
+        means = (totals / np.maximum(counts, 1)).astype(np.float32)
+        test_x = np.where(np.isnan(test_x), means, test_x)
+        return replace(self, train_x=np.where(gaps, means, train_x), test_x=test_x, train_gaps=gaps)
 
     def with_scaling(self) -> Dataset:
         """A copy that is scaled by the moments of its training samples, which are all read."""
@@ -442,7 +447,9 @@ class Dataset:
             sizes = self.class_sizes(self.train_y) + self.class_sizes(self.test_y)
             if self.census is not None:
                 sizes = self.census.classes
-            return summary(self.name, sizes.tolist(), self.input_shape, self.labels, source)
+            return summaries.summary(
+                self.name, sizes.tolist(), self.input_shape, self.labels, source
+            )
         return summaries.line(self.name, sum(self.sizes), self._contents(), source)
 
     def _contents(self) -> str:
@@ -501,10 +508,12 @@ def split(
     letters: np.ndarray | None = None,
     sites: Sites | None = None,
     measures: bool = True,
+    keys: np.ndarray | None = None,
+    is_benchmark: bool = False,
 ) -> Dataset:
     """Create a data set with a random test part. Neither part is ever empty.
 
-    Overlapping windows of a text never lie in both parts (splits/windows.py).
+    Neither overlapping windows of a text nor copies of a sample lie in both parts (splits/).
 
     - x, y, labels, source: as in Dataset; at least two samples
     - test_fraction: share of the samples in the test part; with owners, it applies to each owner
@@ -512,7 +521,8 @@ def split(
     - owners: int64 [samples], the owner of each sample, counted from 0; None: unknown
     - is_test: bool [samples], whether each sample is in the test part; None: choose at random
     - extras: the arrays that come with tokens, see Dataset
-    - letters: as in Dataset
+    - letters, is_benchmark: as in Dataset
+    - keys: a number for each sample that only its copies share, if x does not show them
     - sites: as in Dataset; the samples of an owner follow each other, in the order of `sites`
     - measures: whether to compute the scaling
     """
@@ -528,6 +538,13 @@ def split(
         order = streams.generator(seed, "split").permutation(len(y))
         train, test, note = _drawn(name, as_written(x, letters), owners, test_fraction, order)
 
+    if is_test is None and not (note or is_benchmark) and lazy_rows.can_be_held(x):
+        drawn = np.concatenate([test, train])
+        if keys is None:
+            train, test = copies.regrouped(x, copies.keys_of(x, y), owners, train, test)
+        else:
+            train, test = copies.regrouped(None, keys, owners, train, test)
+        corrections.record(corrections.COPIES, (drawn != np.concatenate([test, train])).any())
     data = dataset(
         name,
         train_x=selected(x, train),
@@ -547,6 +564,7 @@ def split(
         notes=(note,) if note else (),
         is_drawn=is_test is None,
         letters=letters,
+        is_benchmark=is_benchmark,
     )
 
 

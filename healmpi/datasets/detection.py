@@ -5,33 +5,25 @@ the first of `_LAYOUTS` that it has, else to the reader of its files. Only names
 and the start of a file whose ending can stand for several kinds of data.
 """
 
-from __future__ import annotations
-
 import contextlib
-import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 from healmpi.datasets.arrays import npy_files
-from healmpi.datasets.arrow import folders, json_lines
+from healmpi.datasets.arrow import folders
+from healmpi.datasets.arrow.kinds import is_leaf
 from healmpi.datasets.data import Data
 from healmpi.datasets.formats import endings
 from healmpi.datasets.images.cifar import is_cifar_folder
 from healmpi.datasets.images.layout import is_image_folder
-from healmpi.datasets.user_files import folder_of, in_parts, listing_of, names_in
+from healmpi.datasets.user_files import in_parts, names_in, stems_of
 from healmpi.plugins.finding import path_of
-from healmpi.settings import UsageError
 
 _CSV = "csv"
 _TYPED = "table"
 _TEXT = "text"
 _TOKENS = "tokens"
-_LEAF = "leaf"
-
-_LEAF_START = re.compile(rb'\s*\{\s*"(?:users|num_samples|user_data|hierarchies)"')
-
-_PLAIN_LINES = re.compile(rb"[\t\r -~]*\n[\t\n\r -~]*")
 
 
 def _has_typed_tables(folder: Path) -> bool:
@@ -57,7 +49,6 @@ _ENDINGS = (
     ".json",
     ".npy",
     ".bin",
-    *endings.WORKBOOKS,
 )
 """Endings of the files in other folders. The first one that occurs decides."""
 
@@ -70,8 +61,7 @@ def format_of(section: Any, formats: Mapping[str, type[Data]], wants_tokens: boo
     """
     by_suffix = {suffix: name for name, kind in formats.items() for suffix in kind.suffixes}
     if section.file:
-        is_misnamed = not section.token_type and _is_misnamed_text(path_of(section.file))
-        name = _CSV if is_misnamed else _of_file(section.file, by_suffix)
+        name = _of_file(section.file, by_suffix)
     else:
         name = _of_folder(section, by_suffix)
         # nanoGPT keeps the text beside its tokens.
@@ -82,19 +72,11 @@ def format_of(section: Any, formats: Mapping[str, type[Data]], wants_tokens: boo
     return _TEXT if wants_tokens and name == _CSV and section.text == "" else name
 
 
-def _is_misnamed_text(path: Path) -> bool:
-    """Whether a file with the ending of a binary format begins with lines of plain text."""
-    if path.suffix.lower() in (".bin", *endings.BINARY):
-        with contextlib.suppress(OSError), path.open("rb") as file:
-            return bool(_PLAIN_LINES.fullmatch(file.read(4096)))
-    return False
-
-
 def _of_file(file: str, by_suffix: Mapping[str, str]) -> str:
     with contextlib.suppress(OSError):
         if npy_files.is_text(path_of(file)):
             return _TOKENS
-    if file.lower().endswith((".json", ".json.gz")) and json_lines.has_records(path_of(file)):
+    if file.lower().endswith((".json", ".json.gz")) and not is_leaf(path_of(file)):
         return _TYPED
     return by_suffix[max(filter(file.lower().endswith, by_suffix), key=len)]
 
@@ -105,22 +87,20 @@ def _of_folder(section: Any, by_suffix: Mapping[str, str]) -> str:
         with contextlib.suppress(OSError):  # the reader reports what it cannot open
             if folder.is_dir() and has_layout(folder):
                 return name
-    try:
-        listing = listing_of(section, folder_of(section), names_in(folder), _ENDINGS)
-    except UsageError:
+    names = names_in(folder)
+    stems = stems_of(names, (*_ENDINGS, *endings.WORKBOOKS))
+    if not stems:
         # CSV takes any ending, and reports a missing or empty folder.
         return _TEXT if any(folder.glob("*/*/*.txt")) and section.text == "" else _CSV
-    used, left, _ = in_parts(listing.named, folder, listing.left)
-    first = used[0].path
-    name = _of_file(str(first), by_suffix)
-    if name == _TYPED and any(_is_leaf(folder / other) for other in left):
-        return _LEAF
+    others = [str(name) for name in names if name not in stems]
+    used, left, _ = in_parts(
+        [(stem, folder / name) for name, stem in stems.items()], folder, others
+    )
+    name = _of_file(str(used[0].path), by_suffix)
+    if name == _TYPED and any(
+        other.endswith(".json") and is_leaf(folder / other) for other in left
+    ):
+        return "leaf"
     if name == _TYPED and sum(other.lower().endswith(".txt") for other in left) > len(used):
         return _CSV  # more than a README
-    return _TEXT if name == _CSV and not left and ".txt" in first.name.lower() else name
-
-
-def _is_leaf(path: Path) -> bool:
-    with contextlib.suppress(OSError), path.open("rb") as file:
-        return path.suffix.lower() == ".json" and bool(_LEAF_START.match(file.read(256)))
-    return False
+    return _TEXT if name == _CSV and not left and ".txt" in used[0].path.name.lower() else name

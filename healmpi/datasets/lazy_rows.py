@@ -4,8 +4,6 @@ A source may draw from the global generators, as random transforms do. So each r
 leaves the generators as they were. `FixedRows`, such as those of a memory map, draw nothing.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import mmap

@@ -3,8 +3,6 @@
 If several ranks find the same file, one of them reads it. Different files of one name are refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

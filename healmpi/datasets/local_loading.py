@@ -5,8 +5,6 @@ Nodes are numbered in the order of their owners' names. There is no accuracy by 
 are refused, and overlapping windows need a test file. `healmpi export-model` needs no data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -25,7 +23,8 @@ def loaded(peers: Peers, load: Callable[[], Dataset], has_files: bool) -> Datase
     """
     # A rank without files gets what the readers of the others send, so it must know their records.
     import healmpi.datasets.arrays.files
-    import healmpi.datasets.tables.loading  # noqa: F401
+    import healmpi.datasets.tables.questions
+    import healmpi.datasets.tables.summary  # noqa: F401
 
     data = None
     with peers.together(is_idle=not has_files):

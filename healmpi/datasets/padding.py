@@ -8,8 +8,6 @@ own end token from them. The shipped models give the results of the unpadded tex
 side the padding is.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Finds the files of a Hugging Face model or adapter: in a folder, in the cache or on the hub."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

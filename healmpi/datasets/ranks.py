@@ -4,8 +4,6 @@ Without `data.local` one process reads all files, and each function returns what
 reader has one way to decide for both cases.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
@@ -44,16 +42,35 @@ class Peers:
 
     - exchange: sends a value to all ranks, and returns those of all; None: this process reads all
       files
+    - has_others: False if this is the only rank, as when an owner checks its files
     """
 
-    def __init__(self, exchange: Callable[[Any], Iterable[Any]] | None = None):
+    def __init__(
+        self, exchange: Callable[[Any], Iterable[Any]] | None = None, has_others: bool = True
+    ):
         self._exchange = exchange
+        self._is_overheard = has_others and exchange is not None
         self._depth = 0
 
     @property
     def is_local(self) -> bool:
         """Whether the samples of other owners may be absent, as with `data.local`."""
         return self._exchange is not None
+
+    def quoted(self, cell: object) -> str:
+        """A cell for a message. Other ranks read all messages, so with them it is not shown."""
+        return "the value there" if self._is_overheard else f"{cell!r:.60}"
+
+    @contextlib.contextmanager
+    def privately(self, file: str) -> Iterator[None]:
+        """Context manager for reading a file: other ranks do not learn why it is refused."""
+        try:
+            yield
+        except ValueError, OSError:
+            if not self._is_overheard:
+                raise
+            how = "its owner sees why with the same options and --dry-run, in a single process"
+            raise UsageError(f"{file} is refused; the reason may quote a cell, so {how}") from None
 
     def gather[Value](self, topic: str, value: Value) -> list[Value]:
         """The value of each rank. What is made of them must not depend on their order."""
@@ -116,7 +133,9 @@ class Peers:
         finally:
             depth = self._depth
             self._depth -= 1
-        sent = own if own is None or isinstance(own, UsageError) else UsageError(error_text(own))
+        sent = own
+        if own is not None and not isinstance(own, UsageError):
+            sent = UsageError(type(own).__name__ if self._is_overheard else error_text(own))
         is_silent = is_idle and own is None
         last_word = _Word(_IDLE) if is_silent else _Word(_DONE, depth, sent or is_cut_short)
         outcomes = self._outcomes(last_word, depth)

@@ -1,7 +1,5 @@
 """What a run asks of a reader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -35,16 +33,8 @@ class Reading:
         cls, data: Data, name: str, settings: Any, refused: Callable[[str], UsageError]
     ) -> Reading:
         """The reading for the task and the model with which a data set was configured."""
-        return cls(
-            name=name,
-            settings=settings,
-            refused=refused,
-            wanted=data.wanted,
-            unscaled=data.unscaled,
-            keeps_tokens=data.keeps_tokens,
-            pretrained=data.pretrained,
-            peers=data.peers,
-        )
+        model = data.wanted, data.unscaled, data.keeps_tokens, data.pretrained
+        return cls(name, settings, refused, *model, data.peers)
 
     def require(self, holds: object, allowed: str) -> None:
         """Raise `refused(allowed)` unless the condition holds."""

@@ -1,7 +1,5 @@
 """The moments that scale samples, and the offsets that keep them precise in float32."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 
@@ -82,18 +80,18 @@ def _groups(x: Samples) -> Iterator[Samples]:
 def origins(x: np.ndarray, peers: Peers = ALONE) -> np.ndarray:
     """Offsets to subtract from features in float64 before they become float32.
 
-    - x: float64 [samples, features], finite
+    - x: float64 [samples, features], finite or NaN
 
     Returns float64 [features], with 0 where float32 is precise enough. A typical case is a time in
     seconds since 1970: float32 would round it to two minutes.
     """
-    low = x.min(axis=0, initial=np.inf)
-    high = x.max(axis=0, initial=-np.inf)
+    low = np.fmin.reduce(x, initial=np.inf)
+    high = np.fmax.reduce(x, initial=-np.inf)
     # If all values are crowded, so are those of each rank. Only then are extremes revealed.
     is_wide = np.maximum(np.abs(low), np.abs(high)) <= (_FLOAT32_ROOM - 1) * (high - low)
     is_rounded = ~peers.any("checks", is_wide)
     for feature in np.flatnonzero(is_rounded):
-        is_rounded[feature] = (x[:, feature].astype(np.float32) != x[:, feature]).any()
+        is_rounded[feature] = (np.abs(x[:, feature].astype(np.float32) - x[:, feature]) > 0).any()
     is_rounded = peers.any("checks", is_rounded)
     if not is_rounded.any():
         return np.zeros(x.shape[1])
@@ -117,12 +115,5 @@ def imprecision(y: np.ndarray, peers: Peers = ALONE, files: np.ndarray | None = 
         _, variance = census.moments(peers, "sums of targets", column, files)
         error = np.abs(column.astype(np.float32) - column)
         if peers.any("checks", (error > _ROUNDED_SHARE * np.sqrt(variance)).any()):
-            own_extremes = column.min(initial=np.inf), column.max(initial=-np.inf)
-            lows, highs = zip(*peers.gather("extremes", own_extremes), strict=True)
-            low = min(lows)
-            high = max(highs)
-            return (
-                f"the numbers to predict, {low:.12g} to {high:.12g}, are too close to each other for "
-                f"float32; subtract {low:.12g} from them"
-            )
+            return "the numbers to predict are too close for float32; subtract the least from all"
     return ""

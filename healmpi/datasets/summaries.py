@@ -1,15 +1,23 @@
-"""The line that describes a data set. `name`, `labels` and `source` are as in Dataset."""
-
-from __future__ import annotations
+"""The line that describes a data set, and its phrases. `name`, `labels` and `source` are as in Dataset."""
 
 from collections.abc import Sequence
 
-from healmpi.datasets.phrases import first_of
 from healmpi.settings import plural
 
 _SHOWN_LABELS = 10
 
 _LONGEST_LABEL = 40
+
+
+def first_of(names: Sequence[str], most: int = 5) -> str:
+    """The first few names, as in 'a, b and 3 more'."""
+    shown = ", ".join(names[:most])
+    return f"{shown} and {len(names) - most} more" if len(names) > most else shown
+
+
+def left_out(names: Sequence[str], most: int = 30) -> str:
+    """The phrase that lists what is not used; '' if everything is."""
+    return f"left out: {first_of(names, most)}" if names else ""
 
 
 def summary(

@@ -4,17 +4,18 @@ A folder can also have a training part and a test part: train.csv and test.csv, 
 and test, or both parts for each owner, such as hospital-1-train.csv.
 """
 
-from __future__ import annotations
-
+import os
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+import numpy as np
+
 from healmpi.datasets.data import Data, existing_file
-from healmpi.datasets.phrases import first_of
 from healmpi.datasets.ranks import ALONE, Peers
 from healmpi.datasets.reading import Reading
+from healmpi.datasets.summaries import first_of
 from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError, option
 
@@ -87,12 +88,12 @@ class UserFiles(NamedTuple):
         return path.name if is_unique else f"{path.parent.name}/{path.name}"
 
     def noting(self, reasons: Mapping[str, str]) -> UserFiles:
-        """With a note for each of the `Listing.reasons`."""
+        """With notes on files that are left out. reasons: by their names."""
         notes = list(self.notes)
         for reason in dict.fromkeys(reasons.values()):
             names = [name for name in reasons if reasons[name] == reason]
-            fate = f"left out, since {reason}" if reason else "used too, in spite of another format"
-            notes.append(f"{first_of(names)} {'is' if len(names) == 1 else 'are'} {fate}")
+            verb = "is" if len(names) == 1 else "are"
+            notes.append(f"{first_of(names)} {verb} left out, since {reason}")
         return self._replace(notes=tuple(notes))
 
     def file_order(self, reading: Reading) -> tuple[int, ...]:
@@ -128,12 +129,38 @@ class Listing(NamedTuple):
 
     - named: each file that is used, with the name of its owner or part; shards share a name
     - left: the names of the others
-    - reasons: for files that were examined, why they are left out; '' if they are used after all
     """
 
     named: Sequence[tuple[str, Path]]
     left: Sequence[str] = ()
-    reasons: Mapping[str, str] = {}
+
+    def chosen(self, settings: Any) -> Listing:
+        """The files of the splits that options name, as training and test files; else all."""
+        if not (settings.train_split or settings.test_split):
+            return self
+        splits = list(dict.fromkeys(name for name, _ in self.named))
+        allowed = (
+            f"expected a split of its own: {', '.join(filter(None, splits)) or 'there are none'}"
+        )
+        parts = {settings.train_split or "train": "train"}
+        if parts.keys().isdisjoint(splits):
+            raise settings.refusal("train_split", allowed)
+        if settings.test_split:
+            if settings.test_split not in splits or settings.test_split in parts:
+                raise settings.refusal("test_split", allowed)
+            parts[settings.test_split] = "test"
+        return self._replace(
+            named=[(parts[name], path) for name, path in self.named if name in parts]
+        )
+
+    def assigned(self) -> UserFiles:
+        """The owner and part of each file, by the names of their tables."""
+        name, *others = {name for name, _ in self.named}
+        if others:
+            folder = Path(os.path.commonpath([path.parent for _, path in self.named]))
+            return in_parts(self.named, folder, self.left)
+        owner = "" if part_of(name) or len(self.named) > 1 else name
+        return noted([UserFile(path, owner) for _, path in self.named], self.left)
 
 
 def part_of(word: str) -> str:
@@ -159,32 +186,31 @@ def names_in(folder: Path) -> list[Path]:
     return [name for name in names if not any(part.startswith(".") for part in name.parts)]
 
 
-def listing_of(
-    settings: Any, folder: Path, names: Iterable[Path], endings: Sequence[str]
-) -> Listing:
-    """The files with the first of `endings` that occurs; '' matches any. Raises UsageError.
+def stems_of(
+    names: Iterable[Path], endings: Sequence[str], further: Sequence[str] = ()
+) -> dict[Path, str]:
+    """The files with the first of `endings` that occurs, each without it; '' matches any.
 
-    - names: the files in the folder; they are not opened
+    - further: the endings of formats that other owners may use
     """
     names = sorted(names, key=lambda name: (in_order(name.as_posix()), name))
-    for ending in endings:
-        if named := [(bare(name, ending), folder / name) for name in names if bare(name, ending)]:
-            return Listing(named, [str(name) for name in names if not bare(name, ending)])
-    kinds = " or ".join(filter(None, endings))
-    files = f"files ending in {kinds}" if kinds else "files"
-    raise settings.refusal("folder", f"expected a folder with {files}")
+    first = next((end for end in endings if any(bare(name, end) for name in names)), None)
+    if first is None:
+        return {}
+    stems = {name: bare(name, first) for name in names}
+    for ending in further:
+        known = {*stems.values()}  # a copy in another format is no further owner
+        for name in names:
+            if bare(name, ending) not in known and not stems[name] and may_have_samples(name.name):
+                stems[name] = bare(name, ending)
+    return {name: stem for name, stem in stems.items() if stem}
 
 
-def in_parts(
-    named: Sequence[tuple[str, Path]],
-    folder: Path,
-    left: Sequence[str],
-    reasons: Mapping[str, str] = {},
-) -> UserFiles:
+def in_parts(named: Sequence[tuple[str, Path]], folder: Path, left: Sequence[str]) -> UserFiles:
     """The files of a Listing, with the part and the owner that their names state."""
     parts = {_part_and_rest(name)[0] for name, _ in named}
     if "train" not in parts or len(parts - {""}) < 2:
-        return noted([UserFile(path, name) for name, path in named], left, reasons)
+        return noted([UserFile(path, name) for name, path in named], left)
     test = "test" if "test" in parts else "val"
     files = []
     unassigned = []
@@ -194,18 +220,21 @@ def in_parts(
             files.append(UserFile(path, owner, part == test))
         else:
             unassigned.append(str(path.relative_to(folder)))
-    reasons = {name: reason for name, reason in reasons.items() if name not in unassigned}
-    for name in _of_further_owners(files, unassigned):
-        reasons[name] = f"the other files have train or {test} in their names"
-    return noted(files, [*left, *unassigned], reasons)
+    return noted(files, [*left, *unassigned])
 
 
-def noted(files: Sequence[UserFile], left: Sequence[str], reasons: Mapping[str, str]) -> UserFiles:
-    """Files, with notes on those that were examined, or are left out and may be an owner's."""
-    if further := _of_further_owners(files, left):
-        other_format = f"only files like {files[0].path.name} are read"
-        reasons = {**dict.fromkeys(further, other_format), **reasons}
-    return UserFiles(tuple(files), tuple(left)).noting(reasons)
+def noted(files: Sequence[UserFile], left: Sequence[str]) -> UserFiles:
+    """Files, with a note on those that are left out and may be a further owner's."""
+    found = UserFiles(tuple(files), tuple(left))
+    known = {_part_and_rest(owner)[1] for owner in found.owners}
+    stems = {name: re.sub(r"(?i)\.\w+(\.(gz|bz2|xz|zip))?$", "", name) for name in left}
+    further = [
+        name
+        for name, stem in stems.items()
+        if known and _part_and_rest(stem)[1] not in ("", *known) and may_have_samples(name)
+    ]
+    why = f"only files like {files[0].path.name} are read" if further else ""
+    return found.noting(dict.fromkeys(further, why))
 
 
 def may_have_samples(name: str) -> bool:
@@ -214,22 +243,10 @@ def may_have_samples(name: str) -> bool:
 
 
 def too_deep(folder: Path, names: Iterable[Path]) -> dict[str, str]:
-    """`Listing.reasons` for subfolders with further folders, and without a file among `names`."""
+    """Reasons for subfolders with further folders, and without a file among `names`."""
     outer = {path.parent.name for path in folder.glob("[!._]*/[!._]*") if path.is_dir()}
     unseen = sorted(outer - {name.parts[0] for name in names})
     return {f"{name}/": "files that lie so deep are not read" for name in unseen}
-
-
-def _of_further_owners(files: Sequence[UserFile], names: Iterable[str]) -> list[str]:
-    """If files have owners, those of the other names that may be a further one's."""
-    known = {_owner_in(owner) for owner in UserFiles(tuple(files)).owners}
-    stems = {name: re.sub(r"(?i)\.\w+(\.(gz|bz2|xz|zip))?$", "", name) for name in names}
-    further = (name for name, stem in stems.items() if _owner_in(stem) not in ("", *known))
-    return list(filter(may_have_samples, further)) if known else []
-
-
-def _owner_in(name: str) -> str:
-    return _part_and_rest(name)[1]
 
 
 def in_order(name: str) -> list[tuple[int, int, str]]:
@@ -238,6 +255,13 @@ def in_order(name: str) -> list[tuple[int, int, str]]:
         (0, int(piece), "") if piece.isdecimal() else (1, 0, piece)
         for piece in re.split(r"(\d+)", name)
     ]
+
+
+def numbered(cells: Sequence[str]) -> tuple[list[str], np.ndarray]:
+    """The different texts, sorted as people do, and the index of each cell among them."""
+    names = sorted(set(cells), key=lambda name: (in_order(name), name))
+    numbers = {name: number for number, name in enumerate(names)}
+    return names, np.array([numbers[cell] for cell in cells], np.int64)
 
 
 def bare(name: Path, ending: str) -> str:
@@ -260,11 +284,12 @@ def _part_and_rest(name: str) -> tuple[str, str]:
 class UserData(Data):
     """Base class of data sets that are read from `data.file` or `data.folder`.
 
-    - endings: endings of the files in a folder, see `listing_of`
+    - endings, further_endings: those of the files in a folder, see `stems_of`
     - of_all_ranks: with `data.local`, the files that the ranks have found
     """
 
     endings: ClassVar[Sequence[str]] = ()
+    further_endings: ClassVar[Sequence[str]] = ()
     of_all_ranks: UserFiles | None = None
 
     @classmethod
@@ -273,8 +298,13 @@ class UserData(Data):
 
         Raises UsageError.
         """
-        listing = listing_of(settings, folder, names, cls.endings)
-        return in_parts(listing.named, folder, listing.left)
+        stems = stems_of(names, cls.endings, cls.further_endings)
+        if not stems:
+            kinds = " or ".join(filter(None, cls.endings))
+            files = f"files ending in {kinds}" if kinds else "files"
+            raise settings.refusal("folder", f"expected a folder with {files}")
+        left = sorted((str(name) for name in names if name not in stems), key=in_order)
+        return in_parts([(stem, folder / name) for name, stem in stems.items()], folder, left)
 
     def found(self) -> UserFiles:
         """The file, or the files in the folder and its direct subfolders. Raises UsageError."""
@@ -301,11 +331,6 @@ class UserData(Data):
     def refused(self, allowed: str) -> UsageError:
         """The error for files that cannot be used."""
         return self.settings.refusal("folder" if self.settings.folder else "file", allowed)
-
-    def require(self, holds: object, allowed: str) -> None:
-        """Raise `refused(allowed)` unless the condition holds."""
-        if not holds:
-            raise self.refused(allowed)
 
 
 # Options that several of these data sets share.

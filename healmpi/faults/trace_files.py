@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from healmpi.faults import spot_machines
 from healmpi.files.nesting import TooDeep, parse_json
-from healmpi.files.text_tables import dialect, packed
+from healmpi.files.text_tables import dialect, numbers, packed
 
 SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}
 """The included traces by name, see data/README.md."""
@@ -41,9 +41,9 @@ _COLUMNS = (
 )
 """Words of which the name of the column of machines, of starts and of ends contains one."""
 
-_NEVER = dialect.MISSING | dialect.NO_NUMBER | {"never", "inf", "none", "nat"}
-_NO_START = dialect.MISSING | {"none", "nat"}
-_NO_NAME = dialect.MISSING | {"total", "sum"}
+_NEVER = numbers.MISSING | numbers.NO_NUMBER | {"never", "inf", "none", "nat"}
+_NO_START = numbers.MISSING | {"none", "nat"}
+_NO_NAME = numbers.MISSING | {"total", "sum"}
 _DATE = "date"
 
 
@@ -78,7 +78,7 @@ def read(path: Path) -> tuple[Outage, ...]:
 @functools.lru_cache(maxsize=4)
 def _read(path: Path, *changes: int) -> tuple[Outage, ...]:
     """Cached, since each run of a suite needs the file. changes: they change with the file."""
-    with path.open("rb") as raw, packed.unpacked(raw) as stream:
+    with packed.opened(path) as stream:
         data = stream.read(LARGEST_MB * 10**6 + 1)
     if len(data) > LARGEST_MB * 10**6:
         raise ValueError(f"it has more than {LARGEST_MB} MB; keep only the part that you need")
@@ -265,17 +265,17 @@ class _Times:
 
     def of(self, cell: str, place: str) -> float:
         """Return a number, or a date in seconds. Raises ValueError."""
-        text, unit = dialect.quantity(cell)
+        text, unit = numbers.quantity(cell)
         try:
             if re.match(r"\s*\d{4}[-/]\d\d[-/]", cell):
                 date = datetime.fromisoformat(cell.strip().replace("/", "-"))
                 found = date.replace(tzinfo=date.tzinfo or UTC).timestamp()
                 unit = f"{_DATE} with a time zone" if date.tzinfo else _DATE
             else:
-                found = dialect.number(text, self._decimal)
+                found = numbers.number(text, self._decimal)
         except ValueError:
             found = math.nan
-        if not abs(found) <= LATEST or not re.search(r"\d", cell) or unit in ("<", ">"):
+        if not abs(found) <= LATEST or not re.search(r"\d", cell):
             raise ValueError(
                 f"{place}: {cell!r:.40} is not a time; expected a number, or a date such as "
                 "2024-03-30 14:05"

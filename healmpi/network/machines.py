@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi import streams
-from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables import dialect, numbers
 from healmpi.settings import UsageError
 
 NONE, STRAGGLERS = "none", "stragglers"
@@ -175,4 +175,4 @@ def _absence_columns(table: dialect.Table) -> tuple[int, list[int]]:
         return first.number + 1, [names.index(name) for name in wanted]
     if len(names) != len(wanted):
         raise ValueError(f"it needs these three columns, but its first line is {', '.join(names)}")
-    return first.number + (0 if dialect.is_number(names[0], table.decimal) else 1), [0, 1, 2]
+    return first.number + (0 if numbers.is_number(names[0]) else 1), [0, 1, 2]

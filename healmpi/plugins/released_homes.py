@@ -50,7 +50,6 @@ _RENAMED = {
     "healmpi.files.text_tables.arff": "datasets.csv.arff",
     "healmpi.files.text_tables.dialect": "datasets.csv.dialect",
     "healmpi.files.text_tables.packed": "datasets.csv.packed",
-    "healmpi.files.text_tables.recognition": "datasets.other_formats.recognition",
 }
 
 _MOVED = {

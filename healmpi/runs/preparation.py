@@ -311,8 +311,6 @@ def _loaded(config: Config, ranks: Ranks) -> _Loaded:
     chosen = config.chosen
     with lack_of_memory.of_samples(chosen.data), corrections.recording() as corrected:
         data, parts = _distributed(config, load(chosen, split_seed_of(config.sections), ranks))
-        if any(isinstance(text, corrections.MatchedClasses) for text in data.notes):
-            corrections.record(corrections.CLASS_NUMBERS)
     _check_vocabulary(config, data, parts)
     remarks = privacy.check_data(config.sections, chosen, data, parts)
     return _Loaded(data, parts, remarks, frozenset(corrected))
@@ -538,7 +536,7 @@ def load(chosen: Chosen, seed: int, ranks: Ranks | None = None) -> Dataset:
         data = _checked_data(chosen, seed)
     else:
         ranks = ranks or Ranks()
-        peers = chosen.data.peers = Peers(ranks.of_all)
+        peers = chosen.data.peers = Peers(ranks.of_all, has_others=ranks.size > 1)
         has_files = bool(chosen.local.hosted[ranks.rank])
         data = local_loading.loaded(peers, lambda: _checked_data(chosen, seed), has_files)
     if type(chosen.data).augment is not Data.augment:

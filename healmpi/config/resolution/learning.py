@@ -27,7 +27,7 @@ from healmpi.datasets.formats import from_factory
 from healmpi.datasets.formats.arrays import ArrayFiles, InPython
 from healmpi.datasets.formats.leaf import Leaf
 from healmpi.datasets.formats.options import ArraySettings, ArrowSettings
-from healmpi.datasets.formats.tables import Csv, TableData, TableFormat, TablesInMemory
+from healmpi.datasets.formats.tables import TableData, TableFormat, TablesInMemory
 from healmpi.datasets.partition import Natural, Partition
 from healmpi.datasets.targets import KINDS, TOKENS
 from healmpi.datasets.user_files import UserData
@@ -123,10 +123,7 @@ def _usual_model(draft: Draft, data: Data, task: Task) -> str:
     if not isinstance(data, (TableData, TablesInMemory, Leaf)):
         return data.model
     if draft.sections["model"].pretrained:
-        # Configurations with numbers in these formats have always run without the pretrained model.
-        is_open = draft.local is None and task.targets != TOKENS
-        is_ignored = is_open and isinstance(data, (Csv, Leaf)) and data.lacks_sentences()
-        return data.model if is_ignored else HuggingFace.name
+        return HuggingFace.name
     return Gpt.name if task.targets == TOKENS and data.model == Data.model else data.model
 
 

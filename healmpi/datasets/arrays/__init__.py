@@ -1,1 +1,1 @@
-"""Supplies and plans arrays: those of npz and npy files, and those given in Python."""
+"""Reads arrays: those of npz and npy files, and those given in Python."""

@@ -8,8 +8,6 @@ Subset, ConcatDataset, `target_transform` and wrappers of equal length are looke
 outputs follow the first Dataset with all classes, or else the sorted names.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,7 +15,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import corrections
 from healmpi.datasets.arrays.python_items import reads_like, rows_of
 from healmpi.datasets.arrays.python_shards import Shard, is_dataset
 from healmpi.datasets.arrays.python_values import as_array
@@ -97,9 +94,7 @@ def aligned(train: Sequence[Shard], test: Sequence[Shard]) -> Aligned:
         [shard._replace(y=targets[shard.name]) for shard in train],
         [shard._replace(y=targets[shard.name]) for shard in test],
         classes,
-        corrections.MatchedClasses(
-            f"by class_to_idx, {contradiction}, so the classes were matched by their names"
-        ),
+        f"by class_to_idx, {contradiction}, so the classes were matched by their names",
     )
 
 

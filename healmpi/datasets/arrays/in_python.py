@@ -7,23 +7,18 @@ Only the test loss of very large samples can differ in its last bits. Random tra
 samples get the same draws in every evaluation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets import lazy_rows
-from healmpi.datasets.arrays import class_numbers, inputs, planning
-from healmpi.datasets.arrays.named import NamedArrays, Part
+from healmpi.datasets import corrections, lazy_rows
+from healmpi.datasets.arrays import class_numbers, loading
 from healmpi.datasets.arrays.python_shards import Shard, check_alike, is_per_node, shards_of
 from healmpi.datasets.arrays.python_values import digest_of
-from healmpi.datasets.assembly import assemble
-from healmpi.datasets.columns import OWNER, Columns, X, Y
+from healmpi.datasets.assembly import Meaning, Part
 from healmpi.datasets.data import Data, Dataset
-from healmpi.datasets.formats.options import FIRST
 from healmpi.datasets.lazy_rows import LazyRows
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import TOKENS
@@ -39,10 +34,10 @@ class Parts(NamedTuple):
 
     train: Sequence[Shard]
     test: Sequence[Shard]
-    is_per_node: bool
-    has_own_tests: bool
     classes: Mapping[int, str]
     note_on_classes: str
+    is_per_node: bool
+    has_own_tests: bool
 
     @classmethod
     def of(cls, train: Any, test: Any) -> Parts:
@@ -59,10 +54,17 @@ class Parts(NamedTuple):
             check_alike(train_shards[0], shard)
         if test is None and sum(len(shard.y) for shard in train_shards) < 2:
             raise train_shards[0].refusal("expected at least two samples, since one is held out")
-        aligned = class_numbers.aligned(train_shards, test_shards)
-        return cls(
-            aligned.train, aligned.test, is_list, has_own_tests, aligned.classes, aligned.note
-        )
+        if test is None and any(shard.is_random for shard in train_shards):
+            problem = "held-out samples would have its random transforms"
+            raise train_shards[0].refusal(f"{problem}; pass test too, a Dataset without them")
+        if same := {shard.digest for shard in train_shards} & {
+            shard.digest for shard in test_shards
+        }:
+            repeated = next(shard for shard in test_shards if shard.digest in same)
+            raise repeated.refusal(
+                "the test samples are the training samples; give others, or none"
+            )
+        return cls(*class_numbers.aligned(train_shards, test_shards), is_list, has_own_tests)
 
     @classmethod
     def returned(cls, value: Any) -> Parts:
@@ -86,24 +88,6 @@ class Parts(NamedTuple):
         digests = (np.array([shard.digest for shard in part]) for part in (self.train, self.test))
         return digest_of([*digests, np.array([self.is_per_node, self.has_own_tests])])
 
-    @property
-    def has_random_training(self) -> bool:
-        return any(shard.is_random for shard in self.train)
-
-    def notes(self) -> list[str]:
-        """Sentences for the user about test samples that may mislead."""
-        if not self.test and self.has_random_training:
-            return [
-                "the held-out samples have the random transforms of train; pass test to score "
-                "the models without them"
-            ]
-        notes = []
-        if {shard.digest for shard in self.train} & {shard.digest for shard in self.test}:
-            notes.append("test has the same samples as train, so the scores are too good")
-        if any(shard.is_random for shard in self.test):
-            notes.append("test has random transforms, which can lower the scores")
-        return notes
-
 
 def load(reading: Reading, given: Parts, seed: int) -> Dataset:
     """The data set; the samples of Datasets are not read yet. Raises UsageError."""
@@ -111,43 +95,50 @@ def load(reading: Reading, given: Parts, seed: int) -> Dataset:
     parts = [_joined("train", given.train, target_shape, given.is_per_node)]
     if given.test:
         parts.append(_joined("test", given.test, target_shape, given.has_own_tests))
-    if inputs.are_tokens(reading, parts) or reading.wanted == TOKENS:
+    if loading.are_tokens(reading, parts) or reading.wanted == TOKENS:
         parts = _with_tokens_in_memory(reading, parts)
-
     # Choosing rows of a large memory map leaves them on disk.
     samples = parts[0].x if given.test else lazy_rows.unread(parts[0].x)
-    heading = "read lazily" if isinstance(samples, LazyRows) else "in memory"
-    channels = reading.settings.channels or FIRST
-    data = assemble(reading, planning.planned(reading, NamedArrays(parts), channels, heading), seed)
-
+    notes = [given.note_on_classes]
+    if any(shard.is_random for shard in given.test):
+        notes.append("test has random transforms, which can lower the scores")
+    meaning = Meaning(
+        owners=[*map(str, range(len(given.train)))] if given.is_per_node else (),
+        source=["read lazily" if isinstance(samples, LazyRows) else "in memory"],
+        notes=notes,
+    )
+    data = loading.load(reading, parts, meaning, seed, reading.settings.channels or "first")
     if data.is_lazy and not (reading.unscaled or data.has_tokens):
         data = data.with_scaling()
+    corrections.record(corrections.CLASS_NUMBERS, given.classes)
     if given.classes and data.has_classes:
         data = replace(data, labels=tuple(given.classes[int(number)] for number in data.labels))
-    may_lack_channel = data.train_x.ndim == 3 and not reading.settings.channels
-    data = replace(data, may_lack_channel=may_lack_channel, digest=given.digest())
-    on_test = tuple(given.notes())
-    data = replace(data, has_random_training=given.has_random_training, notes_on_test=on_test)
-    return data.noting(given.note_on_classes, *on_test)
+    return replace(
+        data,
+        may_lack_channel=data.train_x.ndim == 3 and not reading.settings.channels,
+        digest=given.digest(),
+        has_random_training=any(shard.is_random for shard in given.train),
+    )
 
 
 def _joined(
     name: str, shards: Sequence[Shard], target_shape: tuple[int, ...], are_nodes: bool
 ) -> Part:
-    arrays = {
-        X: lazy_rows.joined([shard.x for shard in shards]),
-        Y: np.concatenate([shard.y.reshape(len(shard.y), *target_shape) for shard in shards]),
-    }
-    if are_nodes:
-        arrays[OWNER] = np.repeat(np.arange(len(shards)), [len(shard.y) for shard in shards])
-    return Part(Columns(arrays), {column: f"{column}_{name}" for column in arrays})
+    sizes = [len(shard.y) for shard in shards]
+    return Part(
+        x=lazy_rows.joined([shard.x for shard in shards]),
+        y=np.concatenate([shard.y.reshape(len(shard.y), *target_shape) for shard in shards]),
+        owners=np.repeat(np.arange(len(shards)), sizes) if are_nodes else None,
+        x_name=f"x_{name}",
+        y_name=f"y_{name}",
+    )
 
 
 def _with_tokens_in_memory(reading: Reading, parts: list[Part]) -> list[Part]:
     """Tokens are read now if possible, since padding is found by looking at all of them."""
     needs_all = reading.wanted == TOKENS or reading.settings.pad_token >= 0
     if needs_all or lazy_rows.can_be_held(*(part.x for part in parts)):
-        held = [part.adding({X: part.x[:]}) for part in parts]
+        held = [part._replace(x=part.x[:]) for part in parts]
         if all(
             np.array_equal(part.x.read(slice(None), seed=1), copy.x)
             for part, copy in zip(parts, held, strict=True)

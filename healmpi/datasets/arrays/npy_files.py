@@ -4,14 +4,12 @@ They lie in one folder, and their names differ only in the name of the array at 
 y.npy, or Bonn_x_train.npy and Bonn_y_train.npy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from pathlib import Path
 
 from healmpi.datasets.arrays.names import LABELS, NAME, PARTS, SAMPLES, TOKEN_IDS, by_part
-from healmpi.datasets.arrays.storage import NPY, header_in
+from healmpi.datasets.arrays.storage import row_of_tokens
 from healmpi.datasets.user_files import UserFile, UserFiles, in_order, in_parts
 
 _BETWEEN = "_-. "
@@ -19,7 +17,7 @@ _BETWEEN = "_-. "
 
 def is_npy(path: Path) -> bool:
     """Whether a file has the name of an npy file."""
-    return path.suffix.lower() == NPY
+    return path.suffix.lower() == ".npy"
 
 
 def _named(path: Path, others: Collection[str] = ()) -> tuple[str, str]:
@@ -97,7 +95,5 @@ def has_labels(files: UserFiles) -> bool:
 
 def is_text(path: Path) -> bool:
     """Whether an npy file is one long row of whole numbers, with no labels beside it."""
-    header = header_in(path) if is_npy(path) else None
-    if header is None or len(header.shape) != 1 or header.dtype.kind not in "iu":
-        return False
-    return not by_part([*beside(path)], LABELS)
+    is_row = is_npy(path) and row_of_tokens(path) is not None
+    return is_row and not by_part([*beside(path)], LABELS)

@@ -4,8 +4,6 @@ Its targets are kept, since partitions and tasks need them before the run. Its i
 for each batch, and each item is checked whenever it is read.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Iterator
@@ -13,7 +11,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets.arrays.python_values import as_array, digest_of, first_unusable
+from healmpi.datasets.arrays.python_values import as_array, digest_of
+from healmpi.datasets.arrays.targets import first_unusable
 from healmpi.datasets.lazy_rows import BLOCK_VALUES, LazyRows
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text

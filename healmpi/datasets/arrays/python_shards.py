@@ -6,16 +6,14 @@ a Dataset                         any object with `__len__` and `__getitem__`; i
 [(x, label), (x, label), ...]     a Dataset too, since a single label cannot be a shard's
 """
 
-from __future__ import annotations
-
-import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from healmpi.datasets.arrays.python_items import Items
-from healmpi.datasets.arrays.python_values import as_array, digest_of, first_unusable
+from healmpi.datasets.arrays.python_values import as_array, digest_of
+from healmpi.datasets.arrays.targets import first_unusable
 from healmpi.datasets.lazy_rows import Samples
 from healmpi.settings import UsageError
 
@@ -155,14 +153,6 @@ def _why_not(value: Any) -> str:
         return ""
     if isinstance(value, list | tuple):
         return "" if len(value) == 2 else f"{_FORMS}; its length is {len(value)}"
-    if isinstance(value, str | os.PathLike):
-        return f"{_FORMS}; name a file with the option data.file"
-    if isinstance(value, type):
-        return f"{_FORMS}; pass an instance of {value.__name__}, not the class"
-    if hasattr(value, "__array__"):
-        return f"{_FORMS}; the targets are missing"
-    if isinstance(value, Iterable):
-        return f"{_FORMS}; a Dataset has __len__ and __getitem__"
     return _FORMS
 
 
@@ -174,10 +164,7 @@ def _arrays(inputs: Any, targets: Any) -> tuple[np.ndarray, np.ndarray]:
     y = as_array(targets, "y", has_texts=True)
     if not x.size:
         raise ValueError(f"expected at least one sample; x is empty, with the shape {x.shape}")
-    if x.ndim < 2:
-        advice = "for a single feature, pass x.reshape(-1, 1)"
-        raise ValueError(f"expected a row for each sample; x has the shape {x.shape}; {advice}")
-    if y.shape[:1] != x.shape[:1]:
+    if y.shape[:1] != x.shape[:1] or not x.ndim:
         shapes = f"x has the shape {x.shape}, but y has {y.shape}"
         raise ValueError(f"expected a target for each sample; {shapes}")
     for name, array in (("x", x), ("y", y)):

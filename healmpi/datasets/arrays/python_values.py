@@ -4,8 +4,6 @@ Checks raise ValueError with a message that says what was expected. torch is not
 has a tensor has imported it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Iterable, Mapping
@@ -14,8 +12,6 @@ from typing import Any
 import numpy as np
 
 from healmpi.settings import error_text
-
-_LARGEST = np.finfo(np.float32).max
 
 
 def as_array(value: Any, name: str, has_texts: bool = False) -> np.ndarray:
@@ -79,15 +75,6 @@ def _from_objects(array: np.ndarray, name: str, has_texts: bool) -> np.ndarray:
             what = "texts" if are_texts else "numbers"
             raise ValueError(f"expected only {what}; {name}{place} is {entry!r:.40}")
     return np.array(entries).reshape(array.shape)
-
-
-def first_unusable(array: np.ndarray) -> tuple[int, ...] | None:
-    """The place of the first number that is not finite in float32; None if there is none."""
-    if array.dtype.kind != "f" or not array.size:
-        return None
-    if array.min() >= -_LARGEST and array.max() <= _LARGEST:
-        return None
-    return tuple(map(int, np.argwhere(~(np.abs(array) <= _LARGEST))[0]))
 
 
 def digest_of(arrays: Iterable[np.ndarray]) -> str:

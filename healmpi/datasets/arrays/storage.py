@@ -1,20 +1,17 @@
-"""Opens the arrays of an npz file, or of npy files that belong together, by their names.
+"""Opens the arrays of npz and npy files. Pickled objects are never loaded, so no code can run."""
 
-Arrays that are stored without compression can be memory-mapped. Pickled objects are never loaded.
-"""
-
-from __future__ import annotations
-
+import contextlib
 import math
 import struct
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 import numpy as np
+from numpy.lib import format as npy
 
-NPY = ".npy"
+from healmpi.machine import memory
 
 MAGIC = b"\x93NUMPY"
 
@@ -22,133 +19,75 @@ _BEFORE_NAME = struct.Struct("<26xHH")
 """The head of a member of a zip file, which ends with the lengths of its name and extra field."""
 
 
-class Header(NamedTuple):
-    """What the beginning of an npy file says. order: 'C' or 'F'; length: its own, in bytes."""
+class Stored(NamedTuple):
+    """An array in an npy file, or in a member of an npz file. Raises the errors of numpy and zip."""
 
-    shape: tuple[int, ...]
-    order: Any
-    dtype: np.dtype[Any]
-    length: int
+    path: Path
+    member: zipfile.ZipInfo | None = None
 
     @property
-    def nbytes(self) -> int:
-        """The size of the array in memory."""
-        return math.prod(self.shape) * self.dtype.itemsize
+    def shape(self) -> tuple[int, ...]:
+        with self._opened() as file:
+            return _header(file)[0]
 
-    def mapped(self, path: Path, start: int = 0) -> np.ndarray:
-        """The array as a read-only memory map. start: where its header begins in the file."""
-        offset = start + self.length
-        return np.asarray(np.memmap(path, self.dtype, "r", offset, self.shape, self.order))
+    def read(self, name: str, may_map: bool = False, copies: int = 1) -> np.ndarray:
+        """The array; as a read-only memory map if that is possible and allowed.
 
-
-def header_of(file: IO[bytes]) -> Header | None:
-    """The header of an array of numbers that is not empty; None for other contents."""
-    formats = np.lib.format
-    readers = {(1, 0): formats.read_array_header_1_0, (2, 0): formats.read_array_header_2_0}
-    try:
-        shape, is_fortran, dtype = readers[formats.read_magic(file)](file)
-    except KeyError, ValueError:
-        return None  # reading the whole array reports the fault
-    header = Header(shape, "F" if is_fortran else "C", dtype, file.tell())
-    return header if dtype.kind in "buif" and header.nbytes else None
-
-
-class Arrays:
-    """Arrays by name; a context manager. Its methods raise the errors of numpy and zipfile.
-
-    - names: the names of all arrays
-    """
-
-    names: list[str]
-
-    def __enter__(self) -> Arrays:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        pass
-
-    def header(self, name: str) -> Header | None:
-        """See `header_of`."""
-        raise NotImplementedError
-
-    def read(self, name: str) -> Any:
-        """An array, in memory."""
-        raise NotImplementedError
-
-    def mapped(self, name: str, header: Header, verify: bool) -> np.ndarray | None:
-        """An array as a memory map; None if it is compressed. verify: test its checksum, if any."""
-        raise NotImplementedError
-
-
-class Archive(Arrays):
-    """The arrays of an npz file."""
-
-    def __init__(self, path: Path):
-        self._path = path
-        self._file = np.load(path, allow_pickle=False)
-        self.names = self._file.files
-
-    def __exit__(self, *error: object) -> None:
-        self._file.close()
-
-    def _member(self, name: str) -> zipfile.ZipInfo:
-        archive: zipfile.ZipFile = self._file.zip
-        return archive.getinfo(name if name in archive.namelist() else name + NPY)
-
-    def header(self, name: str) -> Header | None:
-        with self._file.zip.open(self._member(name)) as file:
-            return header_of(file)
-
-    def read(self, name: str) -> Any:
-        return self._file[name]
-
-    def mapped(self, name: str, header: Header, verify: bool) -> np.ndarray | None:
-        member = self._member(name)
-        is_whole = member.file_size == header.length + header.nbytes
-        if member.compress_type != zipfile.ZIP_STORED or not is_whole:
-            return None
-        with self._file.zip.open(member) as file:
-            while verify and file.read(2**20):  # zipfile compares the checksum at the end
+        - copies: how often it will be in memory otherwise, at least
+        """
+        with self._opened() as file:
+            shape, is_fortran, dtype = _header(file)
+            start = file.tell()
+            size = math.prod(shape) * dtype.itemsize
+            if dtype.hasobject:
+                raise ValueError(f"{name} needs pickle; save texts with array.astype(str)")
+            member = self.member
+            is_plain = member is None or (member.compress_type, member.file_size) == (
+                0,
+                start + size,
+            )
+            if not (may_map and is_plain and size and dtype.kind in "buif"):
+                memory.require(copies * size, f"the array {name}")
+                file.seek(0)
+                return npy.read_array(file, allow_pickle=False)
+            while member and file.read(2**20):  # zipfile compares the checksum at the end
                 pass
-        with self._path.open("rb") as raw:
-            raw.seek(member.header_offset)
-            before = _BEFORE_NAME.size + sum(_BEFORE_NAME.unpack(raw.read(_BEFORE_NAME.size)))
-        return header.mapped(self._path, member.header_offset + before)
+        if member:
+            with self.path.open("rb") as raw:
+                raw.seek(member.header_offset)
+                lengths = _BEFORE_NAME.unpack(raw.read(_BEFORE_NAME.size))
+                start += raw.tell() + sum(lengths)
+        return np.asarray(
+            np.memmap(self.path, dtype, "r", start, shape, "F" if is_fortran else "C")
+        )
+
+    @contextlib.contextmanager
+    def _opened(self) -> Iterator[IO[bytes]]:
+        if self.member is None:
+            with self.path.open("rb") as file:
+                yield file
+        else:
+            with zipfile.ZipFile(self.path) as archive, archive.open(self.member) as inner:
+                yield inner
 
 
-class Singles(Arrays):
-    """Arrays that are in an npy file each."""
-
-    def __init__(self, paths: Mapping[str, Path]):
-        self._paths = paths
-        self.names = [*paths]
-
-    def header(self, name: str) -> Header | None:
-        with self._paths[name].open("rb") as file:
-            return header_of(file)
-
-    def read(self, name: str) -> Any:
-        with self._paths[name].open("rb") as file:
-            return np.lib.format.read_array(file, allow_pickle=False)
-
-    def mapped(self, name: str, header: Header, verify: bool) -> np.ndarray | None:
-        return header.mapped(self._paths[name])
+def in_archive(path: Path) -> dict[str, Stored]:
+    """The arrays of an npz file by their names."""
+    with zipfile.ZipFile(path) as archive:
+        members = archive.infolist()
+    return {member.filename.removesuffix(".npy"): Stored(path, member) for member in members}
 
 
-def opened(paths: Mapping[str, Path]) -> Arrays:
-    """The arrays of npy files by their names, or of the npz file with the name ''."""
-    return Archive(paths[""]) if "" in paths else Singles(paths)
+def row_of_tokens(path: Path) -> np.ndarray | None:
+    """The array of an npy file as a memory map, if it is one row of whole numbers."""
+    with contextlib.suppress(OSError, ValueError), path.open("rb") as file:
+        shape, _, dtype = _header(file)
+        if len(shape) == 1 and shape[0] and dtype.kind in "iu":
+            return Stored(path).read(path.name, may_map=True)
+    return None
 
 
-def is_archive(path: Path) -> bool:
-    """Whether a file begins like an npz file, whatever its name is."""
-    with path.open("rb") as file:
-        return file.read(2) == b"PK"
-
-
-def header_in(path: Path) -> Header | None:
-    """The header of an npy file; None if there is no such file, or see `header_of`."""
-    if not path.is_file():
-        return None
-    with path.open("rb") as file:
-        return header_of(file)
+def _header(file: IO[bytes]) -> Any:
+    """The shape, whether the order is that of Fortran, and the type."""
+    is_old = npy.read_magic(file) == (1, 0)
+    return npy.read_array_header_1_0(file) if is_old else npy.read_array_header_2_0(file)

@@ -1,54 +1,67 @@
-"""Checks and plans the targets of whole samples. All functions raise UsageError.
+"""Checks the targets of whole samples, and gives them the types of a Dataset.
 
-Labels are whole numbers, texts or booleans, one for each sample, or one-hot.
+Labels are whole numbers, texts or booleans, one for each sample, or one-hot. All functions raise
+UsageError.
 """
-
-from __future__ import annotations
 
 from collections.abc import Sequence
 
 import numpy as np
 
 from healmpi.datasets import corrections, lazy_rows
-from healmpi.datasets.arrays import inputs, tokens
-from healmpi.datasets.arrays.named import Part, titles_of
-from healmpi.datasets.assembly import have_targets
-from healmpi.datasets.classes import PREDICTS, NoClasses, classes_of
-from healmpi.datasets.columns import OWNER, X, Y
-from healmpi.datasets.plan import Classes, Coding, NextTokens, Numbers, Targets
+from healmpi.datasets.arrays import tokens
+from healmpi.datasets.assembly import Part
+from healmpi.datasets.classes import NoClasses, classes_of
+from healmpi.datasets.lazy_rows import Samples
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.scaling import imprecision
 from healmpi.datasets.targets import FLAGS, IGNORED, NUMBERS, TOKENS
 
+Typed = tuple[list[Part], int, Sequence[str]]
+"""The samples that have a target, and `classes` and `labels` as in Dataset."""
 
-def shaped(reading: Reading, parts: Sequence[Part]) -> list[Part]:
-    """The parts with their targets in the shape that the task needs."""
+
+def typed(reading: Reading, parts: Sequence[Part], has_tokens: bool) -> Typed:
+    """The parts with the targets that the task needs."""
     if reading.wanted in (NUMBERS, FLAGS):
-        return [part.adding({Y: _rows_of_numbers(reading, part)}) for part in parts]
-    if reading.wanted != TOKENS:
-        return [part.adding({Y: _single_labels(reading, part)}) for part in parts]
-    shifted = [tokens.with_next_tokens(reading, part) for part in parts]
-    reading.require(
-        shifted[0].x.shape[1] == shifted[-1].x.shape[1],
-        f"expected samples of equal length; {titles_of(parts, Y)} differ",
-    )
-    return shifted
-
-
-def planned(reading: Reading, parts: Sequence[Part]) -> Targets:
-    """What the targets are. parts: after `shaped`."""
+        return [part._replace(y=_numbers(reading, part)) for part in parts], 0, ()
     if reading.wanted == TOKENS:
-        return _next_tokens(reading, parts)
-    if reading.wanted not in (NUMBERS, FLAGS):
-        return _classes(reading, parts)
-    for part in parts:
-        _check_numbers(reading, part)
-    return Numbers((Y,))
+        return _next_tokens(reading, [tokens.with_next_tokens(reading, part) for part in parts])
+    return _classes(
+        reading, [part._replace(y=_labels(reading, part)) for part in parts], has_tokens
+    )
 
 
-def _rows_of_numbers(reading: Reading, part: Part) -> np.ndarray:
+def check_finite(reading: Reading, name: str, numbers: Samples) -> None:
+    """Refuse numbers that float32 does not have. Samples that may vary check themselves."""
+    if numbers.dtype.kind != "f" or lazy_rows.may_vary(numbers):
+        return
+    first_row = 0
+    for block in lazy_rows.blocks(numbers, len(numbers)):
+        if (place := first_unusable(block)) is not None:
+            entry = f"{name}{[first_row + place[0], *place[1:]]}"
+            value = reading.peers.quoted(block[place].item())
+            raise reading.refused(
+                f"expected numbers that are finite in float32; {entry} is {value}"
+            )
+        first_row += len(block)
+
+
+def first_unusable(array: np.ndarray) -> tuple[int, ...] | None:
+    """The place of the first number that is not finite in float32; None if there is none."""
+    largest = np.finfo(np.float32).max
+    if (
+        array.dtype.kind != "f"
+        or not array.size
+        or -largest <= array.min() <= array.max() <= largest
+    ):
+        return None
+    return tuple(map(int, np.argwhere(~(np.abs(array) <= largest))[0]))
+
+
+def _numbers(reading: Reading, part: Part) -> np.ndarray:
     y = part.y
-    name = part.titles[Y]
+    name = part.y_name
     reading.require(y.dtype.kind not in "US", f"expected numbers to predict; {name} is {y.dtype}")
     if y.ndim == 1 or y.shape == (1, len(part.x)):
         y = y.reshape(-1, 1)
@@ -56,23 +69,19 @@ def _rows_of_numbers(reading: Reading, part: Part) -> np.ndarray:
         y.ndim >= 2 and len(y) == len(part.x),
         f"expected one or several numbers for each sample; {name} has the shape {y.shape}",
     )
-    return y
-
-
-def _check_numbers(reading: Reading, part: Part) -> None:
-    y = part.y
     if reading.wanted == FLAGS and len(wrong := y[~np.isin(y, (0, 1))]):
         raise reading.refused(
             "expected 0 or 1 for each label of a sample with task.name = 'multi-label'; "
-            f"{part.titles[Y]} contains {wrong[0]}"
+            f"{name} contains {reading.peers.quoted(wrong[0].item())}"
         )
-    inputs.check_finite(reading, part.titles[Y], y)
-    files = part.columns[OWNER] + 1 if reading.peers.is_local else None
+    check_finite(reading, name, y)
+    files = np.add(part.owners, 1) if part.owners is not None and reading.peers.is_local else None
     if problem := imprecision(y, reading.peers, files):
         raise reading.refused(problem)
+    return np.ascontiguousarray(y, np.float32)
 
 
-def _single_labels(reading: Reading, part: Part) -> np.ndarray:
+def _labels(reading: Reading, part: Part) -> np.ndarray:
     y = part.y
     if y.ndim == 2 and 1 in y.shape:
         y = y.reshape(-1)
@@ -80,88 +89,65 @@ def _single_labels(reading: Reading, part: Part) -> np.ndarray:
         y = y.argmax(axis=1)
     reading.require(
         y.shape == (len(part.x),),
-        f"expected one label per sample, as an array with one axis or one-hot; {part.titles[Y]} "
+        f"expected one label per sample, as an array with one axis or one-hot; {part.y_name} "
         f"has the shape {part.y.shape}; for several targets per sample, "
-        "set task.name = 'multi-label' or 'regression'"
-        + ("; masks need a task of your own with targets = 'numbers'" if y.ndim > 2 else ""),
+        "set task.name = 'multi-label' or 'regression'",
     )
     return np.char.decode(y, "utf-8", "replace") if y.dtype.kind == "S" else y
 
 
-def _classes(reading: Reading, parts: Sequence[Part]) -> Classes:
-    for part in parts:
-        _check_whole_numbers(reading, part)
-    labels = [part.y for part in parts]
-    if _marks_no_class(reading, parts):
-        labels = [y[y != IGNORED] for y in labels]
-        _check_remaining(reading, parts, [len(y) for y in labels])
-
-    public = int(parts[-1].columns.are_public().sum())  # every rank has these
-    count = reading.peers.total("numbers of samples", sum(map(len, labels)) - public) + public
-    types = " and ".join(f"{part.titles[Y]} is {part.y.dtype}" for part in parts)
-    reading.require(
-        len({y.dtype.kind == "U" for y in labels}) == 1, f"expected labels of one type; {types}"
-    )
-    try:
-        names = classes_of(np.concatenate(labels), reading.peers, count)
-    except NoClasses as error:
-        raise reading.refused(f"{error} ({titles_of(parts, Y)})") from error
-
-    occur = reading.peers.any("categories and classes", [np.isin(list(names), y) for y in labels])
-    reading.require(
-        occur.all(axis=0).any(),
-        f"expected the same classes in both parts; no label of {parts[-1].titles[Y]} is in {parts[0].titles[Y]}",
-    )
-    return Classes(Coding.counting(Y, names), len(names), tuple(names.values()))
-
-
-def _check_whole_numbers(reading: Reading, part: Part) -> None:
-    y = part.y
-    if y.dtype.kind != "f":
-        return
-    is_whole = np.isfinite(y) & (y == np.floor(y))
-    if not is_whole.all():
-        row = int(is_whole.argmin())
-        raise reading.refused(
-            f"labels must be text or whole numbers, but {part.titles[Y]}[{row}] is {y[row]}; {PREDICTS}"
-        )
-
-
-def _marks_no_class(reading: Reading, parts: Sequence[Part]) -> bool:
-    """Whether IGNORED occurs, and is no class: beside tokens, or classes that count from 0 or 1."""
-    if not all(part.y.dtype.kind in "if" for part in parts):
-        return False
+def _classes(reading: Reading, parts: list[Part], has_tokens: bool) -> Typed:
+    types = " and ".join(f"{part.y_name} is {part.y.dtype}" for part in parts)
+    are_texts = {part.y.dtype.kind == "U" for part in parts}
+    reading.require(len(are_texts) == 1, f"expected labels of one type; {types}")
+    if _marks_no_class(reading, np.concatenate([part.y for part in parts]), has_tokens):
+        corrections.record(corrections.IGNORED_LABEL)
+        parts = _remaining(reading, parts, [part.y != IGNORED for part in parts])
     labels = np.concatenate([part.y for part in parts])
-    if IGNORED not in labels:
+    public = 0 if parts[-1].owners is None else int((parts[-1].owners < 0).sum())
+    count = reading.peers.total("numbers of samples", len(labels) - public) + public
+    try:
+        names = classes_of(labels, reading.peers, count)
+    except NoClasses as error:
+        raise reading.refused(f"{error} ({' and '.join(part.y_name for part in parts)})") from error
+    known = np.array(list(names))
+    occur = reading.peers.any("categories and classes", [np.isin(known, part.y) for part in parts])
+    lacking = f"no label of {parts[-1].y_name} is in {parts[0].y_name}"
+    reading.require(occur.all(axis=0).any(), f"expected the same classes in both parts; {lacking}")
+    numbered = [part._replace(y=np.searchsorted(known, part.y)) for part in parts]
+    return numbered, len(names), tuple(names.values())
+
+
+def _marks_no_class(reading: Reading, labels: np.ndarray, has_tokens: bool) -> bool:
+    """Whether IGNORED occurs, and is no class: beside tokens, or classes that count from 0 or 1."""
+    if labels.dtype.kind not in "if" or IGNORED not in labels:
         return False
-    reading.require(
-        not reading.peers.is_local,
-        f"expected no label {IGNORED} with data.local; remove these samples",
-    )
+    allowed = f"expected no label {IGNORED} with data.local; remove these samples"
+    reading.require(not reading.peers.is_local, allowed)
     others = np.setdiff1d(labels, [IGNORED])
-    count_up = len(others) > 1 and others[0] in (0, 1) and (np.diff(others) == 1).all()
-    if not (count_up or inputs.are_tokens(reading, parts)):
-        return False
-    corrections.record(corrections.IGNORED_LABEL)
-    return True
+    return has_tokens or bool(
+        len(others) > 1 and others[0] in (0, 1) and (np.diff(others) == 1).all()
+    )
 
 
-def _next_tokens(reading: Reading, parts: Sequence[Part]) -> NextTokens:
-    may_be_ignored = any(part.y.min(initial=0) == IGNORED for part in parts)
-    without_count = NextTokens(0, may_be_ignored=may_be_ignored)
-    used = [part.columns.only(have_targets(without_count, part.columns)) for part in parts]
-    _check_remaining(reading, parts, [len(columns) for columns in used])
-    arrays = [columns[name] for columns in used for name in (X, Y)]
-    largest = max(int((array[:] if lazy_rows.may_vary(array) else array).max()) for array in arrays)
-    return NextTokens(largest + 1, may_be_ignored=may_be_ignored)
+def _next_tokens(reading: Reading, parts: list[Part]) -> Typed:
+    shapes = {part.x.shape[1] for part in parts}
+    reading.require(len(shapes) == 1, "expected training and test samples of equal length")
+    if any(part.y.min(initial=0) == IGNORED for part in parts):
+        counts = [
+            lazy_rows.gathered(lambda y: (y != IGNORED).any(axis=1), part.y) for part in parts
+        ]
+        parts = _remaining(reading, parts, counts)
+    return parts, 1 + max(int(array.max()) for part in parts for array in (part.x, part.y)), ()
 
 
-def _check_remaining(reading: Reading, parts: Sequence[Part], remaining: Sequence[int]) -> None:
-    """Refuse too few samples with a target. remaining: their number in each part."""
+def _remaining(reading: Reading, parts: list[Part], have_targets: list[np.ndarray]) -> list[Part]:
+    """The samples that have a target, unless they are too few."""
     fewest = 2 if len(parts) == 1 else 1
-    for part, count in zip(parts, remaining, strict=True):
+    for part, has_target in zip(parts, have_targets, strict=True):
         reading.require(
-            count >= min(fewest, len(part.columns)),
+            has_target.sum() >= min(fewest, len(has_target)),
             f"expected training and test samples with a target that is neither {IGNORED} nor "
-            f"padding; {part.titles[Y]} has {count}",
+            f"padding; {part.y_name} has {has_target.sum()}",
         )
+    return list(map(Part.only, parts, have_targets, strict=True))

@@ -1,4 +1,1 @@
-"""Tables whose columns have types, in any format, as tables of Apache Arrow.
-
-pyarrow and the other libraries are extras, so they are imported when they are needed.
-"""
+"""Splits each format of tables into a table of Apache Arrow (piece.py). tables/ does the rest."""

@@ -1,60 +1,60 @@
-"""Reads a file in the format that its first bytes reveal, whatever its name."""
+"""Reads a file in the format that its first bytes reveal; JSON is known by its ending."""
 
-from __future__ import annotations
-
-import zlib
+import re
 from pathlib import Path
 
-from healmpi.datasets.arrow import json_lines, workbooks
-from healmpi.datasets.arrow.piece import Piece, from_extra
+import pyarrow as pa
+
+from healmpi.datasets.arrow import text
+from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.formats.options import TableSettings
-from healmpi.datasets.other_formats.advice import what_is
 from healmpi.files.text_tables.dialect import TableError
-from healmpi.files.text_tables.recognition import format_of
+from healmpi.files.text_tables.packed import ArchiveError
 from healmpi.settings import error_text
-
-_PARQUET = b"PAR1"
-_ARROW_FILE = b"ARROW1"
-_ARROW_STREAM = b"\xff\xff\xff\xff"
-_WORKBOOK_MARKS = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
-
-
-def begins_with_types(path: Path) -> bool:
-    """Whether a file begins like one that `read` takes. False if it cannot be read."""
-    try:
-        with path.open("rb") as file:
-            begin = file.read(64)
-    except OSError:
-        return False
-    if begin.startswith(_WORKBOOK_MARKS):
-        return path.suffix.lower() != ".zip"
-    return begin.startswith((_PARQUET, _ARROW_FILE, _ARROW_STREAM)) or json_lines.has_records(path)
 
 
 def read(path: Path, settings: TableSettings) -> Piece:
     """The table in a file. Raises TableError and UsageError."""
-    with from_extra():
-        import pyarrow as pa
-        import pyarrow.parquet as pq
     try:
-        with path.open("rb") as file:
-            begin = file.read(64)
-        if begin.startswith(_WORKBOOK_MARKS):
-            return workbooks.read(path, settings.sheet, settings.named_columns(), settings.decimal)
-        if begin.startswith(_PARQUET):
-            with pq.ParquetFile(pa.OSFile(str(path))) as file:
-                table = file.read(use_threads=False)
-        elif begin.startswith(_ARROW_FILE):
-            table = pa.ipc.open_file(pa.memory_map(str(path))).read_all()
-        elif begin.startswith(_ARROW_STREAM):
-            table = pa.ipc.open_stream(pa.memory_map(str(path))).read_all()
-        elif format_of(path).kind not in ("", "json"):
-            raise TableError(f"a table; it is {what_is(path)}")
-        else:
-            return json_lines.read(path)
+        match format_of(path):
+            case "text":
+                return text.read(path, settings)
+            case "json":
+                from healmpi.datasets.arrow import json_files
+
+                return json_files.read(path)
+            case "workbook":
+                from healmpi.datasets.arrow import workbooks
+
+                return workbooks.read(path, settings)
+            case "parquet":
+                from pyarrow import parquet
+
+                with parquet.ParquetFile(pa.OSFile(str(path))) as file:
+                    table = file.read(use_threads=False)
+            case kind:
+                opened = pa.ipc.open_file if kind == "arrow" else pa.ipc.open_stream
+                table = opened(pa.memory_map(str(path))).read_all()
         table.validate(full=True)  # wrong offsets in a damaged file would crash the process
     except MemoryError:
         raise
-    except (pa.ArrowException, OSError, EOFError, UnicodeError, zlib.error) as error:
+    except (pa.ArrowException, OSError, UnicodeError, ArchiveError) as error:
         raise TableError(f"a readable, complete file ({error_text(error)})") from error
     return Piece(table)
+
+
+def format_of(path: Path) -> str:
+    """The format of a file. Raises OSError."""
+    with path.open("rb") as file:
+        begin = file.read(64)
+    marks = {
+        rb"PAR1.*\0|PAR1\x15": "parquet",
+        rb"ARROW1\0": "arrow",
+        rb"\xff{4}": "stream",
+        rb"\xd0\xcf\x11\xe0": "workbook",
+    }
+    if begin.startswith(b"PK\x03\x04") and re.search(r"(?i)\.(xls.?|ods)$", path.name):
+        return "workbook"
+    is_json = re.search(r"(?i)\.(nd)?jsonl?(\.gz)?$", path.name)
+    kinds = (kind for mark, kind in marks.items() if re.match(mark, begin))
+    return next(kinds, "json" if is_json else "text")

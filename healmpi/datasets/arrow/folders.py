@@ -7,9 +7,6 @@ city=Bonn/part-0.parquet                partitions of Hive, whose keys become co
 _delta_log/, part-0.parquet             a table of Delta Lake (lakes.py)
 """
 
-from __future__ import annotations
-
-import contextlib
 import re
 import urllib.parse
 from collections import Counter
@@ -17,11 +14,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from healmpi.datasets import corrections
 from healmpi.datasets.arrow import lakes
-from healmpi.datasets.arrow.piece import Piece
-from healmpi.datasets.formats.endings import TYPED, TYPED_OR_JSON
-from healmpi.datasets.user_files import in_order
+from healmpi.datasets.formats.endings import TEXT, TYPED, TYPED_OR_JSON
+from healmpi.datasets.user_files import Listing, in_order, stems_of
 from healmpi.files.nesting import parse_json
 from healmpi.files.text_tables.dialect import TableError
 
@@ -37,8 +32,6 @@ _KEY = re.compile(r"([^=]+)=(.*)")
 
 _NO_VALUE = "__HIVE_DEFAULT_PARTITION__"
 
-Listing = tuple[list[tuple[str, Path]], list[str]]
-
 
 def is_layout(folder: Path) -> bool:
     """Whether a folder has a saved data set of Hugging Face, partitions of Hive, or a table's log."""
@@ -49,88 +42,46 @@ def is_layout(folder: Path) -> bool:
 
 
 def tables_in(folder: Path) -> Listing:
-    """The files with tables, each with the name of its table; and the names of other files.
-
-    Shards of one table have the same name. Raises TableError.
-    """
-    files = _files_in(folder)
-    roots = lakes.roots_of(folder)
-    if not roots:
-        return _tables(folder, files, {})
-    by_logs = _by_logs(folder, files, roots)
-    with contextlib.suppress(TableError):
-        if _tables(folder, files, {}) != by_logs:
-            corrections.record(corrections.TABLE_LOG)
-    return by_logs
-
-
-def _files_in(folder: Path) -> list[Path]:
-    """The files that may have samples, relative to the folder."""
-    paths = {path for pattern in ("*", "*/*", "*/*/*", "*=*/**/*") for path in folder.glob(pattern)}
-    return [
-        name
-        for name in _sorted(path.relative_to(folder) for path in paths)
-        if not any(part.startswith((".", "_", "~$")) for part in name.parts)
-        and (folder / name).is_file()
-        and _is_listed(folder / name)
-    ]
-
-
-def _sorted(names: Iterable[Path]) -> list[Path]:
-    return sorted(names, key=lambda name: in_order(name.as_posix()))
-
-
-def _by_logs(folder: Path, files: Sequence[Path], roots: Sequence[Path]) -> Listing:
-    """`tables_in` for a folder that has tables with logs. Their replaced files are not named."""
+    """The files with tables. Shards of one table have the same name. Raises TableError."""
     top = folder.resolve()
+    roots = lakes.roots_of(folder)
     logged = {}
     for root in roots:
         table = root.relative_to(top).as_posix() if top in root.parents else ""
-        for path in lakes.current_files(root):
-            if top in path.parents:
-                logged[path.relative_to(top)] = _without_keys(table).removesuffix(".parquet")
+        for path in (path for path in lakes.current_files(root) if top in path.parents):
+            logged[path.relative_to(top)] = _without_keys(table).removesuffix(".parquet")
+    paths = {path for pattern in ("*", "*/*", "*/*/*", "*=*/**/*") for path in top.glob(pattern)}
     others = [
-        name
-        for name in files
-        if name.suffix != ".parquet" or {*roots}.isdisjoint((top / name).parents)
+        path.relative_to(top)
+        for path in sorted(paths)
+        if not any(part.startswith((".", "_", "~$")) for part in path.relative_to(top).parts)
+        and (path.suffix != ".parquet" or {*roots}.isdisjoint(path.parents))
+        and path.is_file()
+        and _is_listed(path)
     ]
-    return _tables(folder, _sorted({*others, *logged}), logged)
+    return _tables(folder, [*{*others, *logged}], logged)
 
 
 def _tables(folder: Path, files: Sequence[Path], logged: Mapping[Path, str]) -> Listing:
     """`tables_in` for these files. logged: the table of each file that a log lists."""
-    bare = {name: re.sub(r"(?i)\.gz$", "", name.as_posix()) for name in files}
-    endings = {Path(name).suffix.lower() for name in bare.values()}
-    ending = next((ending for ending in TYPED_OR_JSON if ending in endings), None)
-    if ending is None:
+    stems = stems_of(files, TYPED_OR_JSON)
+    if not stems:
         raise TableError("a folder with Parquet, Arrow or JSON Lines files, or workbooks")
-    stems = {
-        name: text[: -len(ending)] for name, text in bare.items() if text.lower().endswith(ending)
-    }
     _check_shards(stem for name, stem in stems.items() if name not in logged)
-    tables = [logged.get(name, _table_name(stem)) for name, stem in stems.items()]
-    if tables != [*stems.values()]:
-        tables = _without_common_folder(tables)
-    left = [str(name) for name in files if name not in stems]
-    return [(table, folder / name) for table, name in zip(tables, stems, strict=True)], left
+    tables = {name: logged.get(name, _table_name(stem)) for name, stem in stems.items()}
+    if tables == stems:
+        tables = stems_of(files, TYPED_OR_JSON, (*TYPED_OR_JSON, *TEXT))
+    elif len({table.rpartition("/")[0] for table in tables.values()}) == 1:
+        tables = {name: table.rpartition("/")[2] for name, table in tables.items()}
+    left = sorted((str(name) for name in files if name not in tables), key=in_order)
+    return Listing([(table, folder / name) for name, table in tables.items()], left)
 
 
-def with_keys(piece: Piece, name: Path) -> Piece:
-    """The table of a file, with a column in front for each key of Hive's partitions in its name."""
-    import pyarrow as pa
-
-    table = piece.table
-    for partition in filter(None, map(_KEY.fullmatch, reversed(name.parts[:-1]))):
-        key, value = map(urllib.parse.unquote, partition.groups())
-        if key not in table.column_names:
-            cell = pa.scalar(None if value == _NO_VALUE else value, pa.string())
-            table = table.add_column(0, key, pa.repeat(cell, len(table)))
-    return piece._replace(table=table)
-
-
-def is_shard(stem: str) -> bool:
-    """Whether a file with this name, without its ending, is a shard or partition of a table."""
-    return _table_name(stem) != stem
+def keys_of(name: Path) -> dict[str, str | None]:
+    """The keys of Hive's partitions in the name of a file, with their values."""
+    partitions = filter(None, map(_KEY.fullmatch, name.parts[:-1]))
+    pairs = (map(urllib.parse.unquote, partition.groups()) for partition in partitions)
+    return {key: None if value == _NO_VALUE else value for key, value in pairs}
 
 
 def _check_shards(names: Iterable[str]) -> None:
@@ -152,11 +103,6 @@ def _table_name(name: str) -> str:
     if _without_keys(folders) != folders:
         return _without_keys(folders)
     return _SHARD.sub("", name).removesuffix(".parquet")
-
-
-def _without_common_folder(names: Sequence[str]) -> list[str]:
-    folders = {name.rpartition("/")[0] for name in names}
-    return [name.rpartition("/")[2] if len(folders) == 1 else name for name in names]
 
 
 def _is_listed(path: Path) -> bool:

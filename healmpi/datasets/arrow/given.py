@@ -1,4 +1,4 @@
-"""Tables as the arguments `train` and `test` of an experiment, and Flower's objects beside them.
+"""Tables that the user's code hands over: from a custom class, or as `train` and `test`.
 
 a table                       a DataFrame, a pyarrow Table or a Dataset of Hugging Face
 [table, table, ...]           one for each node
@@ -6,82 +6,116 @@ a table                       a DataFrame, a pyarrow Table or a Dataset of Huggi
 a FederatedDataset            its partitions are the nodes
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from healmpi.datasets.arrow import custom, flower, libraries
-from healmpi.datasets.arrow.custom import is_table, piece_of
+import pyarrow as pa
+
+from healmpi.datasets.arrow import flower, values
+from healmpi.datasets.arrow.kinds import is_from_flower, is_table
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.user_files import part_of
 from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import UsageError, error_text
 
+_FORMS = "a pyarrow Table, a DataFrame, a Dataset of Hugging Face or a dictionary of columns"
+
 
 class Tables(NamedTuple):
-    """What the arguments hold.
+    """Tables in memory.
 
     - pieces: the tables, named like the files of a folder
+    - kind: what messages call them
+    - digest: their SHA-256
     - nodes: the number of nodes that they imply; 0: any
-    - kind: the type of `train`, for messages
-    - owner_column: as in Source
+    - owner_column: a column that is no feature, since the tables are the partitions by it
     """
 
     pieces: Mapping[str, Piece]
-    nodes: int
     kind: str
-    owner_column: str
     digest: str
-
-
-def has_tables(train: Any) -> bool:
-    """Whether `train` has one of the forms of this module."""
-    if isinstance(train, list) and train and all(map(is_table, train)):
-        # Two DataFrames with different columns are the inputs and the targets.
-        first = _names(train[0])
-        last = _names(train[-1])
-        return len(train) != 2 or (first == last and train[0] is not train[1] and "0" not in first)
-    is_named = custom.are_tables(train) and all(map(is_table, train.values()))
-    return is_table(train) or is_named or flower.is_from_flower(train, "FederatedDataset")
+    nodes: int = 0
+    owner_column: str = ""
 
 
 def tables_of(train: Any, test: Any, partitioner: Any = None) -> Tables:
-    """Copy the tables. Raises UsageError.
-
-    - partitioner: one of Flower, which divides `train`; None: there is none
-    """
+    """Copy the tables. partitioner: one of Flower, which divides `train`. Raises UsageError."""
     kind = type(train).__name__
     try:
-        if flower.is_from_flower(train, "FederatedDataset"):
+        if is_from_flower(train, "FederatedDataset"):
             if partitioner is not None:
                 raise TableError("no argument `partition`, since it has partitioners of its own")
-            partitioner, own_test = _federated(train, test is None)
+            partitioner, others = _federated(train)
             shards = flower.partitions(partitioner)
-            pieces = _per_node(shards, own_test if test is None else test)
+            test = _test_split(others) if test is None else test
         elif partitioner is not None:
             shards, test = _divided(train, test, partitioner)
-            pieces = _per_node(shards, test)
-        elif isinstance(train, list):
-            shards = [*map(piece_of, train)]
-            pieces = _per_node(shards, test)
         else:
-            shards = []
-            pieces = custom.pieces_of(train)
-            if test is not None and "" not in pieces:
+            shards = [*map(piece_of, train)] if isinstance(train, list) else []
+        pieces = _per_node(shards, test) if shards else pieces_of(train)
+        if test is not None and not shards:
+            if "" not in pieces:
                 raise TableError("no argument `test`; add the test table to the dictionary")
-            if test is not None:
-                pieces = {"train": pieces[""], "test": piece_of(test)}
+            pieces = {"train": pieces[""], "test": piece_of(test)}
     except TableError as error:
         raise UsageError("train", kind, f"expected {error}") from error
     column = flower.owner_column(partitioner)
-    digest = hashlib.sha256(f"{custom.digest_of(pieces)} {column}".encode()).hexdigest()
-    return Tables(pieces, len(shards), kind, column, digest)
+    digest = hashlib.sha256(f"{digest_of(pieces)} {column}".encode()).hexdigest()
+    return Tables(pieces, kind, digest, len(shards), column)
 
 
-def _names(table: Any) -> list[str]:
-    return sorted(map(str, table.column_names if hasattr(table, "num_rows") else table.columns))
+def pieces_of(value: Any) -> dict[str, Piece]:
+    """A table, or a dictionary of them, by name. Raises TableError."""
+    tables = [*value.values()] if isinstance(value, Mapping) else []
+    if tables and all(is_table(table) or isinstance(table, Mapping) for table in tables):
+        return {str(name): piece_of(table) for name, table in value.items()}
+    return {"": piece_of(value)}
+
+
+def piece_of(value: Any) -> Piece:
+    """A copy of a table of any library. Raises TableError."""
+    if not (is_table(value) or isinstance(value, Mapping)):
+        raise TableError(f"{_FORMS}, not {type(value).__name__}")
+    if hasattr(value, "with_format"):
+        if value.format["type"] == "custom":
+            advice = "apply it with map, since a transform is not stored in the table"
+            raise TableError(f"a Dataset without set_transform or with_transform; {advice}")
+        return flower.piece_of(value)
+    try:
+        if isinstance(value, pa.Table) or hasattr(value, "to_arrow"):
+            return Piece(value if isinstance(value, pa.Table) else value.to_arrow())
+        columns = [*value.items()]
+        if not isinstance(value, Mapping):  # of the index of pandas, only named levels are data
+            names = [name for name in value.index.names if name not in (None, *value.columns)]
+            columns[:0] = [(name, value.index.get_level_values(name)) for name in names]
+        arrays = [_column(cells) for _, cells in columns]
+        return Piece(pa.table(arrays, [str(name) for name, _ in columns]))
+    except (pa.ArrowException, TypeError, ValueError) as error:
+        raise TableError(f"columns of equal length ({error_text(error)})") from error
+
+
+def digest_of(pieces: Mapping[str, Piece]) -> str:
+    """The SHA-256 of the names, values and classes of pieces, in hexadecimal."""
+    contents = []
+    for name, piece in pieces.items():
+        classes = piece.classes()
+        of_columns = [classes.get(column, []) for column in piece.table.column_names]
+        contents.append((name, values.digest_of(piece.table), of_columns))
+    return hashlib.sha256(repr(contents).encode()).hexdigest()
+
+
+def _column(cells: Any) -> Any:
+    if isinstance(cells, pa.Array | pa.ChunkedArray):
+        return cells
+    if isinstance(cells, str | bytes):
+        raise TypeError("a column is a single text")
+    if getattr(cells, "ndim", 1) > 1:
+        return pa.array(cells.tolist())
+    if str(getattr(cells, "dtype", "object")) != "object":
+        return pa.array(cells, from_pandas=True)
+    gaps = cells.isna() if hasattr(cells, "isna") else [False] * len(cells)
+    return values.column_of([None if gap else cell for cell, gap in zip(cells, gaps, strict=True)])
 
 
 def _per_node(shards: list[Piece], test: Any) -> dict[str, Piece]:
@@ -98,10 +132,9 @@ def _per_node(shards: list[Piece], test: Any) -> dict[str, Piece]:
 
 def _divided(train: Any, test: Any, partitioner: Any) -> tuple[list[Piece], Any]:
     """The partitions of a table, or of the training split of a DatasetDict, and the test table."""
-    libraries.partitioners()
+    flower.partitioners()
     if isinstance(train, Mapping) and "train" in train:
-        if test is None:
-            test = train.get(_test_split(train))
+        test = _test_split(train) if test is None else test
         train = train["train"]
     if not partitioner.is_dataset_assigned():
         return flower.divided(partitioner, [piece_of(train)], -1), test
@@ -110,10 +143,10 @@ def _divided(train: Any, test: Any, partitioner: Any) -> tuple[list[Piece], Any]
     return flower.partitions(partitioner), test
 
 
-def _federated(federated: Any, wants_test: bool) -> tuple[Any, Any]:
-    """The partitioner of a FederatedDataset's training split, and its test split or None."""
-    libraries.partitioners()
-    with libraries.datasets():
+def _federated(federated: Any) -> tuple[Any, dict[str, Any]]:
+    """The partitioner of a FederatedDataset's training split, and its other splits."""
+    flower.partitioners()
+    with flower.quiet_datasets():
         try:
             partitioners = federated.partitioners  # this downloads the data set
         except Exception as error:  # the readers of many formats raise many kinds
@@ -122,15 +155,13 @@ def _federated(federated: Any, wants_test: bool) -> tuple[Any, Any]:
         raise TableError(f"a partitioner for 'train'; there are {', '.join(partitioners)}")
     split = "train" if "train" in partitioners else next(iter(partitioners))
     others = {name: rows for name, rows in federated._dataset.items() if name != split}
-    return partitioners[split], others.get(_test_split(others)) if wants_test else None
+    return partitioners[split], others
 
 
-def _test_split(splits: Mapping[str, Any]) -> str:
-    """The name of the test split; that of the validation split if the first has no labels."""
-    for part in ("test", "val"):
-        for name in (name for name in splits if part_of(name) == part):
-            piece = piece_of(splits[name])
-            typed = filter(piece.classes, piece.table.column_names)
-            if not any(piece.table[column].unique().to_pylist() == [-1] for column in typed):
-                return name
-    return ""
+def _test_split(splits: Mapping[str, Any]) -> Any:
+    """The test split; the validation split if that has no labels; None if there is neither."""
+    for name in (name for part in ("test", "val") for name in splits if part_of(name) == part):
+        piece = piece_of(splits[name])
+        if not any(piece.table[column].unique().to_pylist() == [-1] for column in piece.classes()):
+            return splits[name]
+    return None

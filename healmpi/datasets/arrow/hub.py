@@ -4,8 +4,6 @@ The first process that needs it downloads it into the cache of the package datas
 files there. All others, and later runs, find that record and contact nobody.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -13,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from healmpi.datasets.arrow import libraries
+from healmpi.datasets.arrow.flower import quiet_datasets
 from healmpi.files.atomic import replacing
 from healmpi.files.nesting import parse_json
 from healmpi.settings import UsageError, error_text
@@ -47,7 +45,7 @@ class Download:
         settings = self.settings
         self.require(not Path(settings.name or "/-").is_dir(), "this is a folder; set data.folder")
         self.require(_NAME.fullmatch(settings.name), "expected a name such as 'ylecun/mnist'")
-        with libraries.datasets() as datasets:
+        with quiet_datasets() as datasets:
             asked = datasets.config.HF_ENDPOINT, settings.name, settings.subset, settings.revision
             key = hashlib.sha256(json.dumps(asked).encode()).hexdigest()[:32]
             record = Path(datasets.config.HF_DATASETS_CACHE, "healmpi", f"{key}.json")
@@ -112,7 +110,7 @@ class Download:
         cache of its own in `folder`.
         """
         settings = self.settings
-        with libraries.datasets(is_offline=bool(trouble)) as datasets:
+        with quiet_datasets(is_offline=bool(trouble)) as datasets:
             try:
                 self.require(not (trouble and settings.revision), "")
                 return datasets.load_dataset(
@@ -127,22 +125,8 @@ class Download:
                     advice = "run the same command with --dry-run where the hub can be reached"
                     allowed = f"it is not in the cache, and {trouble}; to fill the cache, {advice}"
                     raise self.refused(allowed) from error
-                if isinstance(error, ValueError) and _is_wrong_subset(datasets, settings, commit):
-                    allowed = f"expected a subset of {settings.name} ({_short(error)})"
-                    raise settings.refusal("subset", allowed) from error
-                allowed = f"expected a data set that can be downloaded and read ({_short(error)})"
+                allowed = f"expected a data set and data.subset that can be read ({_short(error)})"
                 raise self.refused(allowed) from error
-
-
-def _is_wrong_subset(datasets: Any, settings: Any, commit: str) -> bool:
-    """Whether the data set lacks the subset, or has several and no default."""
-    try:
-        subsets = datasets.get_dataset_config_names(settings.name, revision=commit)
-        if settings.subset:
-            return settings.subset not in subsets
-        return datasets.get_dataset_default_config_name(settings.name, revision=commit) is None
-    except Exception:  # the error of the download says more
-        return False
 
 
 def _recorded(record: Path) -> Named:

@@ -4,15 +4,12 @@ Such tables keep replaced and unfinished files beside the valid ones. Only their
 count: the newest checkpoint lists files, and each later commit adds and removes some.
 """
 
-from __future__ import annotations
-
 import re
 import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from healmpi.datasets.arrow.piece import from_extra
 from healmpi.files.nesting import parse_json
 from healmpi.files.text_tables.dialect import TableError
 from healmpi.settings import error_text
@@ -71,13 +68,11 @@ def current_files(root: Path) -> list[Path]:
             f"plain files or a table of {_DELTA}; {root.name} is a table of {kind}, whose files "
             f"can have deleted rows; {_EXPORT}"
         )
-    with from_extra():
-        import pyarrow as pa
     try:
         files = [_file_of(root, added) for added in _replayed(root)]
     except TableError, MemoryError:
         raise
-    except (pa.ArrowException, OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+    except Exception as error:  # a damaged log can have any structure
         raise TableError(f"a readable log in {root / _LOG} ({error_text(error)})") from error
     if not files:
         raise TableError(f"a table with rows; by its log, {root.name} is empty")

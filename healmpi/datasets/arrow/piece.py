@@ -1,11 +1,11 @@
 """The table of one file, and what its metadata say about its columns."""
 
-from __future__ import annotations
-
 import contextlib
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, NamedTuple
+
+import pyarrow as pa
 
 from healmpi.files.nesting import parse_json
 from healmpi.files.text_tables.dialect import TableError
@@ -13,46 +13,55 @@ from healmpi.settings import installing
 
 INDEX = "the index of pandas"
 
-_UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
-
 
 class Piece(NamedTuple):
     """The table of one file, owner or part.
 
-    - table: a pyarrow Table
-    - rows: the number of each row, for messages; None: they count from 1
     - has_names: whether the names of the columns are the user's
     - left: what was left out, for the description of the data
+    - lines: for a csv file or a sheet, finds the number of each row there
+    - separator, decimal: of a csv file; the latter if its first lines show one
     """
 
-    table: Any
-    rows: Sequence[int] | None = None
+    table: pa.Table
     has_names: bool = True
-    left: tuple[str, ...] = ()
+    left: Sequence[str] = ()
+    lines: Callable[[], Sequence[int]] | None = None
+    separator: str = ""
+    decimal: str = ""
 
-    def feature(self, name: str) -> dict[str, Any]:
-        """How Hugging Face describes a column, or the entries of its lists; empty if it does not."""
-        entry = _metadata(self.table, b"huggingface")
-        for key in ("info", "features", name):
-            entry = entry.get(key) if isinstance(entry, dict) else None
-        entry = entry[0] if isinstance(entry, list) and entry else entry
-        entry = entry.get("feature", entry) if isinstance(entry, dict) else None
-        return entry if isinstance(entry, dict) else {}
+    def classes(self) -> dict[str, list[str]]:
+        """For each ClassLabel column of Hugging Face, the names that its numbers stand for."""
+        classes = {}
+        match _metadata(self.table, b"huggingface"):
+            case {"info": {"features": dict(features)}}:
+                for field in self.table.schema:
+                    names = _class_names(features.get(field.name))
+                    if names and pa.types.is_integer(getattr(field.type, "value_type", field.type)):
+                        classes[field.name] = names
+        return classes
 
-    def classes(self, name: str) -> list[str]:
-        """The names that the numbers of a ClassLabel column stand for; else empty."""
-        import pyarrow as pa
+    def tidied(self, whole: Collection[str | int]) -> Piece:
+        """The piece without the unnamed index of pandas, and with a column for each record's field.
 
-        feature = self.feature(name)
-        if feature.get("_type") != "ClassLabel":
-            return []
-        kind = self.table.schema.types[self.table.column_names.index(name)]
-        is_numbered = pa.types.is_integer(getattr(kind, "value_type", kind))
-        return [*map(str, feature.get("names") or ())] if is_numbered else []
+        Fields get names such as `size.width`. Images stay records, as do the columns in `whole`.
+        """
+        names = self.table.column_names
+        index = _metadata(self.table, b"pandas").get("index_columns", ())
+        named = zip(names, self.table.columns, strict=True)
+        kept = [pair for pair in named if not re.fullmatch(r"__index_level_\d+__", pair[0])]
+        kept.sort(key=lambda pair: pair[0] not in index)  # pandas stores a named index last
+        fields = [field for name, column in kept for field in _fields(name, column, whole)]
+        table = pa.Table.from_arrays(
+            [column for _, column in fields],
+            [name for name, _ in fields],
+            metadata=self.table.schema.metadata,
+        )
+        return self._replace(table=table, left=[*self.left, *[INDEX][: len(names) - len(kept)]])
 
 
 @contextlib.contextmanager
-def from_extra(extra: str = "tables") -> Iterator[None]:
+def from_extra(extra: str) -> Iterator[None]:
     """Context manager for imports: a missing package is a TableError."""
     try:
         yield
@@ -61,46 +70,25 @@ def from_extra(extra: str = "tables") -> Iterator[None]:
         raise TableError(f"the package {package} for these data; {installing(extra)}") from error
 
 
-def without_index(piece: Piece) -> Piece:
-    """A piece without the unnamed index of pandas, and with a named one in front.
-
-    pandas stores its index behind the columns, where it would be taken for the labels.
-    """
-    table = piece.table
-    names = piece.table.column_names
-    stated = _metadata(table, b"pandas")
-    index = stated.get("index_columns", ()) if isinstance(stated, dict) else ()
-    kept = [at for at, name in enumerate(names) if not _UNNAMED_INDEX.fullmatch(name)]
-    kept.sort(key=lambda at: names[at] not in index)
-    left = (INDEX,) if len(kept) < len(names) else ()
-    return piece._replace(table=table.select(kept), left=(*piece.left, *left))
+def _class_names(feature: Any) -> list[str]:
+    match feature:
+        case {"_type": "ClassLabel", "names": list(names)}:
+            return [*map(str, names)]
+        case {"feature": inner} | [inner]:
+            return _class_names(inner)
+    return []
 
 
-def without_records(piece: Piece, whole: Collection[str | int]) -> Piece:
-    """A piece in which each field of a record is a column, with a name such as `size.width`.
-
-    Records with bytes, such as images, stay as they are, and so do the columns named in `whole`.
-    """
-    import pyarrow as pa
-
-    table = piece.table
-    at = 0
-    while at < table.num_columns:
-        name = table.field(at).name
-        kind = table.field(at).type
-        fields = [field.name for field in kind] if pa.types.is_struct(kind) else []
-        if not fields or "bytes" in fields or name in whole:
-            at += 1
-            continue
-        columns = table.column(at).flatten()
-        table = table.remove_column(at)
-        for place, (field, column) in enumerate(zip(fields, columns, strict=True), at):
-            table = table.add_column(place, f"{name}.{field}", column)
-    return piece._replace(table=table)
+def _fields(name: str, column: Any, whole: Collection[str | int]) -> Iterator[tuple[str, Any]]:
+    fields = [field.name for field in column.type] if pa.types.is_struct(column.type) else []
+    if not fields or "bytes" in fields or name in whole:
+        yield name, column
+        return
+    for field, inner in zip(fields, column.flatten(), strict=True):
+        yield from _fields(f"{name}.{field}", inner, whole)
 
 
-def _metadata(table: Any, key: bytes) -> Any:
-    try:
-        return parse_json((table.schema.metadata or {}).get(key, b"{}"))
-    except ValueError:
-        return {}  # the columns can be read without
+def _metadata(table: pa.Table, key: bytes) -> dict[str, Any]:
+    with contextlib.suppress(ValueError, TypeError):  # the columns can be read without
+        return dict(parse_json((table.schema.metadata or {}).get(key, b"{}")))
+    return {}

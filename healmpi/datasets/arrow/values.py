@@ -1,6 +1,4 @@
-"""Converts columns of Arrow to the numbers and texts that a csv file of them would have."""
-
-from __future__ import annotations
+"""Converts between Python's values, columns of Arrow, and numbers or texts in numpy."""
 
 import datetime
 import hashlib
@@ -9,85 +7,89 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 
-from healmpi.datasets.tables.table import Coded
+from healmpi.datasets.tables.summary import Cells, Coded, number_text
+from healmpi.files.text_tables import numbers
 
 _EXACT = 2**53  # float64 has all whole numbers up to this one
 
 
-def plain(column: Any) -> Any:
-    """A column as one array, without extension types, dictionaries and views."""
-    import pyarrow as pa
-
-    kind = column.type
-    if isinstance(kind, pa.BaseExtensionType):
-        chunks = [chunk.storage for chunk in getattr(column, "chunks", [column])]
-        return plain(pa.chunked_array(chunks, kind.storage_type))
-    if pa.types.is_dictionary(kind):
-        return plain(column.cast(kind.value_type))
-    if is_text(kind):
-        column = column.cast(pa.large_string())
-    return column.combine_chunks() if isinstance(column, pa.ChunkedArray) else column
-
-
 def stored(kind: Any) -> Any:
-    """The type of `plain` for a column of this type, up to the size of offsets."""
-    import pyarrow as pa
-
+    """The type of the values of a column, without extension types and dictionaries."""
     if isinstance(kind, pa.BaseExtensionType):
         return stored(kind.storage_type)
     return stored(kind.value_type) if pa.types.is_dictionary(kind) else kind
 
 
+def plain(column: Any) -> Any:
+    """A column as one array of its stored type."""
+    if isinstance(column.type, pa.BaseExtensionType):
+        chunks = [chunk.storage for chunk in getattr(column, "chunks", [column])]
+        return plain(pa.chunked_array(chunks, column.type.storage_type))
+    if pa.types.is_dictionary(column.type):
+        return plain(column.cast(column.type.value_type))
+    column = column.cast(pa.large_string()) if is_text(column.type) else column
+    if isinstance(column, pa.ChunkedArray):
+        return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+    return column
+
+
 def is_text(kind: Any) -> bool:
-    """Whether a type is one of strings."""
-    return str(kind) in ("string", "large_string", "string_view")
+    return str(stored(kind)) in ("string", "large_string", "string_view")
 
 
 def is_list(kind: Any) -> bool:
-    """Whether a type is one of lists."""
     return str(stored(kind)).startswith(("list", "large_list", "fixed_size_list"))
 
 
 def is_number(kind: Any) -> bool:
-    """Whether the values of a type are numbers or booleans."""
-    import pyarrow as pa
-
-    kinds = pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal, pa.types.is_boolean
-    return any(is_of_kind(stored(kind)) for is_of_kind in kinds)
+    return str(stored(kind)).startswith(("int", "uint", "half", "float", "double", "dec", "bool"))
 
 
 def is_single(kind: Any) -> bool:
     """Whether `cells` reads the values of a type."""
-    import pyarrow as pa
-
-    kind = stored(kind)
-    is_time = pa.types.is_temporal(kind) and not pa.types.is_interval(kind)
-    return is_number(kind) or is_text(kind) or is_time or pa.types.is_null(kind)
+    is_time = str(stored(kind)).startswith(("time", "date", "duration"))
+    return is_number(kind) or is_text(kind) or is_time or pa.types.is_null(stored(kind))
 
 
-def cells(column: Any) -> np.ndarray | Coded:
-    """The cells of a column: float64 with NaN for empty ones, or texts.
+def axes(kind: Any) -> int:
+    """How deep lists of numbers are nested; 0 for other types."""
+    depth = 0
+    while is_list(kind):
+        depth += 1
+        kind = stored(kind).value_type
+    return depth if is_number(kind) else 0
 
-    Booleans are 1 and 0, durations are seconds, and dates are texts in ISO 8601. Whole numbers that
-    float64 would round are texts too, since they may name owners.
+
+def lengths(column: Any) -> np.ndarray:
+    """The length of each list of a column, int64; -1 for an empty cell."""
+    return plain(column).value_lengths().fill_null(-1).to_numpy().astype(np.int64)
+
+
+def cells(column: Any) -> Cells:
+    """The cells of a column. Booleans are 1 and 0, durations seconds, and dates texts in ISO 8601.
+
+    Whole numbers that float64 would round are texts too, since they may name owners.
     """
-    import pyarrow as pa
-    import pyarrow.compute as pc
-
+    # The columns of a csv file take the first two ways, since all others import pandas.
+    if str(column.type).startswith("dictionary<values=string") and not column.null_count:
+        array = column.combine_chunks() if isinstance(column, pa.ChunkedArray) else column
+        if not array.dictionary.null_count:
+            return Coded(array.dictionary.to_pylist(), np.from_dlpack(array.indices))
     array = plain(column)
     kind = array.type
+    if pa.types.is_float64(kind) and not array.null_count:
+        return np.from_dlpack(array)
     if pa.types.is_duration(kind):
-        per_second = {"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}[kind.unit]
-        return floats(array.cast(pa.int64())) / per_second
-    if pa.types.is_decimal(kind):
-        return floats(array.cast(pa.string()))  # a direct cast does not round to the nearest
-    if pa.types.is_integer(kind):
-        ends = pc.min_max(array).as_py().values()
-        if any(abs(end or 0) > _EXACT for end in ends):
-            return cells(array.cast(pa.string()))
+        return (
+            _floats(array.cast(pa.int64())) / {"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}[kind.unit]
+        )
     if is_number(kind) or pa.types.is_null(kind):
-        return floats(array)
+        # A direct cast of decimals does not round to the nearest.
+        values = _floats(array.cast(pa.string()) if pa.types.is_decimal(kind) else array)
+        is_rounded = pa.types.is_integer(kind) and (np.abs(values) >= _EXACT).any()
+        return cells(array.cast(pa.string())) if is_rounded else values
     coded = array.dictionary_encode()
     names = coded.dictionary
     if pa.types.is_timestamp(kind):
@@ -100,36 +102,16 @@ def cells(column: Any) -> np.ndarray | Coded:
     return Coded([*texts, ""], coded.indices.fill_null(len(texts)).to_numpy())
 
 
-def texts(column: np.ndarray | Coded) -> list[str]:
-    """The result of `cells` with a text for each cell; '' for an empty one."""
-    if not isinstance(column, Coded):
-        return [
-            "" if number != number else repr(number).removesuffix(".0")
-            for number in column.tolist()
-        ]
-    return [column.names[code] for code in column.codes.tolist()]
-
-
 def text_of(value: Any) -> str:
-    """The text of a single value of Python, as `cells` and `texts` would give it."""
+    """The text of a single value of Python, as `cells` would give it."""
     if isinstance(value, datetime.datetime):
         return _short(value.replace(tzinfo=None).isoformat(timespec="microseconds"), False)
-    if isinstance(value, datetime.timedelta):
-        value = value.total_seconds()
-    if isinstance(value, float):
-        return "" if value != value else repr(value).removesuffix(".0")
-    return "" if value is None else str(value)
+    value = value.total_seconds() if isinstance(value, datetime.timedelta) else value
+    return "" if value is None else number_text(value) if isinstance(value, float) else str(value)
 
 
-def column_of(values: Sequence[Any], decimal: str = ".") -> Any:
-    """The array of values of Python. If their types differ, they become texts.
-
-    Nested values of differing types become bytes, which are refused unless they are dropped.
-
-    - decimal: the decimal mark of numbers that become texts
-    """
-    import pyarrow as pa
-
+def column_of(values: Sequence[Any]) -> Any:
+    """The array of values of Python. If their types differ, they become texts, or if nested bytes."""
     kinds = {*map(type, values)} - {type(None)}
     # pyarrow would make dates of the numbers among dates, and cut off the times among them.
     if len(kinds) < 2 or kinds == {int, float}:
@@ -139,52 +121,40 @@ def column_of(values: Sequence[Any], decimal: str = ".") -> Any:
             pass
     if kinds & {list, dict}:
         return pa.array([json.dumps(value, default=str).encode() for value in values])
-    marks = (decimal if isinstance(value, float) else "." for value in values)
+    # Beside texts with decimal commas, 1.234 would be a thousand.
+    marks, _ = numbers.marks_in(value for value in values if isinstance(value, str))
+    mark = "," if marks == {","} else "."
     return pa.array(
-        [text_of(value).replace(".", mark) for value, mark in zip(values, marks, strict=True)]
+        [text_of(value).replace(".", mark if isinstance(value, float) else ".") for value in values]
     )
-
-
-def lengths(column: Any) -> np.ndarray:
-    """The length of each list of a column, int64; -1 for an empty cell."""
-    return plain(column).value_lengths().fill_null(-1).to_numpy().astype(np.int64)
 
 
 def digest_of(table: Any) -> str:
     """The SHA-256 of the names and values of a table, however it lies in memory."""
     digest = hashlib.sha256(repr(table.column_names).encode())
-    for column in table.columns:
-        for part in _contents(column):
-            digest.update(part)
+    for part in (part for column in table.columns for part in _contents(column)):
+        digest.update(part)
     return digest.hexdigest()
 
 
 def _contents(column: Any) -> Iterator[bytes]:
-    import pyarrow as pa
-
-    kind = stored(column.type)
-    if is_single(kind):
-        own_cells = cells(column)
-        yield (
-            repr(texts(own_cells)).encode() if isinstance(own_cells, Coded) else own_cells.tobytes()
-        )
-    elif is_list(kind):
+    if is_single(column.type):
+        own = cells(column)
+        yield repr(own.tolist()).encode() if isinstance(own, Coded) else own.tobytes()
+    elif is_list(column.type):
         yield lengths(column).tobytes()
         yield from _contents(plain(column).flatten())
     elif pa.types.is_struct(column.type):
         for inner in column.flatten():
             yield from _contents(inner)
     else:
-        for cell in column:
-            value = cell.as_py()
-            content = value if isinstance(value, bytes) else repr(value).encode()
-            yield hashlib.sha256(content).digest()
+        for value in (cell.as_py() for cell in column):
+            yield hashlib.sha256(
+                value if isinstance(value, bytes) else repr(value).encode()
+            ).digest()
 
 
-def floats(array: Any) -> np.ndarray:
-    """An array as float64, with NaN for empty cells."""
-    import pyarrow as pa
-
+def _floats(array: Any) -> np.ndarray:
     return array.cast(pa.float64(), safe=False).to_numpy(zero_copy_only=False)
 
 

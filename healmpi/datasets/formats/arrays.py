@@ -1,12 +1,11 @@
 """Data sets of arrays: in npz and npy files, in files of the user's format, and in Python."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from healmpi.datasets import corrections
+import numpy as np
+
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.options import ArraySettings
 from healmpi.datasets.ranks import Peers
@@ -16,7 +15,6 @@ from healmpi.settings import Section, UsageError
 
 if TYPE_CHECKING:
     from healmpi.datasets.arrays.in_python import Parts
-    from healmpi.datasets.arrays.storage import Arrays
 
 
 class ArrayFiles(UserData):
@@ -27,8 +25,8 @@ class ArrayFiles(UserData):
     reads_locally: ClassVar[bool] = True
     settings: ArraySettings
 
-    def _opened(self, reading: Reading, path: Path) -> Arrays:
-        """The arrays of one file."""
+    def _opened(self, path: Path) -> Mapping[str, Any]:
+        """The arrays of one file, see `arrays.files.Opener`."""
         raise NotImplementedError
 
     @classmethod
@@ -42,9 +40,7 @@ class ArrayFiles(UserData):
         grouped = npy_files.with_owners(folder, files)
         # A custom reader may find samples and labels in one array, whatever its name.
         are_grouped = grouped.files if issubclass(cls, Npz) else npy_files.has_labels(files)
-        kept = max(1, len(npy_files.one_of_each(grouped).files))
-        if not are_grouped and kept < len(files.files):
-            corrections.record(corrections.OTHER_FORMATS)
+        if not are_grouped and len(files.files) > 1:
             return files
         return grouped if peers.is_local else npy_files.in_folder(folder, files)
 
@@ -52,24 +48,16 @@ class ArrayFiles(UserData):
         from healmpi.datasets.arrays import npy_files
 
         files = super().found()
-        if (
-            self.of_all_ranks
-            and npy_files.is_npy(files.files[0].path)
-            and npy_files.has_labels(files)
-        ):
-            return npy_files.one_of_each(files)
-        return files
+        are_grouped = npy_files.is_npy(files.files[0].path) and npy_files.has_labels(files)
+        return npy_files.one_of_each(files) if self.of_all_ranks and are_grouped else files
 
     def load(self, seed: int) -> Dataset:
         """Load the samples: uint8 images keep their type, tokens become int64, the rest float32."""
-        from healmpi.datasets.arrays import files, planning
-        from healmpi.datasets.assembly import assemble
+        from healmpi.datasets.arrays import files
 
-        reading = self.reading()
         # A class that changes what `load` returns may rely on arrays in memory.
         may_map = type(self).load is ArrayFiles.load
-        arrays = files.arrays_in(reading, self.files_to_read(), self._opened, may_map)
-        return assemble(reading, planning.planned(reading, arrays, self.settings.channels), seed)
+        return files.load(self.reading(), self.files_to_read(), self._opened, may_map, seed)
 
     def samples(self) -> int:
         """The number of labels; 0 if the files cannot be used. `load` then reports the reason."""
@@ -97,10 +85,10 @@ class Npz(ArrayFiles):
             return []
         return list(npy_files.beside(path).values()) if npy_files.is_npy(path) else [path]
 
-    def _opened(self, reading: Reading, path: Path) -> Arrays:
+    def _opened(self, path: Path) -> Mapping[str, Any]:
         from healmpi.datasets.arrays.files import of_numpy
 
-        return of_numpy(reading, path)
+        return of_numpy(self.reading(), path)
 
     def files(self) -> tuple[Path, ...]:
         from healmpi.datasets.arrays.files import paths_of
@@ -123,13 +111,12 @@ class FileReader(ArrayFiles):
         """The arrays in one file, such as {'x': samples, 'y': labels}."""
         raise NotImplementedError
 
-    def _opened(self, reading: Reading, path: Path) -> Arrays:
-        from healmpi.datasets.arrays.files import InMemory
-
+    def _opened(self, path: Path) -> Mapping[str, Any]:
         arrays = self.arrays(path)
-        allowed = "expected arrays(path) to return a dictionary with the arrays x and y"
-        reading.require(isinstance(arrays, Mapping), f"{allowed}, not {type(arrays).__name__}")
-        return InMemory(arrays)
+        if not isinstance(arrays, Mapping):
+            allowed = "expected arrays(path) to return a dictionary with the arrays x and y"
+            raise self.refused(f"{allowed}, not {type(arrays).__name__}")
+        return {name: np.asarray(array) for name, array in arrays.items()}
 
 
 class InPython(UserData):

@@ -1,7 +1,6 @@
 """The endings of files with tables, each group in the order of preference in a folder."""
 
-TEXT = (".csv", ".tsv", ".csv.zip", ".csv.bz2", ".csv.xz", ".txt", ".data", ".arff")
-
+TEXT = (".csv", ".tsv", ".csv.zip", ".csv.bz2", ".csv.xz", ".arff")
 BINARY = (".parquet", ".pq", ".arrow", ".arrows", ".feather", ".ipc")
 LINES = (".jsonl", ".ndjson")
 WORKBOOKS = (".xlsx", ".xlsm", ".xlsb", ".xls", ".ods")

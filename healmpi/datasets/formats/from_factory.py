@@ -3,8 +3,6 @@
 What it returns is `train` as in python_shards.py, or the tuple (train, test).
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable

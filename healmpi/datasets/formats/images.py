@@ -8,6 +8,7 @@ from typing import ClassVar
 
 from healmpi.datasets.data import Dataset, test_fraction_option
 from healmpi.datasets.formats.options import image_size_option
+from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import FLAGS, NUMBERS, TOKENS
 from healmpi.datasets.user_files import UserData, folder_option
 from healmpi.plugins.finding import path_of
@@ -27,12 +28,12 @@ class ImageData(UserData):
             raise self.settings.refusal("folder", "expected an existing folder")
         return folder
 
-    def require_classes(self) -> None:
-        """Raise UsageError if the task needs other targets than classes."""
-        self.require(
-            self.wanted not in (NUMBERS, FLAGS, TOKENS),
-            "expected task.name = 'classification', since each of these images has one class",
-        )
+    def reading(self) -> Reading:
+        """Raises UsageError if the task needs other targets than classes."""
+        if self.wanted in (NUMBERS, FLAGS, TOKENS):
+            why = "since each of these images has one class"
+            raise self.refused(f"expected task.name = 'classification', {why}")
+        return super().reading()
 
 
 class ImageFolder(ImageData):
@@ -60,7 +61,6 @@ class ImageFolder(ImageData):
         """Decode the images, or check them if they are too many to keep."""
         from healmpi.datasets.images import folders
 
-        self.require_classes()
         return folders.load(self.reading(), self.root(), seed)
 
     def files(self) -> tuple[Path, ...]:
@@ -75,14 +75,8 @@ class ImageFolder(ImageData):
         return tuple(root.joinpath(*picture.path) for picture in pictures)
 
     def samples(self) -> int:
-        """The number of images; 0 if the folder cannot be used. `load` then reports the reason."""
-        from healmpi.datasets.images import folders
-
-        try:
-            pictures, _ = folders.pictures_in(self.reading(), self.root())
-        except UsageError:
-            return 0
-        return len(pictures)
+        """The number of images; 0 if the folder cannot be used."""
+        return len(self.files()) if path_of(self.settings.folder).is_dir() else 0
 
 
 class Cifar(ImageData):
@@ -107,7 +101,6 @@ class Cifar(ImageData):
         """Map the images, uint8. The files have a test part, so the seed has no effect."""
         from healmpi.datasets.images import cifar
 
-        self.require_classes()
         return cifar.load(self.reading(), self.root(), seed)
 
     def files(self) -> tuple[Path, ...]:
@@ -116,9 +109,10 @@ class Cifar(ImageData):
 
         root = self.root()
         try:
-            return cifar.files_in(self.reading(), root).paths
+            _, train, test, names = cifar.files_in(self.reading(), root)
         except UsageError:
             return ()
+        return *train, test, *names
 
     def samples(self) -> int:
         """The number of training samples of both data sets."""

@@ -1,7 +1,5 @@
 """Turns the arguments `train` and `test` of an experiment into a class for `data.factory`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -35,9 +33,11 @@ def data_of(
     - partitioner: one of Flower Datasets that divides `train`; None: there is none
     """
     from healmpi.datasets.arrays.in_python import Parts
-    from healmpi.datasets.arrow import given
+    from healmpi.datasets.arrow.kinds import has_tables
 
-    if partitioner is not None or given.has_tables(train):
+    if partitioner is not None or has_tables(train):
+        from healmpi.datasets.arrow import given
+
         tables = given.tables_of(train, test, partitioner)
         kind = type("Data", (GivenTables,), {"tables": tables, "__module__": __name__})
         return Given(kind, _unset(_for_nodes(tables.nodes, options), options), tables.digest)
@@ -50,7 +50,7 @@ def data_of(
 
 def is_partitioner(value: Any) -> bool:
     """Whether a value is a partitioner of Flower Datasets."""
-    from healmpi.datasets.arrow.flower import is_from_flower
+    from healmpi.datasets.arrow.kinds import is_from_flower
 
     return is_from_flower(value, "Partitioner")
 

@@ -10,7 +10,7 @@ from healmpi.datasets.data import Dataset, test_fraction_option
 from healmpi.datasets.formats.options import image_size_option
 from healmpi.datasets.sentences.options import context_option, tokenizer_option
 from healmpi.datasets.user_files import UserData, file_option, folder_option
-from healmpi.settings import Section, UsageError
+from healmpi.settings import Section
 
 
 class Leaf(UserData):
@@ -38,15 +38,6 @@ class Leaf(UserData):
         from healmpi.datasets.sentences import encoding
 
         return encoding.tokenizer_files(self.reading())
-
-    def lacks_sentences(self) -> bool:
-        """Whether the first file shows that the samples are no sentences."""
-        from healmpi.datasets import leaf
-
-        try:
-            return not leaf.has_sentences(self.reading(), self.found().files[0])
-        except UsageError:
-            return False  # `load` reports it
 
     def load(self, seed: int) -> Dataset:
         """Load the samples of all users: float32, tokens or pixels."""

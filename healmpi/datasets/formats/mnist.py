@@ -38,7 +38,8 @@ class Mnist10k(Data):
     def load(self, seed: int) -> Dataset:
         """Load the first images of the training set (data/README.md) as uint8."""
         images, labels = _embedded_digits()
-        return split(self.name, images, labels, _DIGITS, self.settings.test_fraction, seed)
+        fraction = self.settings.test_fraction
+        return split(self.name, images, labels, _DIGITS, fraction, seed, is_benchmark=True)
 
     def samples(self) -> int:
         """The number of training samples with the default test set."""
@@ -88,34 +89,26 @@ class _IdxFolder(Data):
         """Load the images as uint8."""
         from healmpi.datasets.images import idx
 
-        files = idx.files_in(self.settings, self._folder(), self.torchvision_folder)
         refused = partial(self.settings.refusal, "folder")
-        return idx.load(Reading.of(self, self.name, self.settings, refused), files, seed)
+        return idx.load(Reading.of(self, self.name, self.settings, refused), self.files(), seed)
 
     def files(self) -> tuple[Path, ...]:
         """The four files."""
         from healmpi.datasets.images import idx
 
-        return idx.files_in(self.settings, self._folder(), self.torchvision_folder)
+        find = partial(idx.find, self.settings, self._folder(), self.torchvision_folder)
+        return tuple(map(find, idx.IDX_NAMES))
 
     def samples(self) -> int:
         """The number of training samples; both data sets have 60,000."""
         return self.settings.train_samples or 60_000
 
     def _folder(self) -> Path:
-        if self.settings.folder:
-            folder = path_of(self.settings.folder)
-            if not folder.is_dir():
-                raise self.settings.refusal(
-                    "folder", "expected an existing folder with the four idx files"
-                )
-            return folder
-        folder = Path(self.debian_folder)
+        folder = path_of(self.settings.folder or self.debian_folder)
         if not folder.is_dir():
-            raise self.settings.refusal(
-                "folder",
-                f"the default folder {folder} does not exist; {self.advice}",
-            )
+            allowed = "expected an existing folder with the four idx files"
+            lacking = f"the default folder {folder} does not exist; {self.advice}"
+            raise self.settings.refusal("folder", allowed if self.settings.folder else lacking)
         return folder
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
@@ -19,14 +17,9 @@ from healmpi.datasets.user_files import (
 from healmpi.settings import Section, UsageError, option
 from healmpi.state import record
 
-FIRST = "first"
-LAST = "last"
-
 USUAL_SIDE = 64
 LONGEST_KEPT_SIDE = 256
 """Images get the usual side, unless all have one size that is not larger than this."""
-
-FILL = "fill"
 
 
 SEPARATOR_NAMES = {"tab": "\t", "\\t": "\t", "space": " ", "comma": ",", "semicolon": ";"}
@@ -54,8 +47,8 @@ class CsvSettings(Section):
     label: str | int | tuple[str | int, ...] = option(
         "",
         "Tables: column of the labels, by name or by number from 1; or a list of the columns that "
-        "'regression' or 'multi-label' predicts. Empty: the column called label, class, target, "
-        "species or similar, else the last one.",
+        "'regression' or 'multi-label' predicts, or that are one-hot. Empty: the only column called "
+        "label, class, target or similar, else the only one that could be the label.",
     )
     text: str | int | tuple[str | int, ...] = text_option()
     context: int = context_option()
@@ -65,8 +58,8 @@ class CsvSettings(Section):
         (),
         "Tables: columns (by name or number from 1) to use as features even if they look like "
         "sample ids, copies of the labels, train/test markers or client names, or have numbers in "
-        "several units. If the label column is listed, labels that differ only in their "
-        "spelling count as different classes.",
+        "several units. In these columns and labels, texts that differ only in letter case "
+        "stay different, and NA is a text.",
     )
     split: str | int = option(
         "",
@@ -99,10 +92,10 @@ class CsvSettings(Section):
     gaps: str = option(
         "drop",
         "Tables: what becomes of a sample that lacks a feature. One without a label is left out.",
-        choices=("drop", FILL),
+        choices=("drop", "fill"),
         meanings={
             "drop": "it is left out",
-            FILL: "a number becomes the mean of the training samples, a category one of its own",
+            "fill": "a number becomes the mean of the training samples, a category one of its own",
         },
     )
     separator: str = option(
@@ -148,11 +141,6 @@ class CsvSettings(Section):
         if not holds:
             raise self.unusable(problem)
 
-    def extended(self, name: str, places: Iterable[int]) -> str:
-        """An option that lists columns, with `places` added, as the user would write it."""
-        given = [*getattr(self, name), *(place + 1 for place in places)]
-        return f"data.{name} = {json.dumps(given, ensure_ascii=False)}"
-
 
 def image_size_option() -> Any:
     """The option `data.image_size`."""
@@ -171,7 +159,7 @@ def _channels_option() -> Any:
         "",
         "'npz': position of the channel axis of images: 'first' for [samples, channels,"
         " rows, columns], or 'last'. Empty: the axis with length 1, 3 or 4.",
-        choices=("", FIRST, LAST),
+        choices=("", "first", "last"),
     )
 
 

@@ -34,9 +34,7 @@ class Spambase(Data):
             table = np.loadtxt(lines, delimiter=",", dtype=np.float32)
         x = table[:, :-1]
         y = table[:, -1].astype(np.int64)
-        return split(
-            self.name, x, y, classes=2, test_fraction=self.settings.test_fraction, seed=seed
-        )
+        return split(self.name, x, y, 2, self.settings.test_fraction, seed, is_benchmark=True)
 
     def samples(self) -> int:
         """The number of training samples with the default test set."""

@@ -52,7 +52,8 @@ class Synthetic(Data):
         samples = rng.standard_normal((settings.samples, settings.features), dtype=np.float32)
         samples *= np.float32(settings.noise)
         samples += centres[labels]
-        return split(self.name, samples, labels, settings.classes, settings.test_fraction, seed)
+        fraction = settings.test_fraction
+        return split(self.name, samples, labels, len(centres), fraction, seed, is_benchmark=True)
 
     def summary(self) -> str:
         """Describe the data set without generating it, since it can be larger than the memory."""

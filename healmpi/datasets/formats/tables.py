@@ -1,7 +1,5 @@
 """Data sets that are tables. Each says where its columns come from; tables/ does the rest."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Collection, Sequence
@@ -12,59 +10,43 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from healmpi.datasets.data import Data, Dataset, existing_file
 from healmpi.datasets.formats import endings
 from healmpi.datasets.formats.options import ArrowSettings, CsvSettings, TableSettings
-from healmpi.datasets.ranks import ALONE, Peers
+from healmpi.datasets.ranks import Peers
 from healmpi.datasets.reading import Reading
-from healmpi.datasets.user_files import (
-    Listing,
-    UserData,
-    UserFiles,
-    folder_of,
-    in_parts,
-    listing_of,
-    part_of,
-    too_deep,
-)
+from healmpi.datasets.user_files import Listing, UserData, UserFiles, folder_of, part_of
 from healmpi.plugins.finding import path_of
 from healmpi.settings import Section, UsageError, error_text, option
 
 if TYPE_CHECKING:
     from healmpi.datasets.arrow import given, hub
     from healmpi.datasets.arrow.piece import Piece
-    from healmpi.datasets.tables.sources import Source
+
+_ALL_ENDINGS = (*endings.TEXT, *endings.TYPED_OR_JSON)
+"""Each owner in a folder may use another of these formats."""
 
 
 class TableData(UserData):
-    """Base class of tables in files, with one row for each sample. A format implements `piece`."""
+    """Base class of tables in files, with one row for each sample."""
 
     reads_locally: ClassVar[bool] = True
 
-    def piece(self, path: Path, settings: TableSettings) -> Piece | None:
-        """The columns of a file with types; None for a csv file. Raises TableError and UsageError."""
-        raise NotImplementedError
+    def piece(self, path: Path, settings: TableSettings) -> Piece:
+        """The table in a file. Raises TableError and UsageError."""
+        from healmpi.datasets.arrow import files
 
-    def source(self) -> Source:
-        """Its files, and how each is read. Raises UsageError."""
-        from healmpi.datasets.tables.sources import Source
+        return files.read(path, settings)
 
-        return Source(self.found(), self.piece)
-
-    @classmethod
-    def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
-        """Each owner may use another format."""
-        from healmpi.datasets.tables.further_formats import with_further_formats
-
-        listing = listing_of(settings, folder, names, cls.endings)
-        listing = with_further_formats(listing, folder, TableSettings.of(settings), peers)
-        return in_parts(listing.named, folder, listing.left, listing.reasons)
+    def listed(self) -> UserFiles | Listing:
+        """`Source.files`. Raises UsageError."""
+        return self.found()
 
     def reading(self) -> Reading:
         return replace(super().reading(), settings=TableSettings.of(self.settings))
 
     def load(self, seed: int) -> Dataset:
         """Load features as float32, images as uint8 and tokens as int64."""
-        from healmpi.datasets.tables import loading
+        from healmpi.datasets.tables import loading, sources
 
-        return loading.load(self.reading(), self.source(), seed)
+        return loading.load(self.reading(), sources.Source(self.listed(), self.piece), seed)
 
     def tokenizer_files(self) -> tuple[Path, ...]:
         from healmpi.datasets.sentences import encoding
@@ -73,16 +55,15 @@ class TableData(UserData):
 
     def samples(self) -> int:
         """The number of rows, estimated from the first file; 0 if `load` will refuse it."""
-        from healmpi.datasets.csv.blocks import estimated_lines
-        from healmpi.files.text_tables.dialect import TableError
+        from healmpi.datasets.arrow import files, text
 
         try:
-            if not (paths := self.files()):
-                return 0
-            first = self.piece(paths[0], self.reading().settings)
-        except UsageError, TableError:
+            paths = self.files()
+            if not isinstance(self, TableFormat) and files.format_of(paths[0]) == "text":
+                return text.estimated_lines(paths)
+            return len(self.piece(paths[0], self.reading().settings).table) * len(paths)
+        except ValueError, OSError, IndexError:
             return 0
-        return estimated_lines(paths) if first is None else len(first.table) * len(paths)
 
 
 class Csv(TableData):
@@ -91,21 +72,8 @@ class Csv(TableData):
     Settings: ClassVar[type[Section]] = CsvSettings
     name: ClassVar[str] = "csv"
     suffixes: ClassVar[tuple[str, ...]] = ("",)
-    endings: ClassVar[Sequence[str]] = (*endings.TEXT, "")
-
-    def piece(self, path: Path, settings: TableSettings) -> Piece | None:
-        from healmpi.datasets.tables.sources import piece_by_ending
-
-        return None if path == path_of(settings.file) else piece_by_ending(path, settings)
-
-    def lacks_sentences(self) -> bool:
-        """Whether the first lines show that a model for numbers would learn from no sentences."""
-        from healmpi.datasets.tables import loading
-
-        try:
-            return loading.lacks_sentences(self.reading(), self.source())
-        except UsageError:
-            return False  # `load` reports it
+    endings: ClassVar[Sequence[str]] = (*endings.TEXT, ".txt", ".data", "")
+    further_endings: ClassVar[Sequence[str]] = _ALL_ENDINGS
 
 
 class TableFormat(TableData):
@@ -123,22 +91,16 @@ class TableFormat(TableData):
         """The table in one file: a dictionary of columns, a DataFrame or a pyarrow Table."""
         raise NotImplementedError
 
-    @classmethod
-    def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
-        listing = listing_of(settings, folder, names, cls.endings)
-        return in_parts(listing.named, folder, listing.left)
-
-    def piece(self, path: Path, settings: TableSettings) -> Piece | None:
-        from healmpi.datasets.arrow.custom import piece_of
+    def piece(self, path: Path, settings: TableSettings) -> Piece:
+        from healmpi.datasets.arrow.given import piece_of
 
         try:
             columns = self.columns(path)
         except UsageError, MemoryError:
             raise
         except Exception as error:  # custom code can raise anything
-            raise self.refused(
-                f"{type(self).__name__} cannot read {path.name} ({error_text(error)})"
-            ) from error
+            problem = f"{type(self).__name__} cannot read {path.name} ({error_text(error)})"
+            raise self.refused(problem) from error
         return piece_of(columns)
 
 
@@ -151,37 +113,22 @@ class SplitTables(TableData):
         """The files of all splits. Raises TableError and UsageError."""
         raise NotImplementedError
 
-    def source(self) -> Source:
-        from healmpi.datasets.tables import loading, sources
+    def listed(self) -> UserFiles | Listing:
+        from healmpi.datasets.tables import loading
 
         with loading.refusing(self.reading()):
-            return sources.Source(self.of_all_ranks or self._listing(), self.piece)
-
-    def piece(self, path: Path, settings: TableSettings) -> Piece | None:
-        from healmpi.datasets.arrow import files
-        from healmpi.datasets.tables.sources import piece_unless_text
-
-        read = files.read if path == path_of(settings.file) else piece_unless_text
-        return read(path, settings)
+            return self.of_all_ranks or self._listing()
 
     def found(self) -> UserFiles:
-        from healmpi.datasets.tables import sources
-
-        return self.of_all_ranks or sources.assigned(self._chosen_splits())
+        files = self.listed()
+        return files if isinstance(files, UserFiles) else files.chosen(self.settings).assigned()
 
     def files(self) -> tuple[Path, ...]:
         """With the validation files, since these are used if the test files have no labels."""
-        used = super().files()
-        named = () if self.of_all_ranks else self._chosen_splits().named
+        files = self.listed()
+        named = () if isinstance(files, UserFiles) else files.chosen(self.settings).named
         spare = (path for name, path in named if "val" in map(part_of, re.split(r"[\W_]+", name)))
-        return tuple(dict.fromkeys((*used, *spare)))
-
-    def _chosen_splits(self) -> Listing:
-        from healmpi.datasets.tables import loading, sources
-
-        reading = self.reading()
-        with loading.refusing(reading):
-            return sources.chosen_splits(self._listing(), reading.settings)
+        return tuple(dict.fromkeys((*super().files(), *spare)))
 
 
 class Tables(SplitTables):
@@ -194,6 +141,7 @@ class Tables(SplitTables):
     name: ClassVar[str] = "table"
     suffixes: ClassVar[tuple[str, ...]] = (*endings.TYPED, ".jsonl.gz", ".ndjson.gz")
     endings: ClassVar[Sequence[str]] = endings.TYPED_OR_JSON
+    further_endings: ClassVar[Sequence[str]] = _ALL_ENDINGS
 
     @classmethod
     def among(cls, settings: Any, folder: Path, names: Collection[Path], peers: Peers) -> UserFiles:
@@ -208,27 +156,29 @@ class Tables(SplitTables):
 
     def _listing(self) -> Listing:
         from healmpi.datasets.arrow import folders
-        from healmpi.datasets.tables.further_formats import with_further_formats
 
         folder = folder_of(self.settings) if self.settings.folder else self._folder()
-        if folder is None:
-            return Listing([("", existing_file(self.settings))])
-        listing = with_further_formats(
-            Listing(*folders.tables_in(folder)), folder, self.settings, ALONE
+        return (
+            folders.tables_in(folder) if folder else Listing([("", existing_file(self.settings))])
         )
-        seen = [*(path.relative_to(folder) for _, path in listing.named), *map(Path, listing.left)]
-        return listing._replace(reasons={**listing.reasons, **too_deep(folder, seen)})
 
-    def piece(self, path: Path, settings: TableSettings) -> Piece | None:
+    def piece(self, path: Path, settings: TableSettings) -> Piece:
+        """The keys of Hive's partitions become its first columns."""
+        import pyarrow as pa
+
         from healmpi.datasets.arrow import folders
 
         piece = super().piece(path, settings)
+        table = piece.table
         folder = self._folder()
-        if piece is None or folder is None or folder not in path.parents:
-            return piece
-        return folders.with_keys(piece, path.relative_to(folder))
+        keys = folders.keys_of(path.relative_to(folder)) if folder in path.parents else {}
+        for key in reversed([key for key in keys if key not in table.column_names]):
+            table = table.add_column(
+                0, key, pa.repeat(pa.scalar(keys[key], pa.string()), len(table))
+            )
+        return piece._replace(table=table)
 
-    def _folder(self) -> Path | None:
+    def _folder(self) -> Any:
         """The folder, if an option names one. Spark gives folders names such as sales.parquet."""
         text = self.settings.file or self.settings.folder
         return path_of(text) if text and path_of(text).is_dir() else None
@@ -288,7 +238,24 @@ class TablesInMemory(Data):
     def tokenizer_files(self) -> tuple[Path, ...]:
         from healmpi.datasets.sentences import encoding
 
-        return encoding.tokenizer_files(_reading_in_memory(self, ""))
+        return encoding.tokenizer_files(self._reading(""))
+
+    def _reading(self, name: str) -> Reading:
+        refused = functools.partial(UsageError, "data", name)
+        return Reading.of(self, Tables.name, _called(name, self.table_settings), refused)
+
+    def _loaded(self, tables: given.Tables, seed: int) -> Dataset:
+        from healmpi.datasets.arrow import files
+        from healmpi.datasets.tables import loading, sources
+
+        named = [(name, Path(name or "table")) for name in tables.pieces]
+        pieces = {path: tables.pieces[name] for name, path in named}
+
+        def piece(path: Path, settings: TableSettings) -> Piece:
+            return pieces.get(path) or files.read(path, settings)  # data.test_file
+
+        source = sources.Source(Listing(named), piece, tables.owner_column)
+        return replace(loading.load(self._reading(tables.kind), source, seed), digest=tables.digest)
 
 
 class CustomTable(TablesInMemory):
@@ -308,17 +275,15 @@ class CustomTable(TablesInMemory):
         raise NotImplementedError
 
     def load(self, seed: int) -> Dataset:
-        from healmpi.datasets.arrow import custom
-        from healmpi.datasets.tables import loading
+        from healmpi.datasets.arrow import given
         from healmpi.files.text_tables.dialect import TableError
 
         name = type(self).__name__
         try:
-            pieces = custom.pieces_of(self.table())
+            pieces = given.pieces_of(self.table())
         except TableError as error:
             raise UsageError("data.factory", name, f"expected {error}") from error
-        data = loading.load(_reading_in_memory(self, name), custom.source_of(pieces), seed)
-        return replace(data, digest=custom.digest_of(pieces))
+        return self._loaded(given.Tables(pieces, name, given.digest_of(pieces)), seed)
 
 
 class GivenTables(TablesInMemory):
@@ -330,17 +295,7 @@ class GivenTables(TablesInMemory):
         return sum(len(piece.table) for piece in self.tables.pieces.values())
 
     def load(self, seed: int) -> Dataset:
-        from healmpi.datasets.arrow import custom
-        from healmpi.datasets.tables import loading
-
-        source = custom.source_of(self.tables.pieces, self.tables.owner_column)
-        data = loading.load(_reading_in_memory(self, self.tables.kind), source, seed)
-        return replace(data, digest=self.tables.digest)
-
-
-def _reading_in_memory(data: TablesInMemory, name: str) -> Reading:
-    refused = functools.partial(UsageError, "data", name)
-    return Reading.of(data, Tables.name, _called(name, data.table_settings), refused)
+        return self._loaded(self.tables, seed)
 
 
 def _called(name: str, settings: ArrowSettings) -> TableSettings:

@@ -54,7 +54,7 @@ class _Texts(Data):
 
     def files(self) -> tuple[Path, ...]:
         """The texts of a user, and the file of the tokenizer, if there is one."""
-        from healmpi.datasets.texts.tokenizing import tokenizer_file
+        from healmpi.datasets.texts.plain import tokenizer_file
 
         tokenizer = tokenizer_file(self.settings)
         return (*super().files(), tokenizer) if tokenizer else super().files()
@@ -70,7 +70,7 @@ class Shakespeare(_Texts):
         from healmpi.datasets.texts import plain
 
         refused = partial(UsageError, "data.dataset", self.name)
-        return plain.load_shakespeare(Reading.of(self, self.name, self.settings, refused), seed)
+        return plain.load_shakespeare(Reading.of(self, self.name, self.settings, refused))
 
     def samples(self) -> int:
         """The number of training samples with the default test set."""
@@ -98,16 +98,15 @@ class Text(_Texts, UserData):
 
     def summary(self) -> str:
         """Empty. Raises UsageError if the task needs labels, wherever the files are."""
-        self.require(self.wanted in (TOKENS, ""), _NO_LABELS)
+        self.reading().require(self.wanted in (TOKENS, ""), _NO_LABELS)
         return ""
 
     def load(self, seed: int) -> Dataset:
         """Read the texts. The seed has no effect."""
         from healmpi.datasets.texts import plain
 
-        reading = self.reading()
-        reading.require(self.wanted in (TOKENS, ""), _NO_LABELS)
-        return plain.load(reading, self.files_to_read(), seed)
+        self.summary()
+        return plain.load(self.reading(), self.files_to_read())
 
     def samples(self) -> int:
         """An estimate from the sizes of the files; 0 if one is missing."""
@@ -162,7 +161,7 @@ class Tokens(UserData):
         """Map the files, and cut them into samples. The seed has no effect."""
         from healmpi.datasets.texts import tokens
 
-        return tokens.load(self.reading(), self.found(), seed)
+        return tokens.load(self.reading(), self.found())
 
     def samples(self) -> int:
         """An estimate from the sizes of the files; 0 if one is missing."""

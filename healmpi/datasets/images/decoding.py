@@ -4,8 +4,6 @@ Images are turned as their EXIF data say, and transparent parts become white. On
 cut to the right proportions around its centre, and then resized.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import io
@@ -17,10 +15,10 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.datasets import corrections, lazy_rows
-from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.options import LONGEST_KEPT_SIDE, USUAL_SIDE
 from healmpi.datasets.images import deep_colour
-from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples
+from healmpi.datasets.lazy_rows import FixedRows, Samples
+from healmpi.datasets.summaries import first_of
 from healmpi.settings import installing, plural
 
 ENDINGS = {".png", ".jpg", ".jpeg", ".jfif", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".avif"}
@@ -35,7 +33,6 @@ _FORMATS = ("PNG", "JPEG", "BMP", "GIF", "TIFF", "WEBP", "AVIF", "PPM")
 _ORIENTATION = 0x0112  # a tag of EXIF
 _SIDEWAYS = (5, 6, 7, 8)  # its values that swap rows and columns
 _DEEP_STEPS = 257  # 65535 / 255
-_SHOWN = 5  # number of broken images in a message
 
 Source = Path | bytes
 
@@ -63,7 +60,7 @@ def pixels(
     """The images [samples, channels, rows, columns], and a description of what was done to them.
 
     They have one channel if all are grey, else three. They are uint8, or float32 on the same scale
-    if one has more than 8 bits. Many images are lazy; `read_once` then finds the broken ones.
+    if one has more than 8 bits. Many images are lazy.
 
     - sources: files, or their contents; at least one
     - name_of: gives the name of the image with an index, for messages
@@ -99,14 +96,6 @@ def pixels(
     return lazy[:] if is_held else lazy, _changes(headers, rows, columns)
 
 
-def read_once(data: Dataset) -> Dataset:
-    """Decode lazy test images, so that none fails during a run. Scaling has read the others."""
-    if isinstance(data.test_x, LazyRows):
-        for _ in lazy_rows.blocks(data.test_x, len(data.test_x)):
-            pass
-    return data
-
-
 def _each(
     indices: Sequence[int],
     read: Callable[[int], Any],
@@ -125,9 +114,7 @@ def _each(
         else:
             yield contents
     if broken:
-        more = f" and {len(broken) - _SHOWN} more" if len(broken) > _SHOWN else ""
-        listed = ", ".join(broken[:_SHOWN])
-        raise refused(f"expected readable images; replace or remove {listed}{more}")
+        raise refused(f"expected readable images; replace or remove {first_of(broken)}")
 
 
 def _common_size(headers: Sequence[_Header], wanted: Sequence[int]) -> tuple[int, int]:
@@ -181,8 +168,7 @@ def _header(source: Source) -> _Header:
 
     with _opened(source) as image:
         packing = deep_colour.packing_of(image)
-        if packing:
-            corrections.record(corrections.DEEP_COLOUR)
+        corrections.record(corrections.DEEP_COLOUR, packing)
         is_grey = _is_deep(image) or image.mode in ("1", "L", "LA")
         # PNG's own getexif decodes the image, and TIFF's size is already that after turning.
         orientation = Image.Image.getexif(image).get(_ORIENTATION) if image.format != "TIFF" else 1

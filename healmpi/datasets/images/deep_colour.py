@@ -4,8 +4,6 @@ Pillow keeps only the high byte of their values, which leaves 16 of a 12-bit cam
 So they are decoded twice. Told that the bytes have the other order, pillow keeps the low ones.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

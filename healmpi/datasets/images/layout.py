@@ -7,15 +7,12 @@
 Deeper folders belong to the class above them. Folders that enclose all images are passed over.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from healmpi.datasets import corrections
 from healmpi.datasets.images.decoding import ENDINGS
 from healmpi.datasets.user_files import in_order, part_of
 
@@ -205,14 +202,9 @@ def _level_of_parts(folders: Collection[Names], needed: int) -> int | None:
         parts = {*map(_part, _names_at(folders, level))}
         if "train" in parts and parts != {"train", ""}:
             possible.append(level)
-    if not possible:
-        return None
     by_names = [level for level in possible if _are_named_as_parts(_names_at(folders, level))]
     by_contents = [level for level in possible if _are_filled_as_parts(folders, level, needed)]
-    chosen = next(iter(by_names + by_contents), None)
-    if chosen != possible[0]:
-        corrections.record(corrections.IMAGE_FOLDERS)
-    return chosen
+    return next(iter(by_names + by_contents), None)
 
 
 def _names_at(folders: Collection[Names], level: int) -> set[str]:

@@ -1,7 +1,5 @@
 """Turns texts into what the model reads: tokens with their mask, or the words that occur in them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -9,12 +7,14 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from healmpi.datasets.assembly import Meaning, Part, divided
 from healmpi.datasets.data import MASK, TYPES, Dataset, Owned, dataset
 from healmpi.datasets.lazy_rows import MOST_HELD_VALUES, selected
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences import words
 from healmpi.datasets.sentences.options import CONTEXT
 from healmpi.datasets.sentences.tokenizer import OF_MODEL, OWN, Tokenizer
+from healmpi.datasets.splits import copies
 from healmpi.datasets.targets import IGNORED, TOKENS
 from healmpi.settings import plural
 
@@ -40,14 +40,21 @@ def tokenizer_files(reading: Reading) -> tuple[Path, ...]:
     return tokenizer.files() if tokenizer else ()
 
 
-def dataset_of_texts(
-    reading: Reading, texts: Texts, split: Split, is_public: np.ndarray | bool = False
-) -> Dataset:
+def dataset_of_texts(reading: Reading, part: Part, meaning: Meaning, seed: int) -> Dataset:
     """The data set of texts, for the model and the task of the run. Raises UsageError.
 
     - reading: its settings have the options `context` and `tokenizer`
-    - is_public: bool [samples], whether all ranks have a sample under `data.local`
+    - part: all samples; its x is Texts
     """
+    texts = part.x
+    numbers: dict[tuple[str, ...], int] = {}
+    rows = np.array([numbers.setdefault(row, len(numbers)) for row in zip(*texts, strict=True)])
+    keys = copies.keys_of(rows, part.y) if len(numbers) >= copies.FEWEST_DIFFERENT else None
+    is_public = False if part.owners is None else part.owners < 0
+
+    def split(x: np.ndarray, extras: Mapping[str, np.ndarray]) -> Dataset:
+        return divided(reading, [part._replace(x=x, extras=extras)], meaning, seed, keys)
+
     named = tokenizer_of(reading)
     tokenizer = named.load() if named else None
     if reading.wanted == TOKENS:
@@ -249,6 +256,7 @@ def _documents(reading: Reading, texts: Texts, tokenizer: Any, split: Split) -> 
         train_extras={MASK: train.y != IGNORED},
         test_extras={MASK: test.y != IGNORED},
         is_drawn=uncut.is_drawn,
+        notes=uncut.notes,
     )
     return data, sum(uncut.sizes)
 

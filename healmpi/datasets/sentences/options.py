@@ -1,7 +1,5 @@
 """Options of the data sets that have texts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.settings import option
@@ -21,8 +19,8 @@ def text_option() -> Any:
     return option(
         "",
         "Tables: column with the texts to learn from, by name or number from 1; or a list of two for "
-        "pairs of sentences. Other features are then left out. Empty: a column of sentences, if "
-        "the model or task needs texts, there is no other feature, or it is long and called text.",
+        "pairs of sentences. Other features are then left out. Empty: the only column of sentences "
+        "called text or similar; else the only one, if texts are needed or no other feature is there.",
     )
 
 

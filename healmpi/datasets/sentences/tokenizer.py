@@ -1,7 +1,5 @@
 """Loads a tokenizer as transformers does, with its special tokens, its padding and its masks."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any, NamedTuple

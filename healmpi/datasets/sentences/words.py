@@ -3,8 +3,6 @@
 So all owners give a word the same number without telling each other their words.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import zlib

@@ -4,8 +4,6 @@ Owners may have different classes. They are rejected only if their labels are ev
 for the same classes.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import re
@@ -15,6 +13,7 @@ from collections.abc import Iterable, Sequence
 import numpy as np
 
 from healmpi.datasets.data import Dataset
+from healmpi.datasets.summaries import first_of
 
 _FEW = 5
 """So many samples of a class are not missing from a part by chance."""
@@ -125,7 +124,8 @@ def _unseen(data: Dataset, names: Sequence[str], train: np.ndarray, test: np.nda
     )
     # Labels that are counted from 0 in one part and from 1 in the other differ at both ends.
     is_missed = (test == 0) & (train * total >= _FEW * train.sum())
-    is_shifted = test[train == 0].max() >= _FEW and is_missed.any()
+    are_numbers = all(name.lstrip("-").isdecimal() for name in names)
+    is_shifted = are_numbers and test[train == 0].max() >= _FEW and is_missed.any()
     if not data.is_drawn and (2 * count > total or is_shifted):
         raise ValueError(
             f"{what}; the training part has {_listed(names, train > 0)}; use the same labels in both"
@@ -189,6 +189,4 @@ def _abbreviates(short: str, long: str) -> bool:
 
 
 def _listed(names: Sequence[str], chosen: np.ndarray) -> str:
-    quoted = [repr(names[at]) for at in np.flatnonzero(chosen).tolist()]
-    more = f" and {len(quoted) - _SHOWN} more" if len(quoted) > _SHOWN else ""
-    return ", ".join(quoted[:_SHOWN]) + more
+    return first_of([repr(names[at]) for at in np.flatnonzero(chosen).tolist()])

@@ -11,8 +11,6 @@ In ordered samples, an overlap of one token or three other values is found; in s
 ten characters of English.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

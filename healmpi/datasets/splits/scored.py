@@ -1,7 +1,5 @@
 """Limits the number of test samples that are scored."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi import streams

@@ -1,46 +1,37 @@
 """Checks that the test part of a user's data can show what a model has learnt."""
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import Protocol
+from typing import Any
 
 import numpy as np
 
-from healmpi.datasets import corrections
+from healmpi.datasets import corrections, lazy_rows
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Dataset, as_written
 from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, selected
-from healmpi.datasets.splits import labels, windows
+from healmpi.datasets.splits import copies, labels, windows
+from healmpi.datasets.splits.overlap import are_among
+from healmpi.datasets.splits.windows import Parts
 from healmpi.datasets.targets import FLAGS
+from healmpi.settings import plural
+
+_NEGLIGIBLE = 0.01
+"""Share of the test samples that may have copies, as in many published data sets."""
+
+_AMONG_OWNERS = 0.2
+"""The same for copies in other owners' files. `data.local` cannot see them, and few are chance."""
 
 
-class Task(Protocol):
-    """What the checks need to know of a task."""
-
-    @property
-    def targets(self) -> str: ...
-
-    @property
-    def factory(self) -> str: ...
-
-    @property
-    def is_classification(self) -> bool: ...
-
-
-def checked(data: Dataset, task: Task) -> Dataset:
-    """The data without training samples that overlap test samples, and with notes for the user.
+def checked(data: Dataset, task: Any) -> Dataset:
+    """The data without training samples that repeat test samples, and with notes for the user.
 
     Raises ValueError if the parts overlap too much, or if their labels do not meet.
     """
-    if not data.is_drawn and data.census is not None:
-        data = data.noting(*_compare_own_parts(data))
-    elif not data.is_drawn:
-        parts = windows.check_parts(_compared(data, data.train_x), _compared(data, data.test_x))
-        if parts.train is not None:
-            corrections.record(corrections.OVERLAPS)
-            data = _trained_on(data, parts.train)
-        data = data.noting(parts.note)
+    if data.census is not None:
+        data = data if data.is_drawn else data.noting(*_compare_own_parts(data))
+    elif not data.is_drawn or data.owners is not None:  # two owners can have the same sample
+        parts = _compared(data, slice(None), slice(None))
+        data = (data if parts.train is None else _trained_on(data, parts.train)).noting(parts.note)
     has_flags = task.targets == FLAGS and data.train_y.dtype == np.float32
     # Other tasks with classes may test on new ones by design, as face recognition does.
     if has_flags or (data.has_classes and (task.is_classification or not task.factory)):
@@ -48,8 +39,41 @@ def checked(data: Dataset, task: Task) -> Dataset:
     return data
 
 
-def _compared(data: Dataset, x: Samples) -> Samples:
-    """Samples as they are compared. Mapped running text is never read at once for that."""
+def _compared(data: Dataset, trained: Any, tested: Any) -> Parts:
+    """Compare some of the training samples with some of the test samples."""
+    train = selected(data.train_x, trained)
+    test = selected(data.test_x, tested)
+    if not data.is_drawn:
+        parts = windows.check_parts(_as_windows(data, train), _as_windows(data, test))
+        corrections.record(corrections.OVERLAPS, parts.train is not None)
+        if parts.note:
+            return parts
+    if data.is_running_text or data.is_benchmark or not lazy_rows.can_be_held(train, test):
+        return Parts()
+    train_keys = copies.keys_of(train, selected(data.train_y, trained))
+    test_keys = copies.keys_of(test, selected(data.test_y, tested))
+    if np.array_equal(np.sort(train_keys), np.sort(test_keys)) and not data.is_drawn:
+        raise ValueError("the test samples are the training samples; give others, or none")
+    negligible = _AMONG_OWNERS if data.is_drawn and data.sites else _NEGLIGIBLE
+    if are_among(test_keys, train_keys).mean() <= negligible:
+        return Parts()
+    both = lazy_rows.joined([train, test])
+    groups = copies.without_chance(both, np.concatenate([train_keys, test_keys]))
+    trained_groups, tested_groups = np.split(groups, [len(train)])
+    seen = np.count_nonzero(tested_groups < len(train))
+    if seen <= negligible * len(test):
+        return Parts()
+    kept = np.flatnonzero(~np.isin(trained_groups, tested_groups))
+    what = f"{seen} of the {len(test)} test samples are training samples too"
+    if 2 * len(kept) < len(train):
+        raise ValueError(f"{what}; give each sample once, or all as one part without owners")
+    corrections.record(corrections.COPIES)
+    lost = plural(len(train) - len(kept), "training sample")
+    return Parts(kept, np.arange(len(test)), f"{what}; left out: {lost}")
+
+
+def _as_windows(data: Dataset, x: Samples) -> Samples:
+    """Samples as windows are compared. Mapped running text is never read at once for that."""
     if data.is_running_text and isinstance(x, FixedRows):
         return LazyRows(x.source, x.indices, x.sample_shape, x.dtype)
     return as_written(x, data.letters)
@@ -61,34 +85,24 @@ def _compare_own_parts(data: Dataset) -> list[str]:
     notes = {}
     for owner, rows in rows_by_owner(data.owners):
         name = data.owner_names[owner]
-        tested = np.isin(data.test_owners, (owner, -1))
-        if not tested.any():
-            continue
-        train = selected(data.train_x, rows)
-        test = selected(data.test_x, tested)
+        is_tested = np.isin(data.test_owners, (owner, -1))
         try:
-            parts = windows.check_parts(
-                as_written(train, data.letters), as_written(test, data.letters)
-            )
+            parts = _compared(data, rows, is_tested) if is_tested.any() else Parts()
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from error
         if parts.train is not None:
-            raise ValueError(
-                f"test samples overlap training samples of {name}; split the text before you cut "
-                "it into windows"
-            )
-        notes[owner] = f"{name}: {parts.note}" if parts.note else ""
+            raise ValueError(f"test samples overlap training samples of {name}; remove these")
+        notes[owner] = parts.note and f"{name}: {parts.note}"
     return [*data.peers.merged("checks", notes).values()]
 
 
 def _trained_on(data: Dataset, rows: np.ndarray) -> Dataset:
     """A copy with only these training samples."""
-    extras = {name: selected(extra, rows) for name, extra in data.train_extras.items()}
     reduced = replace(
         data,
         train_x=selected(data.train_x, rows),
         train_y=selected(data.train_y, rows),
-        train_extras=extras,
+        train_extras={name: selected(extra, rows) for name, extra in data.train_extras.items()},
         train_gaps=None if data.train_gaps is None else data.train_gaps[rows],
     )
     if data.owners is None:

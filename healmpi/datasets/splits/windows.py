@@ -5,15 +5,13 @@ joined to their texts again, by the greedy algorithm for a short common superstr
 is the end of each long text and some short texts; training samples that reach into it are left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from healmpi.datasets.census import rows_by_owner
-from healmpi.datasets.lazy_rows import Samples, can_be_held, gathered, may_vary, selected
+from healmpi.datasets.lazy_rows import Samples, can_be_held, may_vary, selected
 from healmpi.datasets.ranks import Peers
 from healmpi.datasets.splits.overlap import Edges, Overlap, are_among, hashes, overlap_of
 from healmpi.settings import UsageError, plural
@@ -26,9 +24,6 @@ _NEGLIGIBLE = 0.01
 
 _SCRAP = 0.1
 """Share of the training samples that is too little to keep of a text that repeats itself."""
-
-_COPIED = 0.25
-"""Share of the test texts that must be copies of training texts to be worth a note."""
 
 _REPEATS = (
     "the samples are windows of a text that repeats itself, so test samples overlap training "
@@ -147,7 +142,7 @@ def check_parts(train: Samples, test: Samples) -> Parts:
     if _are_too_long(train):
         return Parts(note=_UNCHECKED)
     if (overlap := overlap_of(train, test)) is None:
-        return Parts(note=_copies(train, test))
+        return Parts()
     if not can_be_held(train, test):
         return Parts(
             note="the samples are overlapping windows, and too many to be compared; if test "
@@ -184,15 +179,6 @@ def _are_too_long(x: Samples) -> bool:
 
 def _left_out(count: int) -> str:
     return f"; left out: {plural(count, 'training sample')} with text of them" if count else ""
-
-
-def _copies(train: Samples, test: Samples) -> str:
-    """A note if many test texts are training texts as well; else ''."""
-    if train.dtype != np.int64 or train.ndim != 2:
-        return ""
-    count = int(are_among(gathered(hashes, test), gathered(hashes, train)).sum())
-    what = f"{count} of the {len(test)} test samples are training samples too"
-    return f"{what}, so the scores are too good" if count >= _COPIED * len(test) else ""
 
 
 class _Texts:

@@ -1,10 +1,12 @@
-"""Infers the plan for a table of any format. loading.py is the way in.
+"""Turns the Arrow tables of any format into a Dataset. loading.py is the way in.
 
-sources.py, joined.py    the files as one Table (table.py), each read with its habits (habits.py)
-further_formats.py       owners with another format than a folder's first
-layout_finder.py         the role of each column, from the first lines (layout.py)
-samples.py               all cells as named columns (cells.py, text_columns.py)
-planning.py              the plan (assignment.py, selection.py, targets.py, feature_types.py)
-agreement.py             what takes the place of guesses under `data.local`
-decisions.py             one refusal for all that the user must decide
+sources.py                     the files, and the table of each
+cells.py, summary.py           each column of a file, typed from all its values
+table.py                       the files as one table; the summaries of all files are added up
+roles.py, leaks.py             label, texts, owner and split; columns that give the label away
+targets.py, features.py        the numbers of a Dataset; whole_samples.py for images and tokens
+questions.py                   one refusal for all that the user must decide
+
+Decisions follow from the summaries, which have no cell. So pooled files and `data.local` take one
+way. Texts reach other ranks only once they are known to be categories or classes.
 """

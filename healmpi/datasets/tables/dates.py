@@ -6,14 +6,14 @@ how a format writes the same moment. A time of day alone counts as one on 1 Janu
 dateutil and pandas guess the order of day and month from single cells. Here the column decides.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence
 from datetime import UTC, date, datetime
 
 import numpy as np
+
+from healmpi.datasets.ranks import Peers
 
 ORDERS = {"dmy": "day, month, year", "mdy": "month, day, year", "ymd": "year, month, day"}
 
@@ -54,32 +54,13 @@ _FILLERS = re.compile(
 )
 
 _ZONES = {
-    "z": 0,
-    "utc": 0,
-    "gmt": 0,
-    "wet": 0,
-    "west": 1,
-    "bst": 1,
-    "cet": 1,
-    "cest": 2,
-    "mez": 1,
-    "mesz": 2,
-    "eet": 2,
-    "eest": 3,
-    "msk": 3,
-    "jst": 9,
-    "kst": 9,
-    "aest": 10,
-    "aedt": 11,
-    "est": -5,
-    "edt": -4,
-    "cst": -6,
-    "cdt": -5,
-    "mst": -7,
-    "mdt": -6,
-    "pst": -8,
-    "pdt": -7,
-}
+    zone: hours
+    for hours, zones in {
+        0: "z utc gmt wet", 1: "west bst cet mez", 2: "cest mesz eet", 3: "eest msk", 9: "jst kst",
+        10: "aest", 11: "aedt", -4: "edt", -5: "est cdt", -6: "cst mdt", -7: "mst pdt", -8: "pst",
+    }.items()
+    for zone in zones.split()
+}  # fmt: skip
 """Hours ahead of UTC."""
 
 _CLOCK = re.compile(
@@ -129,6 +110,18 @@ def readings(texts: Sequence[str], digits: bool = False) -> dict[str, np.ndarray
             for order in ("mdy", "ymd"):
                 times[order][at] = seconds(text, order, digits)
     return times
+
+
+def chosen_order(
+    texts: Sequence[str], times: dict[str, np.ndarray], fitting: Sequence[str], given: str
+) -> str:
+    """The order of a column, among those that fit all its `readings`; '' if the user must say."""
+    if given in fitting or not fitting:
+        return given
+    if not (np.ptp([times[order] for order in fitting], axis=0) > 0).any():
+        return fitting[0]
+    has_stops = any(re.match(r"\d\d?\. ?\d+\.", text) for text in texts)  # then the day comes first
+    return "dmy" if has_stops and "dmy" in fitting else ""
 
 
 def _iso(text: str) -> float:
@@ -205,6 +198,16 @@ def positions(times: np.ndarray, cycle: str) -> np.ndarray:
     if cycle == "month":
         return whole.astype("datetime64[s]").astype("datetime64[M]").astype(np.int64) % 12
     return (whole // _DAY + _EPOCH_WEEKDAY) % 7 if cycle == "weekday" else whole // 3600 % 24
+
+
+def varying(times: np.ndarray, peers: Peers) -> list[str]:
+    """Those of CYCLES that vary among the times of all ranks."""
+    cycles = []
+    for cycle in CYCLES:
+        own = np.unique(positions(times[~np.isnan(times)], cycle)).tolist()
+        if peers.any("checks", len(own) > 1) or len(peers.union("extremes", own)) > 1:
+            cycles.append(cycle)
+    return cycles
 
 
 def names(name: str, cycles: Sequence[str]) -> list[str]:

@@ -1,226 +1,249 @@
-"""Infers from a column's name what it contains: labels, ids, a part (train, test) or a client.
+"""Finds the columns with labels, texts, owners and parts. All functions raise UsageError.
 
-Columns that assign samples to a part or client are neither features nor labels.
+A column gets a role without an option only if its name says so, or if no other could have it.
 """
 
-from __future__ import annotations
+import shlex
+from collections.abc import Sequence
+from typing import NamedTuple
 
-import re
-from collections.abc import Collection, Mapping
+import numpy as np
 
 from healmpi.datasets.splits.labels import plain
-from healmpi.datasets.user_files import part_of
+from healmpi.datasets.summaries import first_of
+from healmpi.datasets.tables import leaks, names
+from healmpi.datasets.tables.questions import Question, undecided
+from healmpi.datasets.tables.summary import part_in
+from healmpi.datasets.tables.table import Column, Table
+from healmpi.datasets.targets import CLASSES, FLAGS, NUMBERS, TOKENS
+from healmpi.datasets.user_files import in_order, numbered
+from healmpi.settings import toml_value
 
-LABEL_NAMES = frozenset(
-    {
-        *("label", "labels", "class", "classes", "target", "targets", "y"),
-        *("species", "category", "diagnosis", "outcome", "survived"),
-        *("klasse", "kategorie", "etikett", "ziel", "clase", "etiqueta", "classe", "étiquette"),
-        "cible",
+_SHOWN = 8
+_MOST_NUMBERED = 100
+_FEW_CLASSES = 20
+"""Whole numbers could be classes if there are up to the first many, and few or mostly repeated."""
+
+_YES = {"1", "t", "true", "y", "yes"}
+_NO = {"0", "f", "false", "n", "no"}
+
+
+class Roles(NamedTuple):
+    """The columns by their roles. There is at most one of `owner`, and one of `split`."""
+
+    labels: list[Column]
+    texts: list[Column]
+    owner: list[Column]
+    split: list[Column]
+    features: list[Column]
+
+
+def roles_of(table: Table, whole: Sequence[Column] = ()) -> Roles:
+    """The roles. whole: the columns that belong to whole samples, beside which texts have none."""
+    given = {
+        option: table.find(option) for option in ("label", "text", "owner", "categories", "dates")
     }
-)
-"""Names of label columns, in lower case."""
-
-_ID = re.compile(
-    r"(?:^|[^a-z])(?:id|ids|uuid|guid|index|idx|row|rows|row ?names?|nr|no|unnamed: \d+)\.?$|^#$|^$"
-)
-"""Endings of the names of columns that number or name the samples, in lower case."""
-
-FLAGS = frozenset(
-    {
-        *("train", "istrain", "istraining", "intrain", "istest", "istesting", "intest"),
-        *("isval", "isvalid", "isvalidation"),
-    }
-)
-FOLDS = frozenset({"fold", "folds", "kfold", "cvfold"})
-CLIENTS = frozenset(
-    {
-        *("client", "user", "username", "participant", "subject", "patient", "person", "customer"),
-        *("worker", "writer", "speaker"),
-        *("hospital", "clinic", "site", "center", "centre", "institution", "station", "silo"),
-        *("node", "device"),
-    }
-)
-"""Names of columns that give a sample's part (FLAGS), fold (FOLDS) or client (CLIENTS).
-
-They are in lower case, without spaces or punctuation.
-"""
-
-_NAMED = frozenset({"user", "username", "participant", "hospital", "clinic"})
-"""Client columns whose texts name clients. In `device`, texts may be categories: phone, tablet."""
-
-_IDS = frozenset({"id", "ids", "uid", "uuid", "guid", "nr", "no", "nbr"})
-_GROUPS = frozenset({"id", "uid", "uuid", "guid"})
-"""Names of columns that identify a group of samples, or single samples if all values differ."""
-
-PART = "the part of a sample, training or test"
-FOLD = "the cross-validation fold of a sample"
-
-_YES = frozenset({"1", "t", "true", "y", "yes"})
-_TRUTHS = _YES | {"0", "f", "false", "n", "no"}
-
-_LEAST_SHARE = 0.05
-"""Smallest ratio of the rarest to the most frequent value in a column of clients or folds.
-
-Clients and folds have similar numbers of samples. In a column of counts, such as hospital stays,
-large values are much rarer.
-"""
-
-
-_RESULTS = frozenset({"outcome", "label", "target"})
-_LABELS = _RESULTS | {
-    *("diagnosis", "diagnose", "class", "klasse", "species", "category"),
-    *("status", "result", "ergebnis"),
-}
-"""Words for labels. Columns named after one of _RESULTS are hardly ever features."""
-
-_QUALIFIERS = frozenset({"final", "primary", "main", "principal", "true", "actual", "binary"})
-"""Words that do not change what a label is, as in `Final diagnosis`."""
-
-_ADDED = re.compile(
-    r"\(.*?\)|\d+\s*(?:[dhmy]|days?|hours?|months?|years?)(?![^\W\d_])", re.IGNORECASE
-)
-"""Additions to names, as in `Outcome (0/1)` and `outcome_30d`."""
-
-_ATTRIBUTES = frozenset(
-    {
-        *("sex", "gender", "geschlecht", "age", "alter", "weight", "height", "bmi", "race"),
-        *("ethnicity", "smoker", "smoking", "ward", "city", "country", "region", "postcode"),
-        *("date", "year", "month", "day", "time", "name", "comment", "comments", "note", "notes"),
-    }
-)
-"""Words for columns that are hardly ever labels if another column is named like one."""
-
-_HOLDERS = CLIENTS | {"mrn", "ssn", "account", "passenger", "student", "employee", "member"}
-_NUMBERED = frozenset({"case", "record", "medical", "sample", "order", "invoice", "ticket"})
-"""Words for things that have an id. Those in _NUMBERED count only with a word such as `number`."""
-
-
-def is_id(name: str) -> bool:
-    """Whether a column with this name numbers or names the samples."""
-    return bool(_ID.search(re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).casefold()))
-
-
-def like_label(name: str) -> bool:
-    """Whether a name contains one word for labels and otherwise only qualifiers."""
-    words = _words(_ADDED.sub("", name))
-    return sum(word in _LABELS for word in words) == 1 and {*words} <= _LABELS | _QUALIFIERS
-
-
-def like_result(name: str) -> bool:
-    """Whether a name is like a label and has a word of _RESULTS, which rarely names a feature."""
-    return like_label(name) and not _RESULTS.isdisjoint(_words(name))
-
-
-def like_attribute(name: str) -> bool:
-    """Whether a column with this name is hardly ever the label."""
-    words = {*_words(_ADDED.sub("", name))} - {"patient"}
-    return bool(words) and words <= _ATTRIBUTES
-
-
-def like_id(name: str) -> bool:
-    """Whether a name is that of an id, such as `Customer`, `MRN` or `Case number`."""
-    words = {*_words(name)}
-    rest = words - _IDS - {"number", "num"}
-    return bool(rest) and rest <= (_HOLDERS if rest == words else _HOLDERS | _NUMBERED)
-
-
-def may_have_role(name: str) -> bool:
-    """Whether a name suggests a part, fold or client, so the column's values must be checked."""
-    words = _words(name)
-    return "".join(words) in FLAGS | FOLDS or _client(words) != ""
-
-
-def parts(name: str, values: Collection[str]) -> dict[str, str]:
-    """Map each value of a column to 'train', 'test' or 'val'.
-
-    The result is empty unless the column clearly assigns samples to parts.
-    """
-    named = _named_parts(values)
-    if {*named.values()} > {"train"}:
-        return named
-    called = "".join(_words(name))
-    # A column called `train` can also be about trains.
-    return flags(name, values) if called in FLAGS - {"train"} else {}
-
-
-def _named_parts(values: Collection[str]) -> dict[str, str]:
-    """The part that each value names; empty if any value names none."""
-    named = {}
-    for value in values:
-        named[value] = part_of(re.sub(r"[\W\d_]", "", value))
-        if not named[value]:
-            return {}
-    return named
-
-
-def flags(name: str, values: Collection[str]) -> dict[str, str]:
-    """Like `parts`, for a column of yes and no whose name says which part yes stands for."""
-    called = "".join(_words(name))
-    truths = {value: plain(value) for value in values}
-    named = {part_of(word) for word in _words(name)} - {""}
-    if called in FLAGS:
-        named = {"train" if "train" in called else "test"}
-    if len(named) != 1 or len(truths) != 2 or not {*truths.values()} <= _TRUTHS:
-        return {}
-    yes, no = ("train", "test") if "train" in named else ("test", "train")
-    return {value: yes if truth in _YES else no for value, truth in truths.items()}
-
-
-def role(name: str, counts: Mapping[str, int]) -> str:
-    """The role of a column, such as "the client of a sample"; '' if it can be a feature.
-
-    - name: name of the column; empty if the table has no header
-    - counts: number of samples for each value; whole numbers are written without decimal mark
-    """
-    if not counts:
-        return ""
-    words = _words(name)
-    values = {value.casefold() for value in counts}
-    called = "".join(words)
-    is_flag = called in FLAGS and len(counts) == 2 and values <= _TRUTHS
-    if is_flag or parts(name, counts):
-        return PART
-    if called in FOLDS and _are_numbered(counts):
-        return FOLD
-    client = _client(words)
-    if client and len(counts) > 1:
-        named = (
-            client in _NAMED and len(counts) > 2 and not any(value.isdecimal() for value in counts)
-        )
-        if len(words) > 1 or "#" in name or named or _are_numbered(counts):
-            return f"the {client} of a sample"
-    return ""
-
-
-def _words(name: str) -> list[str]:
-    """The words in a name: clientId, client_id and Client ID are `client` and `id`."""
-    return re.findall(r"[^\W\d_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).casefold())
-
-
-def _client(words: list[str]) -> str:
-    """The kind of client that a name refers to; empty if there is none."""
-    if len(words) == 1 and words[0] in _GROUPS:
-        return "group"
-    rest = [word for word in words if word not in _IDS]
-    return rest[0] if len(rest) == 1 and rest[0] in CLIENTS else ""
-
-
-def _are_numbered(counts: Mapping[str, int]) -> bool:
-    """Whether the values merely enumerate things.
-
-    Examples are client_1, client_2 ...; A, B, C ...; and 1, 2, 3 ... if each occurs often.
-    """
-    if all(value.isdecimal() for value in counts):
-        return (
-            len(counts) > 2
-            and sum(counts.values()) >= 2 * len(counts)
-            and min(counts.values()) >= _LEAST_SHARE * max(counts.values())
-        )
-    letters = [chr(ord("A") + at) for at in range(len(counts))]
-    if sorted(value.upper() for value in counts) == letters:
-        return True
-    return (
-        all(value[-1:].isdecimal() for value in counts)
-        and len({re.sub(r"\d+$", "", value) for value in counts}) == 1
+    given["split"] = table.find("split", table.split_key())
+    _check_options(table, given, whole)
+    taken = {*whole, *(column for columns in given.values() for column in columns)}
+    free = [column for column in table.columns if column not in taken]
+    split = given["split"] or [column for column in free if _assigns_parts(table, column)][:1]
+    free = [column for column in free if column not in split]
+    labels = given["label"]
+    if not labels and table.reading.wanted != TOKENS:
+        labels = [_label(table, free, is_beside_samples=bool(whole or given["text"]))]
+    others = [
+        column
+        for column in table.columns
+        if column not in {*whole, *labels, *split, *given["owner"]}
+    ]
+    texts = given["text"] or ([] if whole else _texts(table, others, taken))
+    return Roles(
+        labels, texts, given["owner"], split, [column for column in others if column not in texts]
     )
+
+
+def _check_options(table: Table, given: dict[str, list[Column]], whole: Sequence[Column]) -> None:
+    refusal = table.settings.refusal
+    holders = dict.fromkeys(table.find("drop"), "data.drop") | dict.fromkeys(whole, "the samples")
+    for option in ("label", "owner", "split", "text", "categories", "dates"):
+        for column in given[option]:
+            holder = holders.get(column, "")
+            if holder == f"data.{option}":
+                raise refusal(option, "expected a list of different columns")
+            if holder and (holder != "data.drop" or option not in ("categories", "dates")):
+                raise refusal(option, f"{column} cannot also be in {holder}")
+            if column.declared.nested and option != "label":
+                raise refusal(
+                    option, f"expected a number or a text in each cell; {column} is nested"
+                )
+            holders[column] = f"data.{option}"
+    if len(given["text"]) > 2:
+        raise refusal("text", "expected one column, or two different ones")
+    if len(given["owner"]) > 1 or len(given["split"]) > 1:
+        raise refusal("owner" if len(given["owner"]) > 1 else "split", "expected a single column")
+    if given["label"] and table.reading.wanted == TOKENS and not whole:
+        raise refusal("label", "expected '', since the next token is predicted")
+
+
+# The label.
+
+
+def _label(table: Table, free: Sequence[Column], is_beside_samples: bool) -> Column:
+    table.settings.require(
+        len(free) > (0 if is_beside_samples else 1)
+        or table.settings.categories
+        or table.settings.dates,
+        "at least two columns are needed, separated by commas, semicolons, tabs or data.separator",
+    )
+    folded = {column: names.folded(column.name) for column in free}
+    called = [column for column in free if folded[column] in names.LABELS]
+    if "x" in folded.values() and len(free) > 2:  # then y is a coordinate
+        called = [column for column in called if folded[column] != "y"]
+    called = called and [*called, *(column for column in free if folded[column] in names.RIVALS)]
+    called = called or [column for column in free if column.declared.classes]
+    possible = called or [
+        column for column in free if _could_be(column, table.reading.wanted, is_beside_samples)
+    ]
+    if len(possible) == 1:
+        return possible[0]
+    answer = {}
+    if not possible and table.reading.wanted == CLASSES:
+        possible = [column for column in free if _could_be(column, NUMBERS, False)]
+        answer["task"] = NUMBERS
+    table.settings.require(possible, "no column could be the label; set data.label")
+    listed = first_of([*map(str, possible)], _SHOWN)
+    problem = (
+        f"{listed} could each be the label" if len(possible) > 1 else f"{listed} could be predicted"
+    )
+    if answer:
+        problem = f"no column has classes; with task.name = 'regression', {problem}"
+    keys = [shlex.quote(f"data.label={toml_value(column.key)}") for column in possible[-_SHOWN:]]
+    ways = "choose with " + " or ".join(f"--set {key}" for key in keys)
+    last = possible[-1]
+    raise undecided(Question(problem, ways, {"label": last.key, **answer}, f"{last} as the label"))
+
+
+def _could_be(column: Column, wanted: str, may_be_nested: bool) -> bool:
+    summary = column.summary
+    if column.declared.nested:
+        return may_be_nested
+    if summary.different < 2 or leaks.numbers_samples(column) or summary.mostly(summary.dates):
+        return False
+    if not summary.has_numbers:
+        return wanted != NUMBERS and not summary.is_varied
+    most = min(_MOST_NUMBERED, max(_FEW_CLASSES, summary.filled / 3))
+    are_classes = not summary.fractions and summary.most_different <= most
+    return wanted == NUMBERS or (are_classes and (wanted != FLAGS or may_be_nested))
+
+
+# Texts.
+
+
+def has_sentences(column: Column) -> bool:
+    """Whether a column has sentences, or words under a name such as `text`."""
+    summary = column.summary
+    is_named = bool(names.TEXTS.fullmatch(names.folded(column.name))) and not summary.dates
+    return summary.mostly(summary.words if is_named else summary.sentences)
+
+
+def _texts(table: Table, features: Sequence[Column], taken: set[Column]) -> list[Column]:
+    """The column of texts that is learnt from; none if the features are."""
+    reading = table.reading
+    is_needed = bool(reading.pretrained) or reading.wanted == TOKENS
+    free = [column for column in features if column not in taken and column not in table.kept]
+    possible = [
+        column for column in free if has_sentences(column) and (is_needed or is_long(column))
+    ]
+    if is_needed and not possible:
+        needer = "the task" if reading.wanted == TOKENS else "model.pretrained"
+        allowed = f"{needer} needs texts, but no column of sentences is found; name one"
+        raise table.settings.refusal("text", allowed)
+    called = [column for column in possible if names.TEXTS.fullmatch(names.folded(column.name))]
+    others = [
+        column
+        for column in features
+        if column not in possible and not leaks.is_useless(table, column)
+    ]
+    chosen = called or (possible if is_needed or not others else [])
+    if len(chosen) > 1:
+        problem = f"{' and '.join(map(str, chosen))} have sentences"
+        answer = {"text": tuple(column.key for column in chosen[:2])}
+        raise undecided(
+            Question(
+                problem, "set data.text to one of them, or to two", answer, "pairs of sentences"
+            )
+        )
+    return chosen
+
+
+def is_long(column: Column) -> bool:
+    """Whether a column has too many different texts to be categories."""
+    return column.summary.is_varied or column.summary.most_different > _MOST_NUMBERED
+
+
+# Owners and parts.
+
+
+def owners(table: Table, column: Column | None) -> tuple[Sequence[str], np.ndarray | None]:
+    """The names of the owners, and each row's, from its file or a column; -1: it has none."""
+    files = table.files
+    if column is None:
+        return files.owners, np.array(files.owner_numbers)[
+            table.file_of_rows
+        ] if files.owners else None
+    if files.owners:
+        allowed = "the folder already has one file per owner; leave this option empty"
+        raise table.settings.refusal("owner", allowed)
+    texts, codes = table.categories(column)
+    sorted_names, numbers = numbered(texts)
+    return sorted_names, np.append(numbers, -1)[codes]
+
+
+def parts(table: Table, column: Column | None) -> np.ndarray | None:
+    """For each row 0 for training, 1 for the test, or -1 for neither; None: the test is drawn."""
+    settings = table.settings
+    if table.files.files[0].is_test is not None:
+        if settings.split != "":
+            allowed = "the files already are a training and a test part; leave this option empty"
+            raise settings.refusal("split", allowed)
+        return np.array([file.is_test for file in table.files.files], np.int8)[table.file_of_rows]
+    if column is None:
+        return None
+    texts, codes = table.categories(column)
+    _, tested = table.with_value(settings.split)
+    named = _named_parts(column, texts)
+    if tested is not None:
+        named = ["test" if plain(text) == plain(tested) else "train" for text in texts]
+    test = "test" if "test" in named else "val"
+    if "train" not in named or test not in named:
+        texts.sort(key=in_order)
+        advice = (
+            f"; name the value of the test part, as in {column.key}={texts[-1]}" if texts else ""
+        )
+        has = first_of([*map(repr, texts)]) or "nothing"
+        raise settings.refusal(
+            "split", f"expected a column with both parts, but {column} has {has}{advice}"
+        )
+    return np.array([*({"train": 0, test: 1}.get(part, -1) for part in named), -1])[codes]
+
+
+def _assigns_parts(table: Table, column: Column) -> bool:
+    summary = column.summary
+    is_flag = names.FLAGS.fullmatch(names.folded(column.name)) and summary.most_different <= 2
+    has_words = (
+        0 < summary.parts == summary.filled and names.folded(column.name) not in names.LABELS
+    )
+    if column in table.kept or not (is_flag or has_words):
+        return False
+    named = set(_named_parts(column, table.categories(column)[0]))
+    return named > {"train"} and "" not in named
+
+
+def _named_parts(column: Column, texts: Sequence[str]) -> list[str]:
+    """The part that each text names: by a word, or by yes and no under a name such as is_test."""
+    called = {*map(part_in, names.words(column.name).removeprefix("is").split())} - {""}
+    if len(called) != 1 or not {*map(plain, texts)} <= _YES | _NO:
+        return [*map(part_in, texts)]
+    yes, no = ("train", "test") if "train" in called else ("test", "train")
+    return [yes if plain(text) in _YES else no for text in texts]

@@ -1,101 +1,125 @@
-"""The files of a source of tables, and the format of each."""
+"""Reads the files of a source of tables. All functions raise TableError and UsageError."""
 
-from __future__ import annotations
-
-import os
-from collections.abc import Callable, Sequence
+import contextlib
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from healmpi.datasets.arrow import files as typed_files
-from healmpi.datasets.arrow.piece import Piece, without_index, without_records
-from healmpi.datasets.csv import blocks
-from healmpi.datasets.formats import endings
-from healmpi.datasets.formats.options import SEPARATOR_NAMES, TableSettings
-from healmpi.datasets.tables.table import Table
-from healmpi.datasets.user_files import (
-    Listing,
-    UserFile,
-    UserFiles,
-    bare,
-    in_parts,
-    noted,
-    part_of,
-)
+from healmpi.datasets.arrow import values
+from healmpi.datasets.arrow.piece import Piece
+from healmpi.datasets.formats.options import TableSettings
+from healmpi.datasets.reading import Reading
+from healmpi.datasets.tables.names import LABELS, folded
+from healmpi.datasets.tables.summary import coded
+from healmpi.datasets.user_files import Listing, UserFile, UserFiles
+from healmpi.files.text_tables.dialect import TableError
 
 
 class Source(NamedTuple):
     """Where tables come from.
 
     - files: a Listing if `data.train_split` and `data.test_split` may still choose among them
-    - piece: reads a file whose columns have types; it returns None for a text table
+    - piece: reads a file
     - owner_column: a column that is no feature, since the files are the partitions by it
     """
 
     files: UserFiles | Listing
-    piece: Callable[[Path, TableSettings], Piece | None]
+    piece: Callable[[Path, TableSettings], Piece]
     owner_column: str = ""
 
 
-def stem_of(name: Path, accepted: Sequence[str]) -> str:
-    """A file's name without one of these endings; '' if it has another."""
-    return next(filter(None, (bare(name, ending) for ending in accepted)), "")
+def read(reading: Reading, source: Source) -> tuple[UserFiles, dict[int, Piece], str]:
+    """The files that are used, the pieces of those here by their indices, and `owner_column`."""
+    settings = reading.settings
+    listing = source.files
+    files = listing if isinstance(listing, UserFiles) else listing.chosen(settings).assigned()
+    files = files.with_test_file(settings)
+    pieces = {}
+    for index, file in files.here.items():
+        with reading.peers.privately(file.path.name), _naming(files, file):
+            pieces[index] = source.piece(file.path, settings).tidied(settings.drop)
+    tests = {
+        index: file for index, file in files.here.items() if file.is_test and not file.is_public
+    }
+    if isinstance(listing, Listing) and tests and not settings.test_split:
+        training = next(pieces[index] for index, file in files.here.items() if not file.is_test)
+        if all(_lacks_labels(pieces[index], training, settings) for index in tests):
+            hidden = {
+                name
+                for name, path in listing.named
+                if path in {file.path for file in tests.values()}
+            }
+            others = listing._replace(
+                named=[pair for pair in listing.named if pair[0] not in hidden]
+            )
+            files, pieces, column = read(reading, source._replace(files=others))
+            return files.noting(dict.fromkeys(sorted(hidden), "it has no labels")), pieces, column
+    has_sheets = any(piece.lines and not piece.separator for piece in pieces.values())
+    if settings.sheet != "" and not reading.peers.any("checks", has_sheets):
+        raise settings.refusal("sheet", f"expected '', since {files.name(0)} is no workbook")
+    column = source.owner_column
+    if settings.partitioner:
+        files, pieces, column = _partitioned(reading, files, pieces)
+    elif settings.partitioner_options:
+        raise settings.refusal("partitioner_options", "expected none without data.partitioner")
+    if all(bool(file.owner) != bool(file.is_test) for file in files.files):
+        # Only the training files have owners, so the test files are those of all.
+        files = files._replace(
+            files=tuple(file._replace(is_public=not file.owner) for file in files.files)
+        )
+    return files, pieces, column
 
 
-def piece_by_ending(path: Path, settings: TableSettings) -> Piece | None:
-    """`Source.piece` for a file whose name tells its format."""
-    is_json = stem_of(path, (*endings.LINES, ".json"))
-    # Some programs give their text tables the ending .xls.
-    is_binary = stem_of(path, endings.TYPED) and typed_files.begins_with_types(path)
-    return typed_files.read(path, settings) if is_json or is_binary else None
+@contextlib.contextmanager
+def _naming(files: UserFiles, file: UserFile) -> Iterator[None]:
+    try:
+        yield
+    except TableError as error:
+        if len(files.files) == 1:
+            raise
+        raise TableError(f"{error} (in {file.path.name})") from error
 
 
-def piece_unless_text(path: Path, settings: TableSettings) -> Piece | None:
-    """`Source.piece` for a file that has types, unless both its name and its start deny it."""
-    is_text = stem_of(path, endings.TEXT) and not typed_files.begins_with_types(path)
-    return None if is_text else typed_files.read(path, settings)
+def _lacks_labels(test: Piece, train: Piece, settings: TableSettings) -> bool:
+    """Whether the label column of a test split is absent, empty, or -1 unlike any label."""
+    known = {*map(folded, settings.columns("label") or LABELS)}
+    labels = [name for name in train.table.column_names if folded(name) in known]
+    labels = labels or ([] if settings.label else [*train.classes()])
+    if len(labels) != 1 or labels[0] not in test.table.column_names:
+        return len(labels) == 1 and folded(labels[0]) not in map(folded, test.table.column_names)
+    tested, trained = (piece.table[labels[0]] for piece in (test, train))
+    if not values.is_single(tested.type):
+        return bool(tested.null_count == len(tested))
+    cells = {*coded(values.cells(tested)).tolist()} - {""}
+    is_class = labels[0] not in test.classes() and "-1" in coded(values.cells(trained)).texts
+    return not cells or (cells == {"-1"} and not is_class)
 
 
-def tidied(piece: Piece, settings: TableSettings) -> Piece:
-    """A piece without the index of pandas, and with a column for each field of a record."""
-    return without_records(without_index(piece), settings.drop)
+def _partitioned(
+    reading: Reading, files: UserFiles, pieces: dict[int, Piece]
+) -> tuple[UserFiles, dict[int, Piece], str]:
+    """Flower's partitions of all training files, as files of owners."""
+    from healmpi.datasets.arrow import flower
 
-
-def text_table(path: Path, settings: TableSettings, decimal: str) -> Table:
-    """A csv file. In a folder, `data.separator` is meant for the files that contain it."""
-    separator = SEPARATOR_NAMES.get(settings.separator, settings.separator)
-    table = blocks.table_of(path, decimal, separator, settings.drop)
-    has_one_column = all(len(line.cells) == 1 for line in table.head)
-    if separator and settings.folder and has_one_column and settings.text == "":
-        return blocks.table_of(path, decimal, "", settings.drop)
-    return table
-
-
-def assigned(listing: Listing) -> UserFiles:
-    """The owner and part of each file, by the names of their tables."""
-    named = listing.named
-    names = {name for name, _ in named}
-    if len(names) > 1:
-        folder = Path(os.path.commonpath([path.parent for _, path in named]))
-        return in_parts(named, folder, listing.left, listing.reasons)
-    (name,) = names
-    owner = "" if part_of(name) or len(named) > 1 else name
-    return noted([UserFile(path, owner) for _, path in named], listing.left, listing.reasons)
-
-
-def chosen_splits(listing: Listing, settings: TableSettings) -> Listing:
-    """The files of the splits that options name, as training and test files; else all."""
-    if not (settings.train_split or settings.test_split):
-        return listing
-    splits = list(dict.fromkeys(name for name, _ in listing.named))
-    allowed = f"expected a split of its own: {', '.join(filter(None, splits)) or 'there are none'}"
-    parts = {settings.train_split or "train": "train"}
-    if parts.keys().isdisjoint(splits):
-        raise settings.refusal("train_split", allowed)
-    if settings.test_split:
-        if settings.test_split not in splits or settings.test_split in parts:
-            raise settings.refusal("test_split", allowed)
-        parts[settings.test_split] = "test"
-    return listing._replace(
-        named=[(parts[name], path) for name, path in listing.named if name in parts]
+    settings = reading.settings
+    try:
+        partitioner = flower.partitioner_named(settings.partitioner, settings.partitioner_options)
+    except TableError as error:
+        raise settings.refusal("partitioner", f"expected {error}") from error
+    if reading.peers.is_local:
+        raise settings.refusal("partitioner", "expected '' with data.local = true")
+    if settings.owner != "":
+        raise settings.refusal("owner", "expected '', since the partitions are the owners")
+    tests = {index: file._replace(owner="") for index, file in files.here.items() if file.is_test}
+    training = [piece for index, piece in pieces.items() if index not in tests]
+    partitions = flower.divided(partitioner, training, settings.partitioner_shuffle)
+    owners = [
+        UserFile(Path(f"partition {number}"), str(number), is_test=False if tests else None)
+        for number in range(len(partitions))
+    ]
+    divided = dict(enumerate([*partitions, *(pieces[index] for index in tests)]))
+    return (
+        files._replace(files=(*owners, *tests.values())),
+        divided,
+        flower.owner_column(partitioner),
     )

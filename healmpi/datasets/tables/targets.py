@@ -1,280 +1,179 @@
-"""Plans the label columns of a table as classes, numbers or flags. All functions raise UsageError."""
+"""Makes classes, numbers or flags of the label columns of a table.
 
-from __future__ import annotations
+All functions raise UsageError, and are called on all ranks together.
+"""
 
-import re
-import unicodedata
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.datasets.classes import PREDICTS, Measurements, NoClasses, classes_of
+from healmpi.datasets.classes import FEW_CLASSES, PREDICTS
 from healmpi.datasets.data import MOST_CLASSES
-from healmpi.datasets.plan import Classes, Coding, ListedLabels, Numbers, OneHot, Targets
-from healmpi.datasets.scaling import imprecision
-from healmpi.datasets.tables import other_label
-from healmpi.datasets.tables.decisions import SOURCE, Question, for_regression, undecided
-from healmpi.datasets.tables.layout import FEWEST_COUNTED, FEWEST_OF_A_CLASS, MANY_CLASSES
-from healmpi.datasets.tables.samples import Samples
+from healmpi.datasets.tables.features import check_numbers
+from healmpi.datasets.tables.questions import Question, undecided
+from healmpi.datasets.tables.table import Column, Table, are_codes
 from healmpi.datasets.targets import FLAGS, NUMBERS
-from healmpi.settings import UsageError
-
-_FIRST_ROWS = 50
-
-_RARE = 10
-"""A spelling counts as a mistake if it is this many times rarer than the correct one."""
-
-_ANSWERS = frozenset({"ny", "jn", "ft", "fm", "mw"})
-"""Pairs of letters that stand for words: no and yes, false and true, female and male."""
 
 _JOINTS = "|;, "
 """Possible separators between labels in a cell. The first of them that occurs is used."""
 
 
-def planned(samples: Samples, features: Sequence[int]) -> Targets | None:
-    """What is predicted. One-hot labels can include the last of the features."""
-    if not samples.layout.labels:
-        return None
-    if samples.reading.wanted not in (NUMBERS, FLAGS):
-        return _one_hot(samples, features) or _classes(samples)
-    return _listed(samples) if samples.layout.label in samples.texts else _numbers(samples)
+class Targets(NamedTuple):
+    """What is predicted.
+
+    - y: each row's class, int64 with -1 for none; or its numbers, float64 [rows, targets] with NaN
+    - names: of the classes or the numbers
+    """
+
+    y: np.ndarray
+    names: Sequence[str]
+
+    @property
+    def are_known(self) -> np.ndarray:
+        return self.y >= 0 if self.y.ndim == 1 else ~np.isnan(self.y).any(axis=1)
 
 
-def _numbers(samples: Samples) -> Numbers:
-    layout = samples.layout
-    numbers = np.column_stack([samples[place] for place in layout.labels])
-    if problem := imprecision(numbers, samples.peers, samples.spread.file_of_rows):
-        raise samples.settings.unusable(problem)
-    for place, column in zip(layout.labels, numbers.astype(np.float32).T, strict=True):
-        if samples.reading.wanted == FLAGS and len(wrong := column[~np.isin(column, (0, 1))]):
-            raise samples.settings.unusable(
-                f"{layout.title(place)} contains {wrong[0]:g}; with task.name = "
-                "'multi-label', each column of data.label must contain only 0 and 1"
-            )
-    return Numbers(
-        tuple(layout.labels), tuple(map(layout.name, layout.labels)) if layout.names else ()
+def targets_of(table: Table, labels: Sequence[Column]) -> Targets:
+    """The targets of all rows."""
+    wanted = table.reading.wanted
+    for column in labels:
+        way = "with task.name = 'multi-label' they can be lists of labels"
+        table.settings.require(
+            not column.declared.nested, f"{column} has {column.declared.nested}; {way}"
+        )
+        table.settings.require(
+            column.summary.filled,
+            f"{column} has the labels, but is empty; set data.label to another column",
+        )
+    if len(labels) == 1 and wanted not in (NUMBERS, FLAGS):
+        return _classes(table, labels[0])
+    if len(labels) == 1 and wanted == FLAGS and not _has_flags(labels[0]):
+        return _listed(table, labels[0])
+    for column in labels:
+        advice = "set data.label to another column, or set task.name = 'classification'"
+        has_numbers = column.summary.has_numbers or not column.summary.words
+        table.settings.require(
+            has_numbers, f"{column} should have the numbers to predict, but has texts; {advice}"
+        )
+        check_numbers(table, column, is_label=True)
+    targets = Targets(
+        np.column_stack([column.numbers() for column in labels]), [column.name for column in labels]
     )
+    if wanted == NUMBERS:
+        return targets
+    y = targets.y
+    is_wrong = table.peers.any("checks", ~(np.isin(y, (0, 1)) | np.isnan(y)).all(axis=0))
+    if wanted == FLAGS:
+        allowed = "with task.name = 'multi-label', each column of data.label must have only 0 and 1"
+        table.settings.require(
+            not is_wrong.any(), f"{labels[is_wrong.argmax()]} has other numbers; {allowed}"
+        )
+        return targets
+    if is_wrong.any() or table.count(targets.are_known & (y.sum(axis=1) != 1)):
+        allowed = "expected one column or one-hot columns, since a sample has one class"
+        raise table.settings.refusal(
+            "label", f"{allowed}; others need task.name = 'regression' or 'multi-label'"
+        )
+    names = [name or str(number) for number, name in enumerate(targets.names)]
+    return Targets(np.where(targets.are_known, y.argmax(axis=1), -1), names)
 
 
-def _listed(samples: Samples) -> ListedLabels:
+def _has_flags(column: Column) -> bool:
+    summary = column.summary
+    return summary.has_numbers and summary.most_different <= 2 and not summary.fractions
+
+
+def _classes(table: Table, column: Column) -> Targets:
+    summary = column.summary
+    is_kept = column in table.kept or bool(column.declared.classes)
+    is_numeric = summary.has_numbers and summary.units == ("",) and not summary.truths
+    is_numeric &= not (column.declared.classes or (is_kept and summary.texts))
+    if is_numeric:
+        check_numbers(table, column, is_label=True)
+    # Measurements must be refused before they are sent as classes.
+    if (summary.fractions and is_numeric) or summary.most_different > max(
+        FEW_CLASSES, summary.filled / 3
+    ):
+        problem = (
+            f"{column} has {summary.most_different} different values in {summary.filled} samples"
+        )
+        problem = (
+            f"{column} has numbers that are not whole"
+            if summary.fractions and is_numeric
+            else problem
+        )
+        table.settings.require(
+            is_numeric, f"{problem}, so they are no classes; set data.label to another column"
+        )
+        ways = f"{PREDICTS}, or set data.label to another column"
+        raise undecided(
+            Question(
+                f"{problem}, so they are no classes",
+                ways,
+                {"task": NUMBERS, "label": column.key},
+                "numbers to predict",
+            )
+        )
+    if is_numeric:
+        numbers = column.numbers()
+        known = table.peers.union(
+            "categories and classes", np.unique(numbers[~np.isnan(numbers)]).tolist()
+        )
+        y = np.where(np.isnan(numbers), -1, np.searchsorted(known, numbers))
+        return Targets(y, [str(int(number)) for number in known])
+    names, codes = table.categories(column)
+    has_both = summary.filled > summary.texts > 0 and not summary.truths
+    if not table.is_exact(column) and (has_both or ("NA" in names and not are_codes(names))):
+        problem = f"the labels in {column} are " + ("numbers and texts" if has_both else "often NA")
+        ways = "add it to data.keep if all are classes, or name the marks for gaps in data.missing"
+        raise undecided(Question(problem, ways, {"keep": (column.key,)}, "all are classes"))
+    order = [name for name in column.declared.classes if name in names]
+    order = list(dict.fromkeys([*order, *names]))
+    numbers_of = {name: number for number, name in enumerate(order)}
+    return Targets(np.array([*map(numbers_of.get, names), -1])[codes], order)
+
+
+def with_used_classes(
+    table: Table, targets: Targets, is_used: np.ndarray, label: Column
+) -> Targets:
+    """The targets without the classes that no used row has."""
+    is_present = table.sizes(np.where(is_used, targets.y, -1), len(targets.names)) > 0
+    names = [name for name, is_there in zip(targets.names, is_present, strict=True) if is_there]
+    has = f"all labels are {names[0]!r}" if len(names) == 1 else f"there are {len(names)}"
+    allowed = (
+        f"expected labels with at least two classes, and at most {MOST_CLASSES}; in {label} {has}"
+    )
+    table.settings.require(2 <= len(names) <= MOST_CLASSES, allowed)
+    return Targets(np.append(np.cumsum(is_present) - 1, -1)[targets.y], names)
+
+
+def _listed(table: Table, column: Column) -> Targets:
     """A column with lists of labels, such as `rain|wind`."""
-    place = samples.layout.label
-    title = samples.layout.title(place)
-    texts = samples.texts[place].names
+    is_numeric = column.summary.has_numbers and table.peers.is_local  # numbers are not sent
+    texts, codes = ([], np.zeros(0, int)) if is_numeric else table.categories(column)
     joint = next((mark for mark in _JOINTS if any(mark in text for text in texts)), "")
     if not joint:
-        raise samples.settings.refusal(
+        raise table.settings.refusal(
             "label",
-            "task.name = 'multi-label' needs a list of columns with 0 and 1, or one column that "
-            f"lists all labels of a sample, as in 'rain|wind'; {title} contains {texts[0]!r}",
+            "task.name = 'multi-label' needs columns with 0 and 1, or one column that lists all "
+            f"labels of a sample, as in 'rain|wind'; {column} has other cells",
         )
     # pandas writes a list as ['rain', 'wind'].
     lists = [{label.strip(" []'\"") for label in text.split(joint)} - {""} for text in texts]
-    used = [
-        lists[code] for code in np.flatnonzero(samples.spread.sizes(samples[place], len(texts)))
-    ]
-    names = sorted(set().union(*used))
-
-    if twins := _first_alike(names, [name.casefold() for name in names]):
-        raise samples.settings.unusable(
-            f"{title}: the labels {twins} differ only in their spelling; spell them the same way"
+    usual = {label.casefold(): label for label in sorted(set().union(*lists))}
+    names = sorted(usual.values())
+    table.settings.require(
+        len(names) <= MOST_CLASSES, f"{column} has more than {MOST_CLASSES} different labels"
+    )
+    numbers = {name.casefold(): number for number, name in enumerate(names)}
+    flags = np.zeros((len(lists) + 1, len(names)), np.float32)
+    flags[-1] = np.nan
+    for row, labels in zip(flags, lists, strict=False):
+        row[[numbers[label.casefold()] for label in labels]] = 1
+    if joint == " " and len(np.unique(flags[:-1], axis=1).T) < len(names):
+        problem = (
+            f"{column} seems to separate labels with spaces, but some words always occur together"
         )
-    samples.settings.require(
-        len(names) <= MOST_CLASSES, f"{title} has more than {MOST_CLASSES} different labels"
-    )
-    if joint == " ":
-        occurrences = [bytes(name in labels for labels in used) for name in names]
-        if twins := _first_alike(names, occurrences):
-            raise samples.settings.unusable(
-                f"{title} seems to separate labels with spaces, but {twins} always occur together "
-                "and may be one label; write | between labels"
-            )
-    numbers = {name: number for number, name in enumerate(names)}
-    numbered = (
-        tuple(sorted(numbers[name] for name in labels if name in numbers)) for labels in lists
-    )
-    return ListedLabels(place, tuple(numbered), tuple(names))
-
-
-def _first_alike(names: Sequence[str], keys: Sequence[object]) -> str:
-    """The first two names with equal keys, for a message; '' if all keys differ."""
-    first_with: dict[object, str] = {}
-    for name, key in zip(names, keys, strict=True):
-        if first_with.setdefault(key, name) != name:
-            return f"{first_with[key]!r} and {name!r}"
-    return ""
-
-
-def _one_hot(samples: Samples, features: Sequence[int]) -> OneHot | None:
-    """The last columns, if in each line exactly one of them is 1 and the others are 0."""
-    layout = samples.layout
-    peers = samples.peers
-    texts = samples.texts[layout.label].names
-    last = max(set(range(layout.width)).difference([layout.owner, layout.part]))
-    if layout.has_known_label or layout.label != last or set(texts) != {"0", "1"}:
-        return None
-    has_class = samples[layout.label] == texts.index("1")
-    places: list[int] = []
-    for place in reversed(features):
-        # The number of a category depends on the order of the lines.
-        if place != layout.label - 1 - len(places) or (peers.is_local and place in samples.texts):
-            return None
-        column = samples[place]
-        if not peers.all("checks", np.isin(column, (0, 1)).all() and not column[has_class].any()):
-            return None
-        has_class |= column == 1
-        places.insert(0, place)
-        if peers.all("checks", has_class.all()):
-            are_used = peers.any("checks", [bool(samples[mark].any()) for mark in places]).all()
-            if len(places) == len(features) or not are_used:
-                return None
-            return OneHot(tuple(places), tuple(layout.names[place : layout.label + 1]))
-    return None
-
-
-def copies(samples: Samples, features: Sequence[int], classes: Classes) -> list[int]:
-    """The features whose values correspond exactly to the classes, unless all do."""
-    peers = samples.peers
-    if samples.spread.size() < 5 * FEWEST_COUNTED:
-        return []
-    y = classes.coding.numbers_in(samples.columns)
-    # The first rows rule out most columns.
-    may_be_copy = _follow_classes(samples.columns.block(slice(_FIRST_ROWS)), y[:_FIRST_ROWS])
-    copied = []
-    for place in features:
-        if place in samples.layout.kept:
-            continue
-        own = []
-        fits = may_be_copy[samples.columns.in_matrix[place]] and _follow_classes(samples[place], y)
-        if fits:
-            present, first_rows = np.unique(y, return_index=True)
-            own = list(zip(present.tolist(), samples[place][first_rows].tolist(), strict=True))
-        if peers.all("checks", fits and _is_one_to_one(own)) and _is_one_to_one(
-            peers.union("categories and classes", own)
-        ):
-            copied.append(place)
-    return copied if len(copied) < len(features) else []
-
-
-def _follow_classes(cells: np.ndarray, y: np.ndarray) -> np.ndarray:
-    """For each column, whether all samples of a class have the same cell."""
-    of_class = np.empty((y.max(initial=0) + 1, *cells.shape[1:]))
-    of_class[y] = cells
-    return (cells == of_class[y]).all(axis=0)
-
-
-def _is_one_to_one(pairs: Sequence[tuple[int, float]]) -> bool:
-    return all(len(set(side)) == len(pairs) for side in zip(*pairs, strict=True))
-
-
-def _classes(samples: Samples) -> Classes:
-    layout = samples.layout
-    place = layout.label
-    texts = samples.texts[place].names
-    is_number = [
-        samples.table.is_number(text) and text.casefold() not in ("true", "false") for text in texts
-    ]
-    sizes = samples.spread.sizes(samples[place], len(texts))
-    _check_labels(samples, sizes, is_number)
-
-    labels = np.array([*map(samples.table.number, texts)] if all(is_number) else texts)
-    try:
-        names = classes_of(labels[sizes > 0], count=int(sizes.sum()))
-    except NoClasses as error:
-        problem = f"{error} (the labels come from {layout.title(place)}; set data.label to use another column)"
-        if isinstance(error, Measurements):
-            raise for_regression(samples.settings, problem) from error
-        if not all(is_number):
-            other_label.ask(samples, problem, SOURCE)
-        raise samples.reading.refused(problem) from error
-    numbers = {label: number for number, label in enumerate(names)}
-    by_code = {
-        code: numbers[label] for code, label in enumerate(labels.tolist()) if label in numbers
-    }
-    return Classes(
-        Coding.of(place, by_code), len(names), tuple(names.values()), are_exact=place in layout.kept
-    )
-
-
-def _check_labels(samples: Samples, sizes: np.ndarray, is_number: Sequence[bool]) -> None:
-    """Refuse labels that are ids or counts, or that have slips. The arguments are by text."""
-    layout = samples.layout
-    title = layout.title(layout.label)
-    count = sizes.sum()
-    different = np.count_nonzero(sizes)
-    are_many = different > max(MANY_CLASSES, count / FEWEST_OF_A_CLASS)
-    are_names = not all(is_number) and (any(is_number) or 2 * different > count)
-    if are_many and (are_names or other_label.is_bookkeeping(layout.name(layout.label))):
-        problem = f"{title} was taken for the labels, but has {different} different values"
-        other_label.ask(samples, f"{problem} in {count} samples; data.label chooses the labels")
-    if not all(is_number) and layout.label not in layout.kept:
-        if any(is_number):
-            raise _numbers_and_texts(samples, sizes, is_number, bool(are_many))
-        check_spelling(samples, layout.label)
-    if are_many and all(is_number) and not layout.has_known_label:
-        raise for_regression(
-            samples.settings,
-            f"{title} is used as the label column, but has {different} different numbers in "
-            f"{count} samples; {PREDICTS}, set data.label to another column, or set "
-            f"data.label = {layout.label + 1} to confirm this one",
-        )
-
-
-def _numbers_and_texts(
-    samples: Samples, sizes: np.ndarray, is_number: Sequence[bool], are_many: bool
-) -> UsageError:
-    place = samples.layout.label
-    texts = samples.texts[place]
-    odd = is_number.index(not is_number[0])
-    problem = (
-        f"{texts.lines[odd]}, {samples.layout.title(place)}: the label {texts.names[odd]!r} is "
-        f"{'a number' if is_number[odd] else 'text'}, but the first label, {texts.names[0]!r}, is not"
-    )
-    ways = "correct it, or empty the cell to leave out the sample"
-    if are_many or min(sizes[0], sizes[odd]) < FEWEST_OF_A_CLASS:
-        return samples.settings.unusable(f"{problem}; {ways}")
-    ways += f", or set {samples.settings.extended('keep', [place])} if both are classes"
-    answer = {"keep": (samples.layout.named(place),)}
-    return undecided(samples.settings, Question(problem, ways, answer, "both are classes"))
-
-
-def check_spelling(samples: Samples, place: int) -> None:
-    """Refuse two labels or owners in a column that are probably the same word.
-
-    This is assumed if they differ only in case or spaces. If they also differ in punctuation,
-    one of them must be rare.
-    """
-    names = samples.texts[place].names
-    sizes = samples.spread.sizes(samples[place], len(names))
-    # Single letters such as a and A can be distinct classes, unless they are answers: y, Y and n.
-    are_answers = "".join(sorted({name.casefold() for name in names})) in _ANSWERS
-    are_letters = all(len(name) == 1 for name in names) and not are_answers
-    first_bare: dict[str, int] = {}
-    first_folded: dict[str, int] = {}
-    for code in np.argsort(-sizes, kind="stable")[: np.count_nonzero(sizes)].tolist():
-        same = first_folded.setdefault("".join(names[code].casefold().split()), code)
-        if same != code and not are_letters:
-            raise _two_spellings(samples, place, code, same)
-        similar = first_bare.setdefault(_bare(names[code]), code)
-        if _RARE * sizes[code] < sizes[similar]:
-            raise _two_spellings(samples, place, code, similar)
-
-
-def _two_spellings(samples: Samples, place: int, rare: int, usual: int) -> UsageError:
-    texts = samples.texts[place]
-    is_owner = place == samples.layout.owner
-    both = f"{'owners' if is_owner else 'labels'} {texts.names[rare]!r} and {texts.names[usual]!r}"
-    if samples.peers.is_local:
-        both += f" ({texts.lines[usual]})"
-    return samples.settings.unusable(
-        f"{texts.lines[rare]}, {samples.layout.title(place)}: the {both} differ only in their "
-        f"spelling; spell them the same way, or set {samples.settings.extended('keep', [place])} "
-        f"to treat them as different {'owners' if is_owner else 'classes'}"
-    )
-
-
-def _bare(name: str) -> str:
-    """A text without case, punctuation and spaces. A number keeps its sign."""
-    text = unicodedata.normalize("NFKC", name).casefold().replace("−", "-")
-    sign = "-" if re.match(r"\W*-\d", text) else ""
-    return sign + re.sub(r"[\W_]", "", text) or name
+        raise table.settings.unusable(f"{problem}; write | between labels")
+    return Targets(flags[codes], names)

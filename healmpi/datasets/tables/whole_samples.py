@@ -1,202 +1,138 @@
-"""Plans a table in which one column has whole samples: images, tokens or arrays with several axes.
+"""Reads the column of a table whose cells are whole samples: images, tokens or arrays with axes.
 
-Label, owner, split and gaps are those of any table. Only the types of the samples and of their
-targets are decided as for an npz file. All functions raise UsageError.
-
-Unlike in other tables, a label NA is a class like any other, unless `data.missing` names it.
+They are then treated like the arrays of an npz file. All functions raise TableError and UsageError.
 """
 
-from __future__ import annotations
-
-from collections.abc import Collection, Iterator, Mapping
-from dataclasses import replace
-from typing import Any, NamedTuple
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
+import pyarrow as pa
 
-from healmpi.datasets.arrays import inputs, tokens
-from healmpi.datasets.arrays import targets as array_targets
-from healmpi.datasets.arrays.named import Part
-from healmpi.datasets.assembly import have_targets
-from healmpi.datasets.columns import IS_PUBLIC, Columns, X, Y
-from healmpi.datasets.formats.options import FILL, FIRST, TableSettings
-from healmpi.datasets.plan import NONE, TEST, Classes, Coding, Owners, Targets, WholeSamples
-from healmpi.datasets.reading import Reading
-from healmpi.datasets.tables import targets
-from healmpi.datasets.tables.cells import looked_up, marked_numbers
-from healmpi.datasets.tables.layout import Layout
-from healmpi.datasets.tables.layout_finder import LayoutFinder
-from healmpi.datasets.tables.samples import Samples
-from healmpi.datasets.tables.sentence_columns import profile_of
-from healmpi.datasets.tables.table import Table
-from healmpi.datasets.targets import FLAGS, TOKENS
-from healmpi.datasets.user_files import in_order
+from healmpi.datasets.arrow import values
+from healmpi.datasets.arrow.piece import Piece
+from healmpi.datasets.assembly import Part
+from healmpi.datasets.data import EXTRAS, MASK
+from healmpi.datasets.images import decoding
+from healmpi.datasets.tables.names import LABELS, folded
+from healmpi.datasets.tables.summary import without_marks
+from healmpi.datasets.tables.table import Column, Table
+from healmpi.datasets.targets import IGNORED, TOKENS
+from healmpi.files.text_tables.dialect import TableError
 
-IMAGES = "images"
-ARRAYS = "arrays"
+TOKEN_IDS = "input_ids"
+_MOST_AXES = 30
+"""Of a sample or a target. Some functions of numpy take at most 32 axes."""
 
 
-class WholeColumns(NamedTuple):
-    """The columns of a table whose cells are arrays. Its Table has them as empty ones.
-
-    - kind: IMAGES, TOKENS or ARRAYS
-    - arrays: X, the extras of tokens, and Y if the targets are arrays too
-    - titles: the name of each in the table
-    - texts: the other columns that have no numbers by their type, even if their texts are digits
-    - description: what was done to images
-    """
-
-    kind: str
-    arrays: Mapping[str, Any]
-    titles: Mapping[str, str]
-    texts: Collection[str]
-    description: str = ""
-
-
-def layout_of(reading: Reading, table: Table, whole: WholeColumns) -> Layout:
-    """The roles of the other columns. The label is not guessed among several."""
-    finder = LayoutFinder(reading.settings, table, reading.wanted)
-    supplied = [place for place, name in enumerate(finder.names) if name in whole.titles.values()]
-    possible_parts = [
-        place for place in range(finder.width) if profile_of(finder, place).may_be_part
+def name_in(piece: Piece, settings: Any) -> str:
+    """The name of the column with whole samples; '' if there is none."""
+    others = {*map(folded, settings.drop), *map(folded, settings.columns("label") or LABELS)}
+    names = [
+        field.name
+        for number, field in enumerate(piece.table.schema if piece.lines is None else (), 1)
+        if others.isdisjoint([folded(field.name), str(number)])
+        and (has_images(field.type) or values.axes(field.type) > (field.name != TOKEN_IDS))
     ]
-    layout = finder.layout(
-        supplied, has_labels=Y not in whole.arrays, no_labels=possible_parts
-    ).without_features(possible_parts)
-    is_label_clear = layout.has_known_label or reading.settings.label or reading.wanted == TOKENS
-    if layout.unused and not is_label_clear:
-        others = ", ".join(name for name in layout.names if name != whole.titles[X])
-        raise reading.settings.refusal(
-            "label", f"expected one of the columns beside {whole.titles[X]}: {others}"
+    if len(names) > 1 and settings.text == "":
+        advice = "add the others to data.drop"
+        raise TableError(
+            f"one column with images, tokens or arrays; there are {' and '.join(names)}; {advice}"
         )
-    for option in ("keep", "categories", "dates"):
-        if unused := set(finder.places(option)).intersection(layout.unused):
-            allowed = f"{layout.title(min(unused))} cannot be a feature beside the {whole.kind} in {whole.titles[X]}"
-            raise reading.settings.refusal(
-                option, f"{allowed}; remove it here, or add {whole.titles[X]} to data.drop"
-            )
-    return layout._replace(has_known_label=True, guess="")
+    return names[0] if names and settings.text == "" else ""
 
 
-def owners_of(samples: Samples, owners: Owners) -> Owners:
-    """The owners as an array of their names would give them: sorted, and scaled together."""
-    if samples.layout.owner is not None:  # it names the owners in a test file, too
-        samples.columns = samples.columns.adding({IS_PUBLIC: np.zeros(len(samples.columns), bool)})
-    names = tuple(sorted(owners.names, key=lambda name: (in_order(name), name)))
-    new_numbers = {name: number for number, name in enumerate(names)}
-    numbers = tuple(
-        NONE if old == NONE else new_numbers[owners.names[old]] for old in owners.coding.numbers
-    )
-    return Owners(
-        replace(owners.coding, numbers=numbers),
-        names,
-        own_tests=not samples.columns.are_public().any(),
-    )
+def has_images(kind: Any) -> bool:
+    """Whether a type is that of Hugging Face's Image."""
+    return bool(pa.types.is_struct(kind)) and {field.name for field in kind} == {"bytes", "path"}
 
 
-def mark_gaps(samples: Samples, whole: WholeColumns) -> list[int]:
-    """Give each column of arrays a gap where one has a mark of `data.missing`, or a target NaN.
-
-    Returns the places of these columns. Pixels and tokens are never marks.
-    """
-    with_numbers = [X] if whole.kind == ARRAYS else []
-    if Y in whole.arrays and samples.reading.wanted != TOKENS:
-        with_numbers.append(Y)
-    columns = {}
-    for name in with_numbers:
-        place = samples.layout.names.index(whole.titles[name])
-        array = whole.arrays[name]
-        is_gap = marked_numbers(array, samples.layout.missing.get(place, ()), samples.marks)
-        if name == Y:
-            is_gap |= np.isnan(array)
-        elif samples.settings.gaps == FILL and is_gap.any():
-            allowed = f"expected 'drop', since gaps within the arrays in {whole.titles[X]} cannot be filled"
-            raise samples.settings.refusal("gaps", allowed)
-        columns[place] = np.where(is_gap.reshape(len(array), -1).any(axis=1), np.nan, 0.0)
-    samples.columns = samples.columns.adding(columns)
-    return list(columns)
-
-
-def planned(
-    samples: Samples, whole: WholeColumns, split: Coding | float
-) -> tuple[WholeSamples, Targets | None, list[str], np.ndarray]:
-    """Add the arrays to the columns. Returns their plan, its phrases, and which rows lack a target."""
-    layout = samples.layout
-    reading = samples.reading
-    titles = {Y: ", ".join(map(layout.name, layout.labels)), **whole.titles}
-    part = Part(Columns(whole.arrays), titles)
-    lists_labels = reading.wanted == FLAGS and titles[Y] in whole.texts
-    if layout.label in samples.texts and not lists_labels:
-        part = part.adding({Y: _stored_labels(samples, whole)})
-
-    inputs.check_shape(reading, part)
-    channels = FIRST if whole.kind == IMAGES else reading.settings.channels
-    has_channels_last = inputs.has_channels_last(reading, part, channels)
-    (part,) = inputs.shaped(reading, [part], has_channels_last)
-    if Y in part.columns:
-        (part,) = array_targets.shaped(reading, [part])
-    samples.columns = samples.columns.adding(part.columns.arrays)
-
-    predicted = _targets(samples, titles, split)
-    has_target = have_targets(predicted, samples.columns)
-    typed = inputs.planned(reading, _parts(samples.columns.only(has_target), titles, split))
-
-    extras = f", with {', '.join(typed.extras)}" if typed.extras else ""
-    phrases = [
-        f"samples: {titles[X]}{extras}",
-        f"labels: {titles[Y]}",
-        "channels last" if has_channels_last else "",
-        whole.description,
-    ]
-    return typed, predicted, phrases, ~has_target
+def samples_of(table: Table, column: Column) -> tuple[Part, str]:
+    """The samples with their extras as x, and again as y; and what was done to images."""
+    cells = _cells(table, column.name)
+    if empty := sum(part.null_count for part in cells):
+        raise TableError(f"a sample in each cell of {column.name}; {empty} are empty")
+    extras = {}
+    changes = ""
+    if all(has_images(part.type) for part in cells):
+        sources = []
+        places = []
+        for index, images in zip(table.pieces, cells, strict=True):
+            path = table.files.files[index].path
+            sources += [
+                image["bytes"] or path.parent / (image["path"] or "")
+                for image in images.to_pylist()
+            ]
+            places += [f"row {row} of {path.name}" for row in range(1, len(images) + 1)]
+        x, changes = decoding.pixels(
+            sources, places.__getitem__, table.settings.image_size, table.reading.refused
+        )
+    elif column.name == TOKEN_IDS:
+        sizes = np.concatenate([*map(values.lengths, cells)])
+        x = _padded(table, TOKEN_IDS, max(0, table.settings.pad_token))
+        extras = {
+            other.name: _padded(table, other.name, 0)
+            for other in table.columns
+            if other.name in EXTRAS
+        }
+        if MASK not in extras and sizes.min() < sizes.max() and table.settings.pad_token < 0:
+            extras[MASK] = np.arange(sizes.max()) < sizes[:, None]
+    else:
+        x = _stacked(table, column)
+    return Part(x, x, extras=extras, x_name=column.name, y_name=column.name), changes
 
 
-def notes_on_options(settings: TableSettings, whole: WholeColumns | None) -> Iterator[str]:
-    """Notes on options that are meant for another shape of samples."""
-    kind = whole.kind if whole else ""
-    has_three_axes = whole is not None and kind == ARRAYS and whole.arrays[X].ndim == 4
-    defaults = TableSettings()
-    for option, applies, shape in (
-        ("image_size", kind == IMAGES, "image files"),
-        ("channels", has_three_axes, "arrays with three axes"),
-        ("pad_token", kind == TOKENS, "tokens"),
-        ("context", whole is None, "sentences"),
-        ("tokenizer", whole is None, "sentences"),
-    ):
-        if not applies and getattr(settings, option) != getattr(defaults, option):
-            yield f"data.{option} has no effect on the samples, since they are no {shape}"
+def arrays_to_predict(table: Table, column: Column) -> np.ndarray:
+    """The targets in a column of lists."""
+    is_padded = table.reading.wanted == TOKENS
+    return _padded(table, column.name, IGNORED) if is_padded else _stacked(table, column)
 
 
-def unused_note(samples: Samples, whole: WholeColumns) -> str:
-    """A note on columns beside tokens that a model seems to need; else ''."""
-    names = [*map(samples.layout.name, samples.layout.unused)]
-    return tokens.unused_note(names) if whole.kind == TOKENS else ""
+def _cells(table: Table, name: str) -> list[Any]:
+    return [values.plain(piece.table[name]) for piece in table.pieces.values()]
 
 
-def _targets(samples: Samples, titles: Mapping[str, str], split: Coding | float) -> Targets | None:
-    layout = samples.layout
-    if Y not in samples.columns:
-        return targets.planned(samples, features=[])
-    predicted = array_targets.planned(samples.reading, _parts(samples.columns, titles, split))
-    if isinstance(predicted, Classes):
-        return replace(predicted, are_exact=layout.label in layout.kept)
-    return replace(predicted, names=tuple(map(layout.name, layout.labels)))
+def _entries(name: str, array: Any) -> np.ndarray:
+    if array.null_count or not values.is_number(array.type):
+        raise TableError(f"only numbers in the lists of {name}")
+    numbers = array.to_numpy(zero_copy_only=False)
+    return numbers.astype(float) if numbers.dtype == object else numbers
 
 
-def _stored_labels(samples: Samples, whole: WholeColumns) -> np.ndarray:
-    """The label of each row of the table, as a text or a number according to its type."""
-    place = samples.layout.label
-    codes = replace(samples.columns, rows=None)[place]
-    texts = samples.texts[place].names
-    if samples.layout.name(place) in whole.texts:
-        return looked_up(codes, texts, of_gaps="")
-    return looked_up(codes, [*map(samples.table.number, texts)], of_gaps=np.nan)
+def _stacked(table: Table, column: Column) -> np.ndarray:
+    """Lists of one shape as an array [rows, ...], with NaN for the marks of `data.missing`."""
+    parts = []
+    for array in filter(len, _cells(table, column.name)):
+        shape = [len(array)]
+        while values.is_list(array.type):
+            sizes = np.unique(values.lengths(array))
+            if len(sizes) != 1 or sizes[0] < 1 or len(shape) > _MOST_AXES:
+                allowed = f"lists of one shape and at most {_MOST_AXES} levels in {column.name}"
+                raise TableError(f"{allowed}; data.drop leaves it out")
+            shape.append(sizes[0])
+            array = values.plain(array.flatten())
+        parts.append(_entries(column.name, array).reshape(shape))
+    if len({part.shape[1:] for part in parts}) != 1:
+        raise TableError(f"lists of one shape in {column.name} of all files")
+    stacked = np.concatenate(parts)
+    counts: Counter[str] = Counter()
+    marked = without_marks(stacked, table.missing.get(column, set()) | table.missing[None], counts)
+    return marked if counts else stacked
 
 
-def _parts(columns: Columns, titles: Mapping[str, str], split: Coding | float) -> list[Part]:
-    """The rows as one part, or as the training part and the test part if these are given."""
-    if not isinstance(split, Coding):
-        return [Part(columns, titles)]
-    is_test = split.numbers_in(columns) == TEST
-    test_titles = {name: f"{title} (test)" for name, title in titles.items()}
-    return [Part(columns.only(~is_test), titles), Part(columns.only(is_test), test_titles)]
+def _padded(table: Table, name: str, pad: int) -> np.ndarray:
+    """Lists of whole numbers with the lengths of the tokens, as int64 [rows, longest]."""
+    columns: Sequence[Any] = _cells(table, name)
+    if TOKEN_IDS not in (column.name for column in table.columns):
+        raise TableError(f"the tokens in a column called {TOKEN_IDS}")
+    sizes = np.concatenate([*map(values.lengths, _cells(table, TOKEN_IDS))])
+    are_lists = all(values.axes(column.type) == 1 for column in columns)
+    if not are_lists or not np.array_equal(np.concatenate([*map(values.lengths, columns)]), sizes):
+        raise TableError(f"a number in {name} for each of the {TOKEN_IDS}")
+    entries = np.concatenate([_entries(name, column.flatten()) for column in columns])
+    if sizes.min() < 1 or entries.dtype.kind not in "biu":
+        raise TableError(f"at least one token in each cell of {name}, and only whole numbers")
+    padded = np.full((len(sizes), sizes.max()), pad, np.int64)
+    padded[np.arange(padded.shape[1]) < sizes[:, None]] = entries
+    return padded

@@ -1,138 +1,130 @@
-"""Reads plain texts for language models: a user's files, and Shakespeare's plays."""
-
-from __future__ import annotations
+"""Reads plain texts for language models, as characters or with a Hugging Face tokenizer."""
 
 import gzip
 import importlib.resources
 import re
-import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from healmpi.datasets.assembly import assemble
-from healmpi.datasets.columns import Columns
+from healmpi.datasets.assembly import Meaning
 from healmpi.datasets.data import Dataset
-from healmpi.datasets.other_formats.advice import what_is
-from healmpi.datasets.plan import Owners, Plan, Planned
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.texts import passages
-from healmpi.datasets.texts.passages import Passage
-from healmpi.datasets.texts.tokenizing import tokenize
 from healmpi.datasets.user_files import UserFile, UserFiles
-from healmpi.settings import UsageError
+from healmpi.files.text_tables import dialect, packed
+from healmpi.plugins.finding import path_of
+from healmpi.settings import UsageError, error_text, installing
 
-_MARKS = {
-    b"\xef\xbb\xbf": "utf-8-sig",
-    b"\xff\xfe\0\0": "utf-32",
-    b"\xff\xfe": "utf-16",
-    b"\xfe\xff": "utf-16",
-}
-"""Byte order marks, and the encoding that each indicates."""
-
-_GZIP_MARK = b"\x1f\x8b"
+_TOKENIZER = "tokenizer.json"
+_PART = re.compile(r"(?s).{100000,}?(?<=\S\n)(?=\S)|.+")
+"""What a tokenizer gets at once, since it needs 200 bytes for each character. A line ends it."""
 
 
-def load(reading: Reading, files: UserFiles, seed: int) -> Dataset:
+def load(reading: Reading, files: UserFiles) -> Dataset:
     """The data set of a user's texts. Raises UsageError."""
-    owners = passages.owners_of(files, files.file_order(reading)) if files.owners else None
-    texts = (_text(reading.settings, file.path) for file in files.here.values())
-    data = assemble(reading, _planned(reading, files, texts, owners), seed)
-    return replace(data, is_running_text=True)
+    order = files.file_order(reading) if files.owners else None
+    texts = (_text(reading, file.path) for file in files.here.values())
+    return _tokenized(reading, files, texts, Meaning(owners=files.owners, file_order=order))
 
 
-def load_shakespeare(reading: Reading, seed: int) -> Dataset:
+def load_shakespeare(reading: Reading) -> Dataset:
     """The data set of the shipped plays, in which each role is an owner. Raises UsageError."""
     stored = importlib.resources.files("healmpi").joinpath("data", "shakespeare.txt.gz")
     plays = gzip.decompress(stored.read_bytes()).decode("ascii")
     # A line such as '# Hamlet: Polonius' comes before the text of each role.
     _, *roles_and_texts = re.split(r"^# (.+)\n", plays, flags=re.MULTILINE)
-    roles = roles_and_texts[::2]
-    texts = roles_and_texts[1::2]
-
-    files = UserFiles(tuple(UserFile(Path(role), owner=role) for role in roles))
-    owners = passages.owners_of(files, file_order=None)
-    data = assemble(reading, _planned(reading, files, texts, owners), seed)
-    return replace(data, is_running_text=True)
+    files = UserFiles(tuple(UserFile(Path(role), owner=role) for role in roles_and_texts[::2]))
+    meaning = Meaning(owners=files.owners, further={"is_benchmark": True})
+    return _tokenized(reading, files, roles_and_texts[1::2], meaning)
 
 
-def _planned(
-    reading: Reading, files: UserFiles, texts: Iterable[str], owners: Owners | None
-) -> Planned:
-    """The plan and the columns. texts: those of `files.here`, in their order."""
-    settings = reading.settings
-    tokenized = tokenize(reading, texts)
-    tokens_by_file = dict(zip(files.here, tokenized.texts, strict=True))
-    own_lengths = {index: len(tokens) for index, tokens in tokens_by_file.items()}
-    lengths = reading.peers.merged("numbers of samples", own_lengths)
-
-    train, test = passages.of_parts(settings, files, tokens_by_file)
-    if not reading.peers.any("checks", [bool(train), bool(test)]).all():
-        raise settings.refusal(
-            "context",
-            "the texts are too short for one training sample and one test sample: the longest has "
-            f"{max(lengths.values())} tokens; use a smaller number or longer texts",
+def tokenizer_file(settings: Any) -> Path | None:
+    """The file of `data.tokenizer`; None if that is empty or a name on the hub. Raises UsageError."""
+    path = path_of(settings.tokenizer)
+    file = path / _TOKENIZER if path.is_dir() else path
+    is_name = not path.exists() and re.fullmatch(r"[\w.-]+(/[\w.-]+)?", settings.tokenizer)
+    if not settings.tokenizer or is_name:
+        return None
+    if not file.is_file():
+        allowed = (
+            f"expected an existing file, a folder with {_TOKENIZER}, or a name on huggingface.co"
         )
-    plan = passages.plan_for(
-        files,
-        lengths,
-        context=settings.context,
-        targets=tokenized.vocabulary,
-        owners=owners,
-        description=[tokenized.description],
-    )
-    return Planned(plan, [_columns(plan, part, settings.context) for part in (train, test)])
+        raise settings.refusal("tokenizer", allowed)
+    return file
 
 
-def _columns(plan: Plan, part: Sequence[Passage], context: int) -> Columns:
-    x = _rows([passage.tokens[:-1] for passage in part], context)
-    y = _rows([passage.tokens[1:] for passage in part], context)
-    return passages.columns_of(plan, part, x, y)
+def _tokenized(
+    reading: Reading, files: UserFiles, texts: Iterable[str], meaning: Meaning
+) -> Dataset:
+    if name := reading.settings.tokenizer:
+        tokenizer = _tokenizer(reading.settings)
+        tokens = [_tokens(tokenizer, text) for text in texts]
+        meaning = replace(meaning, classes=tokenizer.get_vocab_size(), source=[f"tokens of {name}"])
+    else:
+        coded = [np.frombuffer(text.encode("utf-32-le"), "<u4") for text in texts]
+        own_alphabet = np.unique(np.concatenate([*map(np.unique, coded)]))
+        alphabet = np.unique(np.concatenate(reading.peers.gather("characters", own_alphabet)))
+        token_of_code = np.zeros(int(alphabet.max(initial=0)) + 1, np.int64)
+        token_of_code[alphabet] = np.arange(len(alphabet))
+        tokens = [token_of_code[coded.pop(0)] for _ in files.here]
+        letters = [*map(chr, alphabet)]
+        meaning = replace(meaning, classes=len(letters), labels=letters, source=["characters"])
+    return passages.load(reading, files, dict(zip(files.here, tokens, strict=True)), meaning)
 
 
-def _rows(texts: Sequence[np.ndarray], context: int) -> np.ndarray:
-    """Texts as int64 [samples, context]. A single one is not copied, so x and y share its memory."""
-    if not texts:
-        return np.zeros((0, context), np.int64)
-    tokens = np.concatenate(texts) if len(texts) > 1 else texts[0]
-    return tokens.reshape(-1, context)
+def _tokenizer(settings: Any) -> Any:
+    file = tokenizer_file(settings)
+    try:
+        from tokenizers import Tokenizer
+
+        name = settings.tokenizer
+        tokenizer: Any = Tokenizer.from_file(str(file)) if file else Tokenizer.from_pretrained(name)
+        # The tokenizer's file may enable truncation to the length that a model accepts.
+        tokenizer.no_truncation()
+        tokenizer.no_padding()
+    except (ImportError, AttributeError) as error:  # version 1 has other methods
+        needed = "a tokenizer needs Hugging Face's package tokenizers, below version 1"
+        raise settings.refusal("tokenizer", f"{needed}; {installing('language')}") from error
+    except Exception as error:  # the package raises many kinds
+        allowed = (
+            f"expected a Hugging Face tokenizer that can be {'read' if file else 'downloaded'}"
+        )
+        raise settings.refusal("tokenizer", f"{allowed} ({error_text(error)})") from error
+    return tokenizer
 
 
-def _text(settings: Any, path: Path) -> str:
+def _tokens(tokenizer: Any, text: str) -> np.ndarray:
+    tokens: list[int] = []
+    for part in _PART.finditer(text):
+        tokens += tokenizer.encode_batch_fast([part[0]], add_special_tokens=False)[0].ids
+    return np.array(tokens, np.int64)
+
+
+def _text(reading: Reading, path: Path) -> str:
     """The text of a file. Raises UsageError unless its encoding is certain."""
-    try:
-        content = path.read_bytes()
-        if content.startswith(_GZIP_MARK):
-            content = gzip.decompress(content)
-    except (OSError, EOFError, zlib.error) as error:
-        raise _unusable(path, f"expected a readable, complete file ({error})") from error
-    marked = next((name for mark, name in _MARKS.items() if content.startswith(mark)), "utf-8")
-    encoding = settings.encoding or marked
-    try:
-        text = content.decode(encoding)
-    except LookupError as error:
-        raise settings.refusal(
-            "encoding", "expected an encoding that Python knows, such as 'cp1252'"
-        ) from error
-    except UnicodeDecodeError as error:
-        if other_format := what_is(path):
-            raise _unusable(path, f"expected a text file; it is {other_format}") from error
-        line = content.count(b"\n", 0, error.start) + 1
-        raise _unusable(
-            path,
-            f"expected text in {encoding}; line {line} has the byte 0x{content[error.start]:02x}; "
-            "set data.encoding to the file's encoding, such as 'cp1252' for Western text from Windows",
-        ) from error
-    if "\0" in text:
-        raise _unusable(
-            path,
-            "expected a text file; it contains NUL bytes, so try data.encoding = 'utf-16-le'",
-        )
+    encoding = reading.settings.encoding
+    with reading.peers.privately(path.name):
+        try:
+            with packed.opened(path) as stream:
+                content = stream.read()
+            encoding = encoding or dialect.encoding_of(
+                content[:1024], ("utf_8", "utf_16", "utf_32")
+            )
+            text = content.decode(encoding)
+            if "\0" in text:
+                raise UnicodeError("it contains NUL bytes")
+        except LookupError as error:
+            allowed = "expected an encoding that Python knows, such as 'cp1252'"
+            raise reading.settings.refusal("encoding", allowed) from error
+        except UnicodeError as error:
+            advice = "set data.encoding to the file's encoding, such as 'cp1252' or 'utf-16-le'"
+            allowed = f"expected text in {encoding} ({error}); {advice}"
+            raise UsageError("data file", str(path), allowed) from error
+        except (OSError, packed.ArchiveError) as error:
+            allowed = f"expected a readable, complete file ({error})"
+            raise UsageError("data file", str(path), allowed) from error
     return text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
-
-
-def _unusable(path: Path, allowed: str) -> UsageError:
-    return UsageError("data file", str(path), allowed)

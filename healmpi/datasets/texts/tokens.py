@@ -5,38 +5,26 @@ of llm.c. An npy file has one axis. Samples are cut as from other texts (passage
 files stay on disk. nanoGPT's meta.pkl is never loaded, since a pickle can run code.
 """
 
-from __future__ import annotations
-
 import re
-from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
-from numpy.lib.stride_tricks import sliding_window_view
 
 from healmpi.datasets import lazy_rows
-from healmpi.datasets.arrays.storage import MAGIC, header_in
-from healmpi.datasets.assembly import assemble
-from healmpi.datasets.columns import Columns
+from healmpi.datasets.arrays.storage import MAGIC, row_of_tokens
+from healmpi.datasets.assembly import Meaning
 from healmpi.datasets.data import Dataset
-from healmpi.datasets.plan import NextTokens, Plan, Planned
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.texts import passages
-from healmpi.datasets.texts.passages import Passage
 from healmpi.datasets.user_files import UserFile, UserFiles, part_of
-from healmpi.settings import UsageError
 
 _HEADERS = {(20240520, 1): "uint16", (20240801, 7): "uint32"}
 """The first two of the 256 int32 with which llm.c begins a file, and the type that they mean."""
 
 _HEADER_BYTES = 1024
 
-_OTHER_FORMATS = {
-    b"PK\x03\x04": "a zip file, such as torch.save writes",
-    b"\x80\x02\x8a\x0a": "a pickle, such as torch.save writes",
-    b"\x1f\x8b\x08": "compressed with gzip; unpack it",
-}
+_OTHER_FORMATS = re.compile(rb"PK\x03\x04|\x80\x02\x8a\x0a|\x1f\x8b\x08|[\t\n\r -~]{64,}\Z")
+"""Files of zip, pickle and gzip, and texts."""
 
 _LOOKED_AT = 2**20
 """Bytes at the beginning of a file that show its type."""
@@ -44,16 +32,8 @@ _LOOKED_AT = 2**20
 _HIGH_HALF = 16
 """The upper two bytes of a uint32 token are below this, since no vocabulary is larger than 2^20."""
 
-_FEWEST_TEXT_BYTES = 64
 _FEWEST_WIDE_BYTES = 128
-_FEW_RECORDS = 4
-"""Smaller files can look like a text, like wide tokens or like CIFAR's records by chance."""
-
-_CIFAR_CLASSES = {3073: 10, 3074: 20}
-"""Sizes of CIFAR's records, an image behind one or two labels, and the classes of the first label."""
-
-_BRIGHT = 128
-"""Pixels reach this value, but the upper bytes of the tokens of a small vocabulary do not."""
+"""Smaller files can look like wide tokens by chance."""
 
 
 def with_test_part(path: Path) -> UserFiles:
@@ -73,130 +53,65 @@ def _words(path: Path) -> tuple[str, ...]:
     return tuple(part_of(word) or word for word in re.split(r"([\W_]+)", path.name))
 
 
-def load(reading: Reading, files: UserFiles, seed: int) -> Dataset:
+def load(reading: Reading, files: UserFiles) -> Dataset:
     """The data set of files of tokens. Raises UsageError."""
-    data = assemble(reading, _planned(reading, files), seed)
-    return replace(data, is_running_text=True)
-
-
-def _planned(reading: Reading, files: UserFiles) -> Planned:
-    settings = reading.settings
     texts = [_mapped(reading, file.path) for file in files.files]
-    lengths = {index: len(text) for index, text in enumerate(texts)}
-    vocabulary = _vocabulary(reading, files, texts)
-
-    train, test = passages.of_parts(settings, files, dict(enumerate(texts)))
-    if not (train and test):
-        raise settings.refusal(
-            "context",
-            "the files are too short for one training sample and one test sample: the "
-            f"shortest has {min(lengths.values())} tokens; use a smaller number or longer texts",
-        )
-    has_owners = len(files.owners) > 1
-    plan = passages.plan_for(
-        files,
-        lengths,
-        context=settings.context,
-        targets=NextTokens(vocabulary),
-        owners=passages.owners_of(files, files.file_order(reading)) if has_owners else None,
-        description=_description(files, texts),
-    )
-    is_large = sum(text.nbytes for text in texts) >= lazy_rows.LEAST_MAPPED_BYTES
-    parts = [_columns(plan, part, settings.context, is_large) for part in (train, test)]
-    return Planned(plan, parts)
-
-
-def _description(files: UserFiles, texts: Sequence[np.ndarray]) -> list[str]:
-    types = sorted({text.dtype.name for text in texts})
-    tests = [file.path.name for file in files.files if file.is_test]
-    test_part = f"test part: {tests[0]}" if len(tests) == 1 else ""
-    return [" and ".join(types), test_part]
-
-
-def _columns(plan: Plan, part: Sequence[Passage], context: int, is_large: bool) -> Columns:
-    # Each row has the inputs of a sample, and the token that follows the last one.
-    views = [sliding_window_view(passage.tokens, context + 1)[::context] for passage in part]
-    rows = lazy_rows.joined([*map(lazy_rows.fixed, views)]) if is_large else np.concatenate(views)
-    x = lazy_rows.changed(rows, lambda block: block[:, :-1].astype(np.int64))
-    y = lazy_rows.changed(rows, lambda block: block[:, 1:].astype(np.int64))
-    return passages.columns_of(plan, part, x, y)
-
-
-def _vocabulary(reading: Reading, files: UserFiles, texts: Sequence[np.ndarray]) -> int:
-    """The number of different tokens."""
     stated = reading.settings.vocabulary
     largest = 0
     for file, text in zip(files.files, texts, strict=True):
-        name = file.path.name
         if text.dtype.kind == "i" and (least := text.min()) < 0:
-            raise reading.refused(f"expected tokens from 0; {name} contains {least}")
+            raise reading.refused(f"expected tokens from 0; {file.path.name} contains {least}")
         largest = max(largest, int(text.max()))
         if 0 < stated <= largest:
-            allowed = f"expected at least {largest + 1}, since {name} has the token {largest}"
+            allowed = (
+                f"expected at least {largest + 1}, since {file.path.name} has the token {largest}"
+            )
             raise reading.settings.refusal("vocabulary", allowed)
-    return stated or largest + 1
-
-
-# The tokens of one file. `begin` stands for its first bytes.
+    tests = [file.path.name for file in files.files if file.is_test]
+    types = " and ".join(sorted({text.dtype.name for text in texts}))
+    has_owners = len(files.owners) > 1
+    meaning = Meaning(
+        classes=stated or largest + 1,
+        owners=files.owners if has_owners else (),
+        file_order=files.file_order(reading) if has_owners else None,
+        source=[types, f"test part: {tests[0]}" if len(tests) == 1 else ""],
+    )
+    is_large = sum(text.nbytes for text in texts) >= lazy_rows.LEAST_MAPPED_BYTES
+    return passages.load(reading, files, dict(enumerate(texts)), meaning, is_large)
 
 
 def _mapped(reading: Reading, path: Path) -> np.ndarray:
     """The tokens of a file, as a memory map."""
     with path.open("rb") as file:
         begin = file.read(_LOOKED_AT)
-    try:
-        if begin.startswith(MAGIC):
-            return _mapped_npy(reading, path)
-        return _mapped_bin(reading, path, begin)
-    except UsageError:
-        raise
-    except (OSError, ValueError) as error:
-        raise reading.refused(f"expected {path.name} to be readable and whole ({error})") from error
-
-
-def _mapped_npy(reading: Reading, path: Path) -> np.ndarray:
-    header = header_in(path)
-    if header is None or len(header.shape) != 1 or header.dtype.kind not in "iu":
-        advice = "for other arrays set data.dataset = 'npz'"
-        raise reading.refused(f"expected one row of whole numbers in {path.name}; {advice}")
-    return header.mapped(path)
-
-
-def _mapped_bin(reading: Reading, path: Path, begin: bytes) -> np.ndarray:
-    type_in_option = reading.settings.token_type
+    if begin.startswith(MAGIC):
+        if (row := row_of_tokens(path)) is None:
+            raise reading.refused(f"expected one complete row of whole numbers in {path.name}")
+        return row
+    stated = reading.settings.token_type
     size = path.stat().st_size
-    if not type_in_option and (other_format := _other_format(begin, size)):
-        raise reading.refused(
-            f"expected tokens, as nanoGPT writes them; {path.name} is {other_format}"
-        )
-
+    # CIFAR's records are an image behind one or two labels.
+    is_cifar = size > 2**14 and any(
+        not size % step and max(begin[::step]) < 20 for step in (3073, 3074)
+    )
+    if not stated and (_OTHER_FORMATS.match(begin) or (is_cifar and max(begin[3::2]) > 127)):
+        allowed = f"expected tokens, as nanoGPT writes them; {path.name} has another format"
+        raise reading.refused(f"{allowed}; if it has tokens, set data.token_type")
     magic, version, count = np.frombuffer(begin[:12].ljust(12, b"\0"), "<i4").tolist()
-    type_in_header = _HEADERS.get((magic, version))
-    dtype = np.dtype(type_in_header or type_in_option or _type_of(begin)).newbyteorder("<")
-    start = _HEADER_BYTES if type_in_header else 0
-    if type_in_header:
-        reading.require(
-            size == start + count * dtype.itemsize,
-            f"expected the {count} tokens that the header names; {path.name} has "
-            f"{(size - start) // dtype.itemsize}",
-        )
+    in_header = _HEADERS.get((magic, version))
+    dtype = np.dtype(in_header or stated or _type_of(begin)).newbyteorder("<")
+    start = _HEADER_BYTES if in_header else 0
+    present, rest = divmod(size - start, dtype.itemsize)
     reading.require(
-        size > start and size % dtype.itemsize == 0,
+        not in_header or present == count,
+        f"expected the {count} tokens that the header names; {path.name} has {present}",
+    )
+    reading.require(
+        present > 0 and not rest,
         f"expected tokens of {dtype.itemsize} bytes each ({dtype.name}); {path.name} has {size} "
         "bytes; if it is whole, set data.token_type",
     )
     return np.asarray(np.memmap(path, dtype, "r", start))
-
-
-def _other_format(begin: bytes, size: int) -> str:
-    """What a file is that begins so, if it surely holds no tokens; else ''."""
-    if len(begin) >= _FEWEST_TEXT_BYTES and re.fullmatch(rb"[\t\n\r\x20-\x7e]*", begin):
-        return "a text; to predict its characters, set data.dataset = 'text'"
-    for record_bytes, classes in _CIFAR_CLASSES.items():
-        has_records = size % record_bytes == 0 and size > _FEW_RECORDS * record_bytes
-        if has_records and max(begin[::record_bytes]) < classes and max(begin[3::2]) >= _BRIGHT:
-            return "a file of CIFAR; set data.folder to its folder"
-    return next((name for mark, name in _OTHER_FORMATS.items() if begin.startswith(mark)), "")
 
 
 def _type_of(begin: bytes) -> str:

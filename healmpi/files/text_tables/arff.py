@@ -3,12 +3,8 @@
 The line `@data` becomes the names of the columns. Other declarations and comments become empty.
 """
 
-from __future__ import annotations
-
-import io
 import re
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 _VALUE = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
 _ATTRIBUTE = re.compile(rf"@attribute\s+({_VALUE}|[^\s{{]+)\s*(.*)", re.IGNORECASE)
@@ -21,38 +17,14 @@ class ArffError(ValueError):
     """An ARFF file is malformed. The message completes "expected ..."."""
 
 
-def is_arff(begin: bytes) -> bool:
-    """Whether a file that begins with these bytes is in ARFF."""
-    lines = map(bytes.strip, begin.removeprefix(b"\xef\xbb\xbf").splitlines())
-    first = next((line for line in lines if line and not line.startswith(b"%")), b"")
-    return first.lower().split()[:1] == [b"@relation"]
+def is_arff(start: Iterable[str]) -> bool:
+    """Whether a file that begins with these lines is in ARFF."""
+    first = next((line for line in map(str.strip, start) if line and line[0] != "%"), "")
+    return first.lower().split()[:1] == ["@relation"]
 
 
-def as_csv(lines: Iterable[str]) -> io.TextIOWrapper:
-    """The csv text for the lines of an ARFF file. Reading it raises ArffError."""
-    return io.TextIOWrapper(io.BufferedReader(Translated(lines)), "utf-8", newline="")
-
-
-class Translated(io.RawIOBase):
-    """The bytes behind `as_csv`."""
-
-    def __init__(self, lines: Iterable[str]):
-        self._lines = _csv_lines(lines)
-        self._rest = bytearray()
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        while len(self._rest) < len(buffer) and (line := next(self._lines, None)) is not None:
-            self._rest += f"{line}\n".encode()
-        count = min(len(buffer), len(self._rest))
-        buffer[:count] = self._rest[:count]
-        del self._rest[:count]
-        return count
-
-
-def _csv_lines(lines: Iterable[str]) -> Iterator[str]:
+def as_csv(lines: Iterable[str]) -> Iterator[str]:
+    """The csv lines for the lines of an ARFF file. Raises ArffError."""
     numbered = enumerate(map(str.strip, lines), 1)
     names = list[str]()
     zeros = list[str]()
@@ -67,7 +39,7 @@ def _csv_lines(lines: Iterable[str]) -> Iterator[str]:
             names.append(_quoted(name))
             # In a sparse line, a missing category is the first one.
             zeros.append(_cells(kind.strip("{}"), number)[0] if kind.startswith("{") else "0")
-        yield "sep=," if number == 1 else ""
+        yield "\n"
     else:
         raise ArffError("an ARFF file with a line '@data'")
     for number, line in numbered:

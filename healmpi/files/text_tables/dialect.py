@@ -1,90 +1,44 @@
-"""Reads text tables (csv) as written by spreadsheets, databases and data repositories.
+"""Splits text tables (csv) as spreadsheets, databases and data repositories write them.
 
-Columns are separated by commas, semicolons, tabs, bars or spaces. Numbers have a decimal point or a
-decimal comma. The text is UTF-8, UTF-16 or Windows-1252, plain or compressed (packed.py), and can
-be in ARFF (arff.py). Python's csv module splits the lines (RFC 4180).
+Columns are separated by commas, semicolons, tabs, bars or spaces. The text is UTF-8, UTF-16 or
+Windows-1252, plain or compressed (packed.py), and can be in ARFF (arff.py).
 
 `csv.Sniffer` does not find the separator: it misreads tables with units, decimal commas or spaces.
 """
 
-from __future__ import annotations
-
-import codecs
 import contextlib
 import csv
-import functools
 import io
 import itertools
-import math
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from . import arff, packed
-from .recognition import IN_WORDS, format_of, kind_of
+import numpy as np
 
-SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "spaces"}
+from . import arff, numbers, packed
 
+SEPARATORS = ",;\t| "
 LONGEST_LINE = 2**26
-"""Limit on the length of a line, in characters. A line with 20,000 columns has about 200,000."""
+MOST_COLUMNS = 100_000
 
-# So much of a file is used to detect separator and decimal mark.
 _HEAD_LINES = 200
+_FEWEST_HEAD_LINES = 5
 _HEAD_CHARACTERS = 2**20
+"""So much of a file shows its separator and its header."""
 
-_FIRST_BYTES = 2**17  # used to detect the format
+_FITTING = 0.8
+"""A separator must give lines of one width at least this often, relative to the best one."""
 
-_RAGGED = 0.8
-"""The best separator is in doubt if a smaller share of the lines has the same width."""
-
-_FITTING = 0.9
-"""Another separator replaces it if it gives this share of the lines the same width."""
-
-_COMMENT = re.compile(r"[#%]+(\s|$)|%")
-
-MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "nan", "null", "\\n"})
-"""Cell contents that mean a missing value, in lower case."""
-
-NO_NUMBER = frozenset(
-    {
-        *("-", "--", "–", "—", ".", "n.a.", "n.a", "n. a.", "k.a.", "k.a", "k. a.", "<na>"),
-        *("unknown", "unbekannt", "missing", "not available"),
-    }
-)
-"""Marks for a missing number, in lower case. In a column of texts they can be a category."""
-
-_TRUTHS = {"true": 1.0, "false": 0.0}
-
-_GROUPED = {
-    ".": re.compile(r"[+-]?\d{1,3}(?:[, \u00a0\u2009\u202f'’]\d{3})+(?:\.\d*)?"),
-    ",": re.compile(r"[+-]?\d{1,3}(?:[. \u00a0\u2009\u202f'’]\d{3})+(?:,\d*)?"),
+_COMMENT = re.compile(r"[#%]+(\s|$)|%|```")
+_OTHER_FORMATS = {
+    r"version https://git-lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
+    r"(?i)\s*<(!doctype html|html|\?xml)": "a web page or XML; download the data file itself",
+    r"[+-]?[\d.]+( \d+:\S+){2}|[^\n]*[\0-\x08]": f"in another format; {packed.CONVERT}",
 }
-"""For each decimal mark: the pattern of a number with a thousands separator."""
-
-_PLAIN = re.compile(r"-?[0-9]+(?:\.[0-9]+)?")
-_POINTED = re.compile(r"-?[0-9]+\.(?:[0-9]{1,2}|[0-9]{4,})")
-"""The most usual numbers, and those that surely have a decimal point. Testing them is quick."""
-
-_MARKED = re.compile(r"[+-]?[\d \u00a0\u2009\u202f'’]*(?:[.,]\d+)+(?:[eE][+-]?\d+)?")
-_DOUBTFUL = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
-"""Numbers with two meanings: 1.234 can be 1234, or a number between 1 and 2."""
-
-_UNITS = (
-    "% ‰ ° °C °F kg mg µg lb oz km cm mm µm nm mi ft in ml cl "
-    "year yr month week day hour hr minute min second sec ms µs ns "
-    "Hz kHz MHz GHz kB MB GB TB kW MW kWh mV mA km/h mph m/s mg/dl mmol/l "
-    "bpm mmHg hPa bar kcal € USD EUR GBP"
-)
-_LETTERS = "gmlLhs"
-"""Single-letter units. Other letters, as in 1B and 2B, are more often part of a code."""
-
-_QUANTITY = re.compile(
-    r"(?P<sign>[+−-]?)(?P<before>[$€£¥]|[<>]=?|[≤≥])?\s*(?P<number>[+−-]?[\d.,][\d.,'’ \u00a0\u2009\u202f]*(?:[eE][+-]?\d+)?)"
-    rf"\s*(?:(?P<unit>(?i:{'|'.join(map(re.escape, sorted(_UNITS.split(), key=len, reverse=True)))})|[{_LETTERS}])s?)?"
-)
-_FRACTION = re.compile(r"\d+ ?/ ?\d+")
+"""How files begin that are no text tables. The last pattern is libsvm, or binary."""
 
 
 class TableError(ValueError):
@@ -92,420 +46,202 @@ class TableError(ValueError):
 
 
 class DoubtfulNumbers(TableError):
-    """The numbers can be read with a decimal point or with a decimal comma.
-
-    - cell: one that has two meanings
-    """
-
-    def __init__(self, message: str, cell: str = ""):
-        super().__init__(message)
-        self.cell = cell
+    """The numbers can be read with a decimal point or with a decimal comma."""
 
 
 class Line(NamedTuple):
-    """A line of a table.
+    """A line of a table. number: in the file, from 1."""
 
-    - number: line number in the file, from 1; if the table spans several files, a string with the
-      line number and the file name
-    """
-
-    number: Any
+    number: int
     cells: list[str]
+
+    @property
+    def filled(self) -> int:
+        """The number of cells that are not blank."""
+        return sum(map(bool, map(str.strip, self.cells)))
 
 
 class Table(NamedTuple):
     """An open table.
 
-    - separator: the character between columns
     - decimal: the decimal mark; '' if the first lines do not contain one
-    - head: the first non-empty lines, excluding any titles above the table
-    - lines: all lines; they can be read only once
-    - has_names: whether the format says that the first line has the names of the columns
+    - head: the first lines that are not blank, without titles and comments
+    - rows: all lines from the first of these on, also blank ones; they can be read only once
+    - encoding, most_lines: of the file
     """
 
     separator: str
     decimal: str
-    head: tuple[Line, ...]
-    lines: Iterator[Line]
-    has_names: bool = False
+    head: Sequence[Line]
+    rows: Iterator[Line]
+    is_arff: bool
+    encoding: str
+    most_lines: int
 
-    def number(self, cell: str, unit: str = "") -> float:
-        """The number in a cell; NaN if the cell is empty.
+    @property
+    def lines(self) -> Iterator[Line]:
+        """Those of `rows` that are not blank."""
+        return (line for line in self.rows if line.filled)
 
-        - unit: the unit that the number must have
-
-        Raises ValueError.
-        """
-        return number_in(cell, unit, self.decimal)
-
-
-def number_in(cell: str, unit: str, decimal: str) -> float:
-    """Like `number`, for a cell that must have this unit, if one is given."""
-    if unit and cell.strip().casefold() not in MISSING:
-        cell, own_unit = quantity(cell)
-        if own_unit != unit:
-            raise ValueError(f"{cell!r} is not a number in {unit}")
-    return number(cell, decimal)
-
-
-def quantity(cell: str) -> tuple[str, str]:
-    """Split a cell into a number and its unit.
-
-    Examples: 12.5 % gives ('12.5', '%'), $3 gives ('3', '$'), <5 gives ('5', '<'), and the fraction
-    1/2 gives ('1/2', '/'). Without a unit the result is the cell and ''. The first element of the
-    result is not necessarily a valid number.
-    """
-    if _PLAIN.fullmatch(cell):
-        return cell, ""
-    text = cell.strip()
-    if _FRACTION.fullmatch(text):
-        return text, "/"
-    match = _QUANTITY.fullmatch(text)
-    if not match:
-        return cell, ""
-    unit = f"{match['before'] or ''}{match['unit'] or ''}"
-    return (f"{match['sign']}{match['number'].strip()}", unit) if unit else (cell, "")
-
-
-def number(cell: str, decimal: str) -> float:
-    """The number in a cell; NaN if the cell is empty.
-
-    - decimal: the decimal mark; '': commas are not allowed
-
-    Raises ValueError.
-    """
-    if decimal != "," and _PLAIN.fullmatch(cell):
-        return float(cell)
-    text = cell.strip().replace("−", "-")
-    if text.casefold() in MISSING:
-        return float("nan")
-    if text.casefold() in _TRUTHS:
-        return _TRUTHS[text.casefold()]
-    if "_" in text:
-        raise ValueError(f"{cell!r} is not a number")  # although Python accepts it
-    if decimal and _GROUPED[decimal].fullmatch(text):
-        text = re.sub(rf"[^\d{decimal}+-]", "", text)
-    elif decimal == "," and "." in text:
-        raise ValueError(f"{cell!r} has a decimal point, but others have a decimal comma")
-    return float(text.replace(decimal or ".", "."))
-
-
-def _named_format(path: Path) -> str:
-    kind = format_of(path).kind
-    return IN_WORDS.get(kind, f"in the format {kind}; save its table as csv") if kind else ""
+    def number(self, cell: str) -> float:
+        """The number in a cell; NaN if the cell is empty. Raises ValueError."""
+        return numbers.number(cell, self.decimal)
 
 
 @contextlib.contextmanager
-def opened(
-    path: Path,
-    decimal: str = "",
-    separator: str = "",
-    dropped: Sequence[str | int] = (),
-    what_is: Callable[[Path], str] = _named_format,
-) -> Iterator[Table]:
-    """Context manager: open the table in a file.
+def opened(path: Path, decimal: str = "", separator: str = "") -> Iterator[Table]:
+    """Context manager: open the table in a file. Raises TableError, also while lines are read.
 
-    - decimal: decimal mark, '.' or ','; empty: detect it
-    - separator: the character between columns; empty: detect it
-    - dropped: columns that will not be used, by name or number from 1
-    - what_is: describes a file of another format, to follow "it is"
-
-    Raises TableError, also while lines are read.
+    - decimal, separator: '' to detect them. A separator that the file lacks is detected too
     """
-    with text_of(path, what_is) as text:
-        is_arff = isinstance(getattr(text.buffer, "raw", None), arff.Translated)
-        start = list(_start(text, is_arff))
-        separator = separator if separator and not is_arff else _separator(start)
-        head = _without_titles(list(split(start, separator, strict=False)))
-        width = _usual([line.cells for line in head])
-        head[1:] = [line for line in head[1:] if not is_comment(line, width)]
-        decimal = decimal or ("." if is_arff else _decimal(head, separator, _places(head, dropped)))
-        first = head[0].number if head else 1
-        every = split(itertools.chain(start, lines_of(text)), separator)
-        lines = (line for line in every if line.number >= first)
-        yield Table(separator, decimal, tuple(head), lines, is_arff)
-
-
-@contextlib.contextmanager
-def text_of(
-    path: Path, what_is: Callable[[Path], str] = _named_format
-) -> Iterator[io.TextIOWrapper]:
-    """Context manager: the text in a file. Raises TableError, also while it is read."""
     try:
-        with path.open("rb") as raw, packed.unpacked(raw) as stream:
-            first = stream.read(_FIRST_BYTES)
-            if kind_of(first, path.name) and (what := what_is(path)):
-                raise TableError(f"a text file with one line per sample; it is {what}")
-            stream.seek(0)
-            with _text(stream, first[:64]) as text:
-                yield arff.as_csv(lines_of(text)) if arff.is_arff(first) else text
-    except UnicodeDecodeError as error:
-        raise TableError(f"text in UTF-8, UTF-16 or Windows-1252 ({error.reason})") from error
-    except csv.Error as error:
-        raise TableError(f"a valid csv table ({error})") from error
-    except packed.ManyFiles as error:
-        raise TableError(f"{error}; it is {what_is(path)}") from error
+        with packed.opened(path) as stream:
+            encoding, most_lines = _survey(stream)
+        with packed.opened(path) as stream, io.TextIOWrapper(stream, encoding, newline="") as file:
+            text = itertools.chain([file.readline().removeprefix("\ufeff")], file)
+            start = list(_start(text))
+            for pattern, what in _OTHER_FORMATS.items():
+                if re.match(pattern, "".join(start[:1])[:1000]):
+                    raise TableError(f"a text file with one line per sample; it is {what}")
+            if is_arff := arff.is_arff(start):
+                text = arff.as_csv(itertools.chain(start, text))
+                start = list(_start(text))
+            if is_arff or not (separator and separator in "".join(start).replace("\t", "\t ")):
+                separator = "," if is_arff else _separator(start)
+            head = _without_titles(_filled(start, separator))
+            if head and len(head[-1].cells) > MOST_COLUMNS:
+                raise too_wide(len(head[-1].cells))
+            first = head[0].number if head else 1
+            every = _split(itertools.chain(start, text), separator)
+            rows = (line for line in every if line.number >= first)
+            decimal = decimal or _decimal(head, separator)
+            yield Table(separator, decimal, head, rows, is_arff, encoding, most_lines)
+    except UnicodeError as error:
+        raise TableError(f"text in one of UTF-8, UTF-16 and Windows-1252 ({error})") from error
     except (packed.ArchiveError, arff.ArffError) as error:
         raise TableError(str(error)) from error
     except OSError as error:
         raise TableError(f"a readable, complete file ({error})") from error
 
 
-def is_number(cell: str, decimal: str) -> bool:
-    """Whether a cell contains a number."""
-    try:
-        return not math.isnan(number(cell, decimal))
-    except ValueError:
-        return False
+def too_wide(width: int) -> TableError:
+    """The error for a table with more than MOST_COLUMNS."""
+    advice = "if each column is a sample, transpose it; else save it as an npz file"
+    return TableError(f"at most {MOST_COLUMNS:,} columns; the table has {width:,}; {advice}")
 
 
-# Read text.
+def encoding_of(content: bytes, possible: Sequence[str]) -> str:
+    """Which of these encodings some bytes have; the first if they have none."""
+    from charset_normalizer import from_bytes
+
+    match = from_bytes(content, cp_isolation=list(possible), threshold=1).best()
+    return match.encoding if match else possible[0]
 
 
-def _one_byte_each(error: UnicodeError) -> tuple[str, int]:
-    """Decode bytes that are not UTF-8 as Windows-1252."""
-    assert isinstance(error, UnicodeDecodeError)
-    return error.object[error.start : error.end].decode("cp1252"), error.end
+def usual_width(lines: Iterable[Line]) -> int:
+    """The most frequent number of columns; in a tie, the largest."""
+    counts = Counter(len(line.cells) for line in lines)
+    return max(counts, key=lambda width: (counts[width], width), default=0)
 
 
-codecs.register_error("healmpi_windows", _one_byte_each)
+def is_comment(line: Line, width: int) -> bool:
+    """Whether a line within or below a table with so many columns is a comment."""
+    return len(line.cells) != width and bool(_COMMENT.match(line.cells[0]))
 
 
-def _text(stream: Any, begin: bytes) -> io.TextIOWrapper:
-    if begin.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return io.TextIOWrapper(stream, "utf-16", newline="")
-    if b"\0" in begin:
-        raise TableError("a text file with one line per sample; this file is not text")
-    return io.TextIOWrapper(stream, "utf-8-sig", errors="healmpi_windows", newline="")
+def _survey(stream: io.BufferedIOBase) -> tuple[str, int]:
+    """The encoding of a text, by the first block that is not ASCII, and a bound on its lines."""
+    encoding = ""
+    lines = 1
+    while block := stream.read(_HEAD_CHARACTERS):
+        rest = stream.readline(LONGEST_LINE)
+        if len(rest) == LONGEST_LINE and b"\r" not in rest:
+            raise TableError(f"lines of less than {LONGEST_LINE} characters")
+        block += rest + stream.read(1 if b"\0" in block[:4] else 0)  # a line end of UTF-16
+        lines += sum(np.count_nonzero(np.frombuffer(block, np.uint8) == end) for end in b"\r\n")
+        if not (encoding or block.isascii()):
+            encoding = encoding_of(block, ("utf_8", "utf_16", "cp1252"))
+    return encoding or "utf_8", int(lines)
 
 
-def line_of(text: io.TextIOWrapper) -> str:
-    """Read the rest of a line. Raises TableError if it is too long."""
-    line = text.readline(LONGEST_LINE)
-    if len(line) == LONGEST_LINE:
-        raise TableError(f"lines of less than {LONGEST_LINE} characters")
-    return line
-
-
-def lines_of(text: io.TextIOWrapper) -> Iterator[str]:
-    """Read the remaining lines. Raises TableError if one is too long."""
-    return iter(functools.partial(line_of, text), "")
-
-
-def _start(text: io.TextIOWrapper, is_arff: bool) -> Iterator[str]:
-    """Read the first lines. The many lines that declare the columns in ARFF do not count."""
+def _start(text: Iterator[str]) -> Iterator[str]:
+    """Read the first lines. Empty ones do not count."""
     count = characters = 0
-    for line in lines_of(text):
+    for line in text:
         yield line
-        if not is_arff or line != "\n":
-            count += 1
+        count += line != "\n"
         characters += len(line)
-        if count == _HEAD_LINES or characters > _HEAD_CHARACTERS:
+        if count == _HEAD_LINES or (count >= _FEWEST_HEAD_LINES and characters > _HEAD_CHARACTERS):
             return
 
 
-# Split lines into columns.
-
-
-def split(
-    text: Iterable[str], separator: str, skipped: int = 0, until: int = 0, strict: bool = True
-) -> Iterator[Line]:
-    """All lines that are not empty. Raises TableError.
-
-    - skipped: the number of lines of the file before `text`
-    - until: if not 0, stop once the line with this number is read, and add a Line without cells
-      that has the number of the last line read
-    """
+def _split(text: Iterable[str], separator: str, strict: bool = True) -> Iterator[Line]:
+    """All lines that have a cell. Raises TableError."""
     if separator == " ":
         text = (line.replace("\t", " ").strip() for line in text)
     reader = csv.reader(
         text, delimiter=separator, skipinitialspace=separator != "\t", strict=strict
     )
     while True:
-        before = skipped + reader.line_num
-        if 0 < until <= before:
-            yield Line(before, [])
-            return
+        number = reader.line_num + 1
         # A cell can be a document. The limit is that of the whole process, so it is restored.
         limit = csv.field_size_limit(LONGEST_LINE)
         try:
-            cells = next(reader)
-        except StopIteration:
-            return
+            cells = next(reader, None)
         except csv.Error as error:
-            name = SEPARATORS.get(separator, repr(separator))
-            raise TableError(
-                f"columns separated by {name} in line {before + 1} ({error})"
-            ) from error
+            raise TableError(f"quotes around whole cells in line {number} ({error})") from error
         finally:
             csv.field_size_limit(limit)
-        # Excel can write the separator into the first line, as in "sep=;". It also writes
-        # separators where cells have been cleared.
-        if any(map(str.strip, cells)) and not (before == 0 and cells[0].startswith("sep=")):
-            yield Line(skipped + reader.line_num, cells)
+        if cells is None:
+            return
+        if cells and not (number == 1 and cells[0].startswith("sep=")):
+            yield Line(number, cells)
 
 
-def has_width(line: Line, width: int) -> bool:
-    """Whether a line has so many cells, not counting further empty ones."""
-    return len(line.cells) >= width and not any(map(str.strip, line.cells[width:]))
-
-
-def is_comment(line: Line, width: int) -> bool:
-    """Whether a line within or below a table with so many columns is a comment."""
-    return bool(_COMMENT.match(line.cells[0])) and not has_width(line, width)
+def _filled(start: Sequence[str], separator: str) -> list[Line]:
+    return [line for line in _split(start, separator, strict=False) if line.filled]
 
 
 def _separator(start: Sequence[str]) -> str:
-    """Detect the separator.
-
-    The best separator yields the most cells that are numbers and the fewest that contain another
-    separator. In a tie, the first in SEPARATORS wins. But one that gives no table, as the spaces
-    and commas within sentences do, loses to one that does.
-    """
-    declared = re.fullmatch(r'"?sep=([^"\r])"?\s*', start[0].lstrip("\ufeff")) if start else None
-    if declared:
+    """Of the separators that give a table, the one with the most numbers; else Excel's own."""
+    if declared := re.fullmatch(r'"?sep=([^"\r])"?\s*', start[0]):
         return declared[1]
-    tables = _tables_by_separator(start)
-    if len(tables) == 1 and " " not in tables:
-        return next(iter(tables))
-    shares = dict.fromkeys(SEPARATORS, -1.0)
-    shares |= {separator: _share(lines, separator) for separator, lines in tables.items()}
-    best, *others = sorted(shares, key=lambda separator: -shares[separator])
-    if best in tables and _fit(start, tables[best], best) >= _RAGGED:
-        return best
-    top = next((line.number for line in _without_titles(tables.get(best, []))), len(start))
-    for separator in others:
-        if separator == " " or separator not in tables:
-            continue
-        lines = tables[separator]
-        begins_as_early = all(line.number <= top for line in _without_titles(lines)[:1])
-        if begins_as_early and _fit(start, lines, separator) >= _FITTING:
-            return separator
-    return best
+    text = "".join(start).replace("\t", "\t ")
+    bodies = {}
+    for separator in filter(text.__contains__, SEPARATORS):
+        lines = _filled(start, separator)
+        if (width := usual_width(lines)) > 1:
+            bodies[separator] = [line for line in lines if len(line.cells) == width]
+    most = max(map(len, bodies.values()), default=0)
+    fitting = [separator for separator, body in bodies.items() if len(body) >= _FITTING * most]
+    if len(fitting) < 2:
+        return next(iter(fitting), ",")
+    return max(fitting, key=lambda separator: _merit(bodies[separator], separator))
 
 
-def _tables_by_separator(start: Sequence[str]) -> dict[str, list[Line]]:
-    """The first lines as each separator splits them, if it gives several columns."""
-    text = "".join(start)
-    tables = {}
-    for separator in SEPARATORS:
-        if separator in text or (separator == " " and "\t" in text):
-            lines = list(split(start, separator, strict=False))
-            if _usual(line.cells for line in lines) > 1:
-                tables[separator] = lines
-    return tables
-
-
-def _share(lines: Sequence[Line], separator: str) -> float:
-    """The share of cells that are numbers, less the share of those with another separator."""
-    width = _usual(line.cells for line in lines)
-    others = SEPARATORS.keys() - {separator, " "}
-    points = 0
-    cells = Counter(cell for line in lines if len(line.cells) == width for cell in line.cells)
-    for cell, count in cells.items():
-        plain = quantity(cell)[0]
-        if is_number(plain, ".") or is_number(plain, ","):
-            points += count
-        elif not others.isdisjoint(cell):
-            points -= count
-        if separator == " " and not cell[:1].isdecimal() and quantity(f"1{cell}")[1]:
-            points -= 2 * count  # "5 kg" is one cell
-    return points / sum(bool(cell.strip()) for line in lines for cell in line.cells)
-
-
-def _fit(start: Sequence[str], lines: list[Line], separator: str) -> float:
-    """The share of samples with the usual width; 0 if quotes do not enclose whole cells."""
-    body = _without_titles(lines)[1:]
-    try:
-        # The last line can end within quotes.
-        list(split(start[: lines[-2].number if lines[1:] else 0], separator))
-    except TableError:
-        return 0.0
-    width = _usual(line.cells for line in body)
-    fits = [has_width(line, width) for line in body if not is_comment(line, width)]
-    return sum(fits) / len(fits) if fits else 1.0
-
-
-def _usual(lines: Iterable[Sequence[str]]) -> int:
-    """The most frequent number of columns; in a tie, the largest."""
-    counts = Counter(map(len, lines))
-    return max(counts, key=lambda width: (counts[width], width), default=0)
+def _merit(lines: Sequence[Line], separator: str) -> tuple[float, int]:
+    """The share of cells that are numbers, less that of cells with another separator."""
+    others = set(SEPARATORS) - {separator, " "}
+    cells = [cell for line in lines for cell in line.cells[:50] if cell.strip()]
+    points = sum(1 if numbers.is_number(cell) else -(not others.isdisjoint(cell)) for cell in cells)
+    return round(points / max(1, len(cells)), 1) - (separator == " ") / 2, len(lines)
 
 
 def _without_titles(head: list[Line]) -> list[Line]:
-    """Remove titles and comments above the table."""
-    width = _usual([line.cells for line in head])
-    while head and _is_comment_above(head[0].cells, width):
-        head = head[1:]
-    filled = [sum(map(bool, map(str.strip, line.cells))) > 1 for line in head]  # several cells
-    is_table = width > 1 and any(
-        several and len(line.cells) == width for several, line in zip(filled, head, strict=True)
-    )
-    return head[filled.index(True) :] if is_table else head
+    """The lines from the first with several cells on, without comments."""
+    width = usual_width(head)
+    for at, line in enumerate(head):
+        # A comment with a cell for each column has their names, as `numpy.savetxt` writes them.
+        names = line.cells[1:] if line.cells[0] == "#" else line.cells
+        is_remark = line.cells[0].startswith(("#", "%")) and len(names) != width
+        if not is_remark and line.filled > min(1, width - 1):
+            return [line, *(below for below in head[at + 1 :] if not is_comment(below, width))]
+    return head
 
 
-def _is_comment_above(cells: Sequence[str], width: int) -> bool:
-    """A comment with a cell for each column has their names, as `numpy.savetxt` writes them."""
-    names = cells[1:] if cells[0] == "#" else cells
-    return cells[0].startswith(("#", "%")) and len(names) != width
-
-
-def _places(head: Sequence[Line], columns: Sequence[str | int]) -> set[int]:
-    """The indices of columns that are given by name or number from 1, as far as they exist."""
-    names = [cell.strip() for line in head[:1] for cell in line.cells]
-    if len(names) + 1 == _usual(line.cells for line in head[1:]) and head[1].cells[-1].strip():
-        names.insert(0, "")  # R writes no name for the column of row names
-    return {
-        names.index(column) if column in names else int(column) - 1
-        for column in columns
-        if column in names or str(column).isdecimal()
-    }
-
-
-def _decimal(head: Sequence[Line], separator: str, dropped: set[int]) -> str:
-    """Detect the decimal mark. Raises TableError if it is ambiguous.
-
-    - dropped: columns that count only if the others show no mark
-    """
-    marks, doubtful = _marks(cell for line in head for cell in line.cells)
-    if len(marks) > 1 and dropped:
-        used = (cell for line in head for at, cell in enumerate(line.cells) if at not in dropped)
-        marks = sure_marks(used) or marks
-    if len(marks) == 1:
-        return marks.pop()
-    if not marks and ("," in doubtful or ("." in doubtful and separator == ";")):
-        cell = doubtful.get(",") or doubtful["."]
-        raise DoubtfulNumbers(
-            f"{cell!r} can mean {re.sub('[.,]', '', cell)} or {cell.replace(',', '.')}", cell
-        )
-    return "." if marks or doubtful else ""
-
-
-def mark_in(cells: Iterable[str]) -> str:
-    """The decimal mark of the texts in a table with types: ',' or '.'. Raises DoubtfulNumbers."""
-    return _decimal([Line(0, [*cells])], "", set()) or "."
-
-
-def sure_marks(cells: Iterable[str]) -> set[str]:
-    """The decimal marks that cells surely have."""
-    marks, _ = _marks(cells)
-    return marks
-
-
-def _marks(cells: Iterable[str]) -> tuple[set[str], dict[str, str]]:
-    """The decimal marks that cells surely have, and for each mark the first cell that may have it."""
-    different = dict.fromkeys(cells)
-    others = list(itertools.filterfalse(_POINTED.fullmatch, different))
-    marks = {"."} if len(others) < len(different) else set()
-    doubtful: dict[str, str] = {}
-    for cell in (quantity(cell)[0].strip() for cell in others):
-        if not _MARKED.fullmatch(cell):
-            continue
-        signs = re.findall("[.,]", cell)
-        if _DOUBTFUL.fullmatch(cell):
-            doubtful.setdefault(signs[0], cell)
-        elif len(signs) == 1 or len(set(signs)) > 1:
-            marks.add(signs[-1])
-        elif _GROUPED[other := "," if signs[0] == "." else "."].fullmatch(cell):
-            marks.add(other)  # such as 1.234.567, but not a date
-    return marks, doubtful
+def _decimal(head: Sequence[Line], separator: str) -> str:
+    """The decimal mark. Raises DoubtfulNumbers."""
+    sure, doubtful = numbers.marks_in(cell for line in head for cell in line.cells)
+    if not sure and (meanings := numbers.two_meanings(doubtful, separator)):
+        raise DoubtfulNumbers(meanings)
+    return max(sure, default="." if doubtful else "")

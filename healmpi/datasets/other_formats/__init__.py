@@ -1,1 +1,0 @@
-"""Formats that no reader takes: what a file is, and how its samples get into healmpi."""

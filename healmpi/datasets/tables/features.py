@@ -1,0 +1,255 @@
+"""Makes numbers, categories or times of the feature columns, and encodes them as float32.
+
+All functions raise UsageError, and are called on all ranks together.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.datasets.scaling import origins
+from healmpi.datasets.summaries import first_of
+from healmpi.datasets.tables import dates, leaks, roles
+from healmpi.datasets.tables.questions import Question, Undecided, undecided
+from healmpi.datasets.tables.summary import FEW, coded
+from healmpi.datasets.tables.table import Column, Table
+from healmpi.files.text_tables.numbers import NO_NUMBER
+
+MOST_TEXTS = 100
+"""Largest number of categories in a column, apart from those for rare texts and gaps."""
+
+OTHER = "(other)"
+EMPTY = "(empty)"
+
+_MOST_MARKS = 5
+"""So many different texts among numbers may all be marks for gaps."""
+
+
+class Feature(NamedTuple):
+    """A column that is used.
+
+    - values: returns each row's number, seconds since 1970, or index into `texts`; NaN for a gap
+    - texts: the categories, sorted
+    """
+
+    column: Column
+    values: Callable[[], np.ndarray]
+    texts: Sequence[str] = ()
+    is_time: bool = False
+
+
+def features_of(table: Table, columns: Sequence[Column]) -> list[Feature]:
+    """The columns that have information; the others are added to `table.left`."""
+    categories = table.find("categories")
+    times = table.find("dates")
+    features = []
+    questions: list[Question] = []
+    for column in columns:
+        try:
+            feature = _feature(table, column, column in categories, column in times)
+        except Undecided as error:
+            questions += error.questions
+            continue
+        if isinstance(feature, Feature):
+            features.append(feature)
+        elif column.name or column.summary.filled:
+            table.left.append(f"{column} with {feature}")
+    if questions:
+        raise undecided(*questions)
+    return features
+
+
+def _feature(table: Table, column: Column, has_categories: bool, has_dates: bool) -> Feature | str:
+    """The feature, or why the column is left out."""
+    summary = column.summary
+    is_kept = column in table.kept
+    if column.declared.nested:
+        raise _dropping(column, f"{column} has {column.declared.nested}", "add it to data.drop")
+    if not summary.filled:
+        return "only empty cells"
+    if has_categories:
+        return _categories(table, column, pools=True)
+    if has_dates or (summary.mostly(summary.dates) and summary.different > FEW and not is_kept):
+        return Feature(column, _times(table, column, has_dates).view, is_time=True)
+    if not is_kept:
+        if leaks.numbers_samples(column):
+            return "sample ids"
+        leaks.ask_about_ids(table, column)
+    is_mixed = len(summary.units) > 1 or bool(summary.words)
+    if summary.has_numbers and not column.declared.is_categorical and not (is_kept and is_mixed):
+        check_numbers(table, column, is_label=False)
+        return Feature(column, column.numbers)
+    if is_kept:
+        return _categories(table, column)
+    named = "add it to data.drop to leave it out, or name it in data.{} to {}"
+    if roles.has_sentences(column) and roles.is_long(column):
+        raise _dropping(
+            column, f"{column} has sentences", named.format("text", "learn only from them")
+        )
+    if summary.mostly(summary.measured) and summary.most_different > FEW:
+        problem = f"{column} has numbers with an unknown unit or sign"
+        raise _dropping(column, problem, named.format("categories", "treat them as categories"))
+    if table.peers.is_local and roles.is_long(column):  # names must not be sent to compare them
+        problem = f"{column} has too many different texts"
+        raise _dropping(column, problem, named.format("categories", "send them to all ranks"))
+    return _categories(table, column)
+
+
+def _dropping(column: Column, problem: str, ways: str) -> Undecided:
+    return undecided(Question(problem, ways, {"drop": (column.key,)}, "left out"))
+
+
+def check_numbers(table: Table, column: Column, is_label: bool) -> None:
+    """Ask about slips, several units and doubtful decimal marks in a column of numbers."""
+    summary = column.summary
+    if summary.words:
+        table.ask(
+            {
+                index: _about_slips(table, column, index, is_label)
+                for index, part in column.parts.items()
+                if len(part.slips)
+            }
+        )
+    if len(summary.units) > 1:
+        units = " and ".join(unit or "none" for unit in summary.units)
+        ways = "use one unit, or add it to data.drop, or to data.keep to treat its values as categories"
+        raise _dropping(column, f"{column} has numbers in several units: {units}", ways)
+    if summary.doubtful:
+        own = {}
+        for index, part in (pair for pair in column.parts.items() if pair[1].doubt):
+            mark = "," if "." in part.doubt.partition(" ")[0] else "."
+            example = "" if table.peers.is_local else f": {part.doubt}"
+            problem = (
+                f"the decimal mark of {column} in {table.files.name(index)} is ambiguous{example}"
+            )
+            own[index] = Question(
+                problem,
+                "set data.decimal to '.' or ','",
+                {"decimal": mark},
+                f"{mark!r} as the decimal mark",
+            )
+        table.ask(own)
+
+
+def _about_slips(table: Table, column: Column, index: int, is_label: bool) -> Question:
+    part = column.parts[index]
+    problem = f"{table.where(column, index, part.slips[0])} is not a number that float32 has"
+    return _as_gaps(
+        table, column, problem, [coded(part.cells).texts[code] for code in part.slips], is_label
+    )
+
+
+def _as_gaps(
+    table: Table, column: Column, problem: str, texts: Sequence[str], is_label: bool = False
+) -> Question:
+    """The question about cells that do not fit. Few different ones may be marks for gaps."""
+    ways = "correct it, or name it as a gap in data.missing, or leave out the column with data.drop"
+    if len(texts) <= _MOST_MARKS and not table.peers.is_local:
+        marks = tuple(f"{column.key}={text}" for text in texts)
+        return Question(
+            problem, ways, {"missing": marks}, f"{first_of([*map(repr, texts)])} as a gap"
+        )
+    return Question(problem, ways, {} if is_label else {"drop": (column.key,)}, "left out")
+
+
+def _categories(table: Table, column: Column, pools: bool = False) -> Feature | str:
+    """pools: whether the user has declared them, so that rare texts share a feature."""
+    texts, codes = table.categories(column)
+    sizes = table.sizes(codes, len(texts))
+    if pools:
+        frequent = {*sorted(np.flatnonzero(sizes > 1), key=lambda code: -sizes[code])[:MOST_TEXTS]}
+        pooled = [text if code in frequent else OTHER for code, text in enumerate(texts)]
+        texts = sorted(set(pooled))
+        codes = np.append(np.searchsorted(np.array(texts, object), pooled), -1)[codes]
+    elif len(texts) >= max(FEW, 0.75 * sizes.sum()) and column not in table.kept:
+        return "a different text in nearly every sample"
+    elif len(texts) > MOST_TEXTS:
+        problem = f"{column} has more than {MOST_TEXTS} different texts"
+        ways = "add it to data.drop to leave it out, or to data.categories to use the frequent ones"
+        raise undecided(
+            Question(problem, ways, {"categories": (column.key,)}, "categories, rare ones pooled")
+        )
+    if len(texts) < 2 and not (table.settings.gaps == "fill" and table.count(codes < 0)):
+        return "a constant value"
+    return Feature(column, lambda: np.where(codes < 0, np.nan, codes), texts)
+
+
+def _times(table: Table, column: Column, has_digits: bool) -> np.ndarray:
+    """The seconds of each row. Each file can have its own order of day and month."""
+    times = []
+    questions = {}
+    for index, part in column.parts.items():
+        texts, codes = coded(part.cells)
+        is_gap = np.array(
+            [text in ("", "NA") or text.casefold() in NO_NUMBER for text in texts], bool
+        )
+        readings = dates.readings(texts, has_digits)
+        wrong = {order: np.flatnonzero(np.isnan(own) & ~is_gap) for order, own in readings.items()}
+        fitting = [order for order in readings if not len(wrong[order])]
+        order = dates.chosen_order(texts, readings, fitting, table.settings.date_order)
+        if not fitting:
+            slips = min(wrong.values(), key=len)
+            problem = f"{table.where(column, index, slips[0])} is not a date like the others"
+            questions[index] = _as_gaps(table, column, problem, [texts[code] for code in slips])
+        elif not order:
+            code = np.argmax(np.ptp([readings[order] for order in fitting], axis=0) > 0)
+            problem = (
+                f"{table.where(column, index, code)} fits several orders of day, month and year"
+            )
+            ways = f"set data.date_order to {' or '.join(map(repr, fitting))}"
+            questions[index] = Question(
+                problem, ways, {"date_order": fitting[0]}, dates.ORDERS[fitting[0]]
+            )
+        else:
+            times.append(readings[order][codes])
+    table.ask(questions)
+    return np.concatenate(times)
+
+
+class Encoded(NamedTuple):
+    """Samples, float32 [rows, features], in which gaps in numbers are NaN; the rest as in Dataset."""
+
+    x: np.ndarray
+    names: tuple[str, ...]
+    origin: np.ndarray
+    letters: np.ndarray | None
+    categories: dict[str, slice]
+
+
+def encoded(table: Table, features: Sequence[Feature], rows: np.ndarray | slice) -> Encoded:
+    """These rows of the features. The columns lose their cells, which frees their memory."""
+    columns: list[np.ndarray] = []
+    names: list[str] = []
+    texts: list[str] = []
+    categories = {}
+    origin = []
+    for feature in features:
+        name = feature.column.name
+        values = feature.values()[rows]
+        feature.column.parts.clear()
+        if feature.texts:
+            cells = {text: values == code for code, text in enumerate(feature.texts)}
+            if table.peers.any("checks", np.isnan(values).any()):
+                cells[EMPTY] = np.isnan(values)
+            categories[name] = slice(len(names), len(names) + len(cells))
+            texts += sorted(cells)
+            names += [f"{name}={text}" for text in sorted(cells)]
+            columns += [cells[text] for text in sorted(cells)]
+            origin += [0.0] * len(cells)
+            continue
+        cycles = dates.varying(values, table.peers) if feature.is_time else []
+        first, *waves = dates.features(values, cycles).T if feature.is_time else [values]
+        offset = 0.0 if table.reading.unscaled else origins(first[:, None], table.peers)[0]
+        names += dates.names(name, cycles)
+        columns += [np.float32(first - offset), *map(np.float32, waves)]
+        origin += [offset, *[0.0] * len(waves)]
+    # A letter or word in each column can be a window of a text.
+    letters = np.unique(texts, return_inverse=True)[1].astype(np.float32)
+    return Encoded(
+        x=np.stack(columns, axis=1, dtype=np.float32),
+        names=tuple(names) if table.has_names else (),
+        origin=np.array(origin),
+        letters=letters if len(texts) == len(names) else None,
+        categories=categories if table.has_names else {},
+    )

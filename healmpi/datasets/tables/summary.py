@@ -1,0 +1,263 @@
+"""Types a column of one file from all its values, and sums that up without a cell. Uses numpy."""
+
+import re
+import unicodedata
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.datasets.sentences.words import WORD
+from healmpi.datasets.tables import dates
+from healmpi.datasets.user_files import part_of
+from healmpi.files.text_tables import numbers
+from healmpi.state import record
+
+LARGEST = float(np.finfo(np.float32).max)
+FEW = 10
+"""So many different cells are categories, even if some are numbers or dates."""
+
+MOSTLY = 0.9
+"""Share of the cells that must differ in a column of ids, or follow each other in a counter."""
+
+_TRIED = 50
+"""So many different texts show whether a column has dates, sentences or measurements."""
+
+_MEASURED = re.compile(r"\W?[\d.,]+ ?\D{1,8}|[\d.,]+ ?/ ?\d+")
+
+
+class Coded(NamedTuple):
+    """A column of texts. codes: the index of each cell in `texts`; '' stands for an empty cell."""
+
+    texts: list[str]
+    codes: np.ndarray
+
+    def tolist(self) -> list[str]:
+        return [self.texts[code] for code in self.codes.tolist()]
+
+
+Cells = np.ndarray | Coded
+"""A column of a file. Numbers are float64, with NaN for an empty cell."""
+
+
+@record
+class Summary(NamedTuple):
+    """What a column contains. Those of several files are added up; most fields count cells.
+
+    - texts, words: filled cells that are no numbers, and those that are no marks for gaps either
+    - truths, fractions: numbers that are true or false, and that are not whole
+    - dates, sentences, measured, parts: cells in columns of dates, of sentences, of numbers with an
+      unknown unit, and of the words train and test
+    - counted, ordered: cells in columns that count in steps of one size, and that only rise or fall
+    - doubtful: numbers with two meanings
+    - different, different_texts: different cells in each file, unless they are fractions
+    - most_different: in one file
+    """
+
+    filled: int = 0
+    texts: int = 0
+    words: int = 0
+    truths: int = 0
+    fractions: int = 0
+    dates: int = 0
+    sentences: int = 0
+    measured: int = 0
+    parts: int = 0
+    counted: int = 0
+    ordered: int = 0
+    doubtful: int = 0
+    different: int = 0
+    different_texts: int = 0
+    most_different: int = 0
+    units: tuple[str, ...] = ()
+
+    @classmethod
+    def of_all(cls, summaries: Sequence[Summary]) -> Summary:
+        *counts, most, units = zip(*summaries, strict=True)
+        return cls._make([*map(sum, counts), max(most), tuple(sorted(set().union(*units)))])
+
+    def mostly(self, count: int) -> bool:
+        """Whether so many are more than half of the filled cells."""
+        return 2 * count > self.filled
+
+    @property
+    def has_few_texts(self) -> bool:
+        """Whether texts recur among few different cells, as in 2, 3, 4, more."""
+        return self.most_different <= FEW and self.texts >= 2 * self.different_texts > 0
+
+    @property
+    def has_numbers(self) -> bool:
+        """Whether it is a column of numbers. Its words are then slips."""
+        are_rare = not self.words or 2 * self.different_texts <= self.different
+        return self.filled > self.texts and are_rare and not self.has_few_texts
+
+    @property
+    def is_varied(self) -> bool:
+        """Whether nearly all cells differ, so that they tell the samples apart."""
+        return self.different >= max(FEW, 0.75 * self.filled)
+
+
+class Typed:
+    """A column of one file.
+
+    - cells: with tidy texts, in which '' stands for all gaps but NA, which can be a category
+    - marks: how many cells have each mark for a gap, such as -999
+    - slips: the codes of the texts that are neither numbers nor gaps
+    - doubt: a sentence on a number with two meanings; '' if there is none
+    """
+
+    def __init__(self, cells: Cells, missing: Collection[str], is_exact: bool = False):
+        """missing: the marks of `data.missing`. is_exact: whether only blank texts are gaps."""
+        self.marks: Counter[str] = Counter()
+        self.slips = np.zeros(0, np.int64)
+        self.doubt = ""
+        self._values = np.zeros(0)
+        self._readings = np.zeros((0, 2))
+        self._units: list[str] = []
+        self.written = cells
+        if not isinstance(cells, Coded):
+            if max(np.fmax.reduce(cells, initial=0), -np.fmin.reduce(cells, initial=0)) <= LARGEST:
+                self.cells: Cells = without_marks(cells, missing, self.marks)
+                return
+            cells = coded(cells)
+        self._sizes = np.bincount(cells.codes, minlength=len(cells.texts))
+        texts = [" ".join(unicodedata.normalize("NFC", text).split()) for text in cells.texts]
+        readings = [numbers.readings(text) for text in texts]
+        self._units = [unit for _, _, unit in readings]
+        self._readings = np.array([reading[:2] for reading in readings]).reshape(-1, 2)
+        is_marked = np.isnan(
+            without_marks(np.nan_to_num(self._readings, nan=np.inf), missing, Counter())
+        )
+        for code, text in enumerate(texts):
+            if self._sizes[code] and (text.casefold() in missing or is_marked[code].any()):
+                self.marks[text] += int(self._sizes[code])
+                texts[code] = ""
+            elif not self._sizes[code] or (
+                text.casefold() in numbers.MISSING and text != "NA" and not is_exact
+            ):
+                texts[code] = ""
+        self._readings[[not text for text in texts]] = np.nan
+        self.cells = Coded(texts, cells.codes)
+
+    def sure_marks(self) -> set[str]:
+        """The decimal marks that some numbers surely have."""
+        is_nan = np.isnan(self._readings)
+        return {mark for at, mark in enumerate(".,") if (is_nan[:, 1 - at] & ~is_nan[:, at]).any()}
+
+    def numbers(self) -> np.ndarray:
+        """The number in each row, or NaN."""
+        return self._values[self.cells.codes] if isinstance(self.cells, Coded) else self.cells
+
+    def summary(self, decimal: str, separator: str) -> Summary:
+        """Read the numbers. decimal: the mark of the file, for cells that show none; or ''."""
+        if not isinstance(self.cells, Coded):
+            return _of_numbers(self.cells)
+        own = self.sure_marks()
+        decimal = own.pop() if len(own) == 1 else decimal
+        with_point, with_comma = self._readings.T
+        values = np.where(
+            np.isnan(with_point) | (decimal == ",") & ~np.isnan(with_comma), with_comma, with_point
+        )
+        self._values = np.where(np.abs(values) <= LARGEST, values, np.nan)
+        texts = self.cells.texts
+        is_doubtful = (np.abs(with_point - with_comma) > 0) & (not decimal)
+        self.doubt = numbers.two_meanings(
+            (texts[code] for code in np.flatnonzero(is_doubtful)), separator
+        )
+        others = [
+            code for code in np.flatnonzero(np.isnan(self._values)) if texts[code] not in ("", "NA")
+        ]
+        self.slips = np.array(
+            [code for code in others if texts[code].casefold() not in numbers.NO_NUMBER], int
+        )
+        of_numbers = _of_numbers(self.numbers())
+        count = int(self._sizes[others].sum())
+        filled = of_numbers.filled + count
+        known = np.flatnonzero(~np.isnan(self._values)).tolist()
+        different_texts = len({texts[code] for code in others})
+        different = len({texts[code] for code in known}) + different_texts
+        tried = [texts[code] for code in self.slips[:_TRIED]]
+
+        def cells_if(test: Callable[[str], object], share: float = 0.5) -> int:
+            return count if sum(map(bool, map(test, tried))) > share * len(tried) else 0
+
+        return of_numbers._replace(
+            filled=filled,
+            texts=count,
+            words=int(self._sizes[self.slips].sum()),
+            truths=sum(texts[code].casefold() in numbers.TRUTHS for code in known),
+            dates=cells_if(dates.is_date, 0.8),
+            sentences=cells_if(_is_sentence),
+            measured=cells_if(_MEASURED.fullmatch),
+            parts=cells_if(part_in, 1 - 1 / _TRIED),
+            doubtful=bool(self.doubt),
+            different=different,
+            different_texts=different_texts,
+            most_different=different,
+            units=tuple(sorted({self._units[code] for code in known})),
+        )
+
+
+def number_text(number: float) -> str:
+    """A number as a text, a whole one without a decimal point; '' for NaN."""
+    return "" if number != number else repr(float(number)).removesuffix(".0")
+
+
+def coded(cells: Cells) -> Coded:
+    """Any cells as texts."""
+    if isinstance(cells, Coded):
+        return cells
+    values, codes = np.unique(cells, return_inverse=True)
+    return Coded([*map(number_text, values.tolist())], codes)
+
+
+def part_in(text: str) -> str:
+    """'train', 'test' or 'val' for a cell that names a part; else ''."""
+    return part_of(re.sub(r"[\W\d_]", "", text[:20]))
+
+
+def without_marks(values: np.ndarray, missing: Collection[str], counts: Counter[str]) -> np.ndarray:
+    """Numbers with NaN for those among the marks, which are added to `counts`."""
+    for mark in missing:
+        number = float(np.fmin(*numbers.readings(mark)[:2]))
+        if abs(number) <= LARGEST and mark not in numbers.TRUTHS:
+            # A column that was stored as float32 has the mark rounded.
+            is_marked = (values == number) | (values == float(np.float32(number)))
+            counts.update({number_text(number): int(is_marked.sum())} if is_marked.any() else {})
+            values = np.where(is_marked, np.nan, values)
+    return values
+
+
+def _of_numbers(column: np.ndarray) -> Summary:
+    is_gap = np.isnan(column)
+    values = column[~is_gap] if is_gap.any() else column
+    count = len(values)
+    if not count:
+        return Summary()
+    if (values[:_TRIED] % 1).any() or (values != np.floor(values)).any():
+        is_even = count >= FEW and _is_even(np.diff(values[:_TRIED])) and _is_even(np.diff(values))
+        summary = Summary(count, fractions=count, counted=count * is_even, units=("",))
+        return summary._replace(different=count, most_different=count)
+    distinct = np.unique(values)
+    summary = Summary(count, different=len(distinct), most_different=len(distinct), units=("",))
+    if count < FEW or len(distinct) < MOSTLY * count:
+        return summary
+    steps = np.diff(values)
+    is_ordered = max((steps > 0).mean(), (steps < 0).mean()) >= MOSTLY
+    # Rows may have been shuffled or filtered. Few of them can look so by chance.
+    _, repeats = np.unique(np.diff(distinct), return_counts=True)
+    is_counter = (is_ordered or count >= 2 * FEW) and 2 * repeats.max() >= len(distinct)
+    return summary._replace(counted=count * int(is_counter), ordered=count * int(is_ordered))
+
+
+def _is_even(steps: np.ndarray) -> bool:
+    usual = np.median(steps)
+    return bool(usual and np.isclose(steps, usual, rtol=1e-3, atol=0).mean() >= MOSTLY)
+
+
+def _is_sentence(text: str) -> bool:
+    """Whether a text begins with three words, and has more words than numbers."""
+    pieces = [piece for piece in WORD.findall(text[:200]) if piece.isalnum()]
+    words = sum(map(str.isalpha, pieces))
+    return words >= 3 and 2 * words > len(pieces)
