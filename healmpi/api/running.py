@@ -48,6 +48,10 @@ def resolved(given: Config, ranks: Ranks, out: OutputPath | None, run_options: O
     ranks.check_same({"data.local": given.data.local})
     with ranks.refuse_together():
         given = given.with_local_files(ranks.rank, ranks.of_all)
+    if resumed and not run_options.force and given.data.partition == "natural":
+        # Counting the owners would read the table, whose label only the stopped run may know.
+        owners = ranks.of_first(resumed.nodes_of_checkpoint)
+        given = given.fitted(owners) if owners and not given.run.nodes else given
     usual_nodes = ranks.of_first(
         lambda: resumed.nodes(given, ranks.size) if resumed else ranks.size
     )

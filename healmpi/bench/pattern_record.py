@@ -27,6 +27,7 @@ from healmpi.job.ranks import Ranks
 from healmpi.messages import GROUP_REDUCTION
 from healmpi.results import final_models, info, preflight
 from healmpi.results.schema import ResultsError
+from healmpi.runs import stored_reading
 from healmpi.runs.preparation import prepare
 from healmpi.settings import UsageError, plural
 from healmpi.transport.interface import Transport
@@ -76,6 +77,7 @@ def _finished_run(
         complete, identity = info.identity(results)
         with info.open_run(results, verify=False) as file:
             folder = final_models.folder_of(file["provenance"].attrs)
+            label = stored_reading.label_of(file["provenance"].attrs)
             kinds = file["cycles/kind"].asstr()[:].tolist()
             messages = int(file["cycles/messages_out"][:].sum())
             sizes = file["cycles/bytes_out"][:].sum(axis=0).tolist()
@@ -91,6 +93,7 @@ def _finished_run(
     # Evaluation and audit send no messages.
     silent = {"evaluation.every": 0, "evaluation.every_s": 0.0, "results.audit": "off"}
     config = rebuilt(results, identity, folder, ranks, silent, edited=edited)
+    stored_reading.keep_label(config, label)
     counted = {
         (node, kind): size
         for node, row in enumerate(sizes)

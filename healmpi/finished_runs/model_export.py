@@ -14,7 +14,7 @@ from healmpi.datasets.data import Dataset
 from healmpi.datasets.pretrained_folders import Folder
 from healmpi.datasets.sentences.tokenizer import OWN, Tokenizer
 from healmpi.finished_runs import same_data
-from healmpi.finished_runs.stored_config import rebuilt
+from healmpi.finished_runs.stored_config import rebuilt, require_same_files
 from healmpi.job.process import note
 from healmpi.learning.learners.options import LearnerSettings
 from healmpi.learning.models import files
@@ -24,8 +24,7 @@ from healmpi.learning.privacy.options import NONE
 from healmpi.plugins import global_generators
 from healmpi.results import final_models
 from healmpi.results.schema import EDITED
-from healmpi.runs import local_data
-from healmpi.runs.preparation import without_clock
+from healmpi.runs import stored_reading
 from healmpi.settings import UsageError
 
 PROBLEMS = {"regression": "regression", "multi-label": "multi_label_classification"}
@@ -49,11 +48,12 @@ def export(
     if out.exists() and not force:
         raise UsageError("-o", str(out), "the file exists already; --force replaces it")
     model = final_models.read(results, node)
-    config, learner = _loaded(results, model, edited)
-    facts, scored = _facts(learner), "not scored, since the samples stay with their owners"
+    config, learner, unread = _loaded(results, model, edited)
+    facts = _facts(learner)
+    scored = f"not scored, since {unread}"
     if edited and (edits := config.identity(config.code_sources()).edits(model.identity)):
         facts[EDITED] = edits
-    if not config.data.local:
+    if not unread:
         (found,) = learner.evaluate([model.vector])
         name = learner.task.scores[0].name
         score = found.scores[0] if found.scores else found.accuracy
@@ -94,7 +94,7 @@ def network_of(results: Path, node: int | None = None) -> Any:
     Raises UsageError and ResultsError.
     """
     with global_generators.isolated():
-        config, learner = _loaded(results, final_models.read(results, node))
+        config, learner, _ = _loaded(results, final_models.read(results, node))
         return _filled(_blank(config, learner), learner.flat.module)
 
 
@@ -148,20 +148,32 @@ def _filled(network: Any, trained: Any) -> Any:
 
 def _loaded(
     results: Path, model: final_models.FinalModel, edited: Sequence[str] = ()
-) -> tuple[Config, Any]:
-    """The configuration of the run, and a serial learner whose network holds the model."""
-    with same_data.required(results, model.computation):
-        config = _config(results, model, edited)
-        if isinstance(config.chosen.model, HuggingFace):
-            # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
-            config.chosen.model.is_strict = False
-        if notice := config.chosen.model.notice():
-            note(notice)
-        learner: Any
-        if config.data.local:
-            learner = local_data.learner_without_samples(config, results, model.network_facts)
-        else:
-            learner = without_clock(config).learner
+) -> tuple[Config, Any, str]:
+    """The configuration of the run, a serial learner with the model, and why it has no samples.
+
+    Samples only serve to score the model, unless the results do not say how they were read.
+    """
+    config = _config(results, model, edited)
+    if isinstance(config.chosen.model, HuggingFace):
+        # Version 0.1 ran with folders that lack weights. The seed gives them the same values.
+        config.chosen.model.is_strict = False
+    if notice := config.chosen.model.notice():
+        note(notice)
+    stored = str(model.provenance.get(final_models.NETWORK_FACTS, ""))
+    learner: Any = None
+    unread = "the samples stay with their owners" if config.data.local else ""
+    try:
+        if not unread:
+            require_same_files(results, config, model.identity)
+            learner = same_data.prepared(results, model.provenance, lambda: config).learner
+    except UsageError:
+        if not stored:
+            raise
+        unread = "its data are no longer there, or have changed"
+    learner = learner or stored_reading.learner_without_samples(config, stored)
+    if learner is None:
+        allowed = "it does not describe its features, so the network cannot be built without them"
+        raise UsageError("OUT.h5", str(results), f"{allowed}; the weights are in /models")
     if len(model.vector) != learner.size:
         numbers = f"{len(model.vector)} values, but this version builds one with {learner.size}"
         allowed = f"expected results from this version of healmpi; the saved model has {numbers}"
@@ -169,7 +181,7 @@ def _loaded(
     learner.flat.constants.adopt(model.vector)
     learner.staging.put(model.vector)
     learner.flat.reset_others()
-    return config, learner
+    return config, learner, unread
 
 
 def _config(results: Path, model: final_models.FinalModel, edited: Sequence[str]) -> Config:

@@ -9,6 +9,7 @@ from healmpi.clocks.choose import links_of
 from healmpi.clocks.realtime.journal import entries, pace_of
 from healmpi.clocks.realtime.replay import Findings, Replay, differences
 from healmpi.config import continuation
+from healmpi.config.configuration import Config
 from healmpi.engine import provenance
 from healmpi.faults.kinds import Byzantine
 from healmpi.files import stored_options
@@ -19,7 +20,6 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.info import open_run
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, UNRECORDED, has_secret_noise
 from healmpi.runs import computation
-from healmpi.runs.preparation import Prepared, without_clock
 from healmpi.settings import UsageError
 
 
@@ -70,8 +70,7 @@ def replay(out: Path) -> Report:
     if has_secret_noise(facts):
         allowed = "a run whose noise came from the operating system cannot be replayed"
         raise UsageError("OUT.h5", str(out), f"{allowed}; see privacy.randomness")
-    with same_data.required(out, facts.get("computation")):
-        prepared = _prepared(out, head)
+    prepared = same_data.prepared(out, facts, lambda: _config(out, head))
     config = prepared.config
     names = {kind.name for kind in KIND_OF.values()}
     kinds = {
@@ -93,7 +92,7 @@ def replay(out: Path) -> Report:
     return _report(findings, wrong, processors)
 
 
-def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
+def _config(out: Path, head: dict[str, Any]) -> Config:
     stored = stored_options.read(head["config"])
     try:
         config = continuation.resolved(stored, None)
@@ -105,7 +104,7 @@ def _prepared(out: Path, head: dict[str, Any]) -> Prepared:
     if any(event.kind == Byzantine.name for event in config.fault_events()):
         allowed = "a run with Byzantine nodes cannot be replayed, because their changes to models are not recorded"
         raise UsageError("OUT.h5", str(out), allowed)
-    return without_clock(config)
+    return config
 
 
 def _head(folder: PartsFolder) -> dict[str, Any]:

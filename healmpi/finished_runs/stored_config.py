@@ -27,16 +27,23 @@ def rebuilt(
 
     - folder: where the relative paths of the configuration start
     - options: values that replace those of the run, by 'section.field'
-    - needs_samples: if False, the files of `data.local` are not looked for
+    - needs_samples: if False, the data files may be absent or changed
     - edited: the value of `run.edited_files`
     """
     table = with_values(identity.config, {**(options or {}), "run.edited_files": [*edited]})
     config = continuation.resolved(table, folder, ranks, needs_samples)
+    require_same_files(results, config, identity, needs_samples)
+    return config
+
+
+def require_same_files(
+    results: Path, config: Config, identity: Identity, with_samples: bool = True
+) -> None:
+    """Raise UsageError if an input file of a configuration differs from that of a finished run."""
     mine = config.identity()
     sources = dict(mine.sources)
-    if config.data.local and not needs_samples:
+    if not with_samples:
         sources.pop(f"samples{DIGEST}", None)
     if changed := Identity(identity.config, sources, edited=mine.edited).difference(identity):
         allowed = f"the run's input files must be unchanged, but {changed}"
         raise UsageError("OUT.h5", str(results), allowed)
-    return config

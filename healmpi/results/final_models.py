@@ -14,7 +14,7 @@ from healmpi.results.upgrade import Upgraded
 from healmpi.settings import UsageError
 
 NETWORK_FACTS = "network_facts"
-"""Attribute of `provenance` with `data.local`, see runs/local_data.py:facts."""
+"""Attribute of `provenance`, see runs/stored_reading.py."""
 
 
 class FinalModel(NamedTuple):
@@ -24,16 +24,14 @@ class FinalModel(NamedTuple):
     - origin: whose model it is, in words
     - identity: identity of the run
     - folder: the folder that held the run's custom files; None: it had none
-    - computation: version of the computation that made it; None: not recorded
-    - network_facts: with `data.local`, what is needed to build the network without data; else ''
+    - provenance: the attributes of that group
     """
 
     vector: np.ndarray
     origin: str
     identity: Identity
     folder: Path | None
-    computation: int | None
-    network_facts: str = ""
+    provenance: dict[str, Any]
 
 
 def read(path: Path, node: int | None) -> FinalModel:
@@ -86,15 +84,8 @@ def read(path: Path, node: int | None) -> FinalModel:
                 )
                 raise UsageError("OUT.h5", str(path), allowed)
             vector, origin = _average(models, np.flatnonzero(chosen))
-        facts = file["provenance"].attrs
-        return FinalModel(
-            vector,
-            origin,
-            identity_of(file),
-            folder_of(facts),
-            facts.get("computation"),
-            str(facts.get(NETWORK_FACTS, "")),
-        )
+        facts = dict(file["provenance"].attrs)
+        return FinalModel(vector, origin, identity_of(file), folder_of(facts), facts)
 
 
 def _lacks_local_values(file: Upgraded) -> np.ndarray:

@@ -6,7 +6,6 @@ to no node (hub groups, faults, hits by class) go to the part that has the first
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -65,16 +64,6 @@ def partition_of(file: PartFile) -> Partition:
     """The partition of a part, as PartWriter needs it."""
     indices = np.split(file["partition/sample_indices"][:], file["partition/node_offsets"][1:-1])
     return indices, file["partition/label_counts"][:], file["partition/test_counts"][:]
-
-
-def features_of(file: PartFile) -> int | None:
-    """The number of features of a part's samples; None if they are not rows of numbers.
-
-    Parts of all versions have it only in their description of the data.
-    """
-    summary = str(file["provenance"].attrs.get("data_read", ""))
-    named = re.search(r"samples of ([\d,]+) features", summary)
-    return int(named[1].replace(",", "")) if named else None
 
 
 class _Block(NamedTuple):

@@ -31,8 +31,8 @@ Besides those in docs/results.md, `provenance` can have these attributes:
                                   adapter's `base`, a `network` and `absences`
     data_read, class_names        a description of the data, and their classes as JSON
     majority_accuracy             the accuracy of always predicting the most frequent class
-    tested_on, network_facts      with `data.local`: the samples that are scored, and the features
-                                  with their scaling
+    network_facts                 for data of the user: the features, their scaling and the classes
+    tested_on                     with `data.local`: the samples that are scored
     regions                       the region of the network that each node is in
     rank_of_nodes                 the rank of each node; absent for blocks of consecutive nodes
     handicaps                     a JSON list, which the notes of `summary` repeat

@@ -37,7 +37,7 @@ from healmpi.node import HUBS
 from healmpi.overlay.elevator import Elevator
 from healmpi.runs.preparation import Prepared
 
-VERSION = 10
+VERSION = 11
 
 HIGHEST_ORDER_BEFORE = 63
 """The highest order of the Rényi divergence with which version 3 planned noise."""

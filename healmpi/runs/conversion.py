@@ -40,7 +40,7 @@ from healmpi.results.schema import (
     EDITED,
     SCHEMA_VERSION,
 )
-from healmpi.runs import computation, rank_part
+from healmpi.runs import computation, rank_part, stored_reading
 from healmpi.runs.preparation import Prepared
 from healmpi.settings import plural
 from healmpi.transport.interface import blocks
@@ -137,11 +137,11 @@ def _data_differ(prepared: Prepared, parts: list[Part]) -> bool:
     for part in parts:
         with open_part(part.path) as file:
             indices, _, tested = rewriting.partition_of(file)
-            features_before = rewriting.features_of(file)
+            before = plain_attributes(file["provenance"])
+        if why := stored_reading.difference(before, prepared.data, with_samples=False):
+            raise Unusable(part.path.parent, f"this version reads the data differently: {why}")
         scores = tuple(name for name, _, _ in prepared.learner.scores)
-        features = prepared.learner.dataset.input_shape[0]
         for what, there, here in (
-            ("number of features", features_before or features, features),
             ("number of classes", len(tested), len(now[2])),
             ("list of scores", part.attrs["scores"], scores),
         ):

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
-from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -14,13 +11,9 @@ from healmpi.config.catalogue import DIGEST, TASKS
 from healmpi.config.configuration import Config
 from healmpi.config.resolution.local import WITH_LOCAL
 from healmpi.datasets.data import Dataset
-from healmpi.files.nesting import parse_json
 from healmpi.job.ranks import Ranks
-from healmpi.learning.learners.learner import Learner
-from healmpi.learning.models import files
 from healmpi.learning.task import Task
 from healmpi.results import hosting
-from healmpi.results.final_models import NETWORK_FACTS
 from healmpi.results.scores import OWN_SAMPLES, TESTED_ON
 from healmpi.settings import UsageError
 from healmpi.transport.placement import Placement
@@ -107,12 +100,9 @@ def _tested_on(data: Dataset) -> str:
     return "the public test file" if data.census and data.census.public else OWN_SAMPLES
 
 
-def facts(learner: Learner, longest: int) -> dict[str, Any]:
-    """What the results file says about the scores and the network.
-
-    - longest: largest number of characters of a fact
-    """
-    data, census = learner.dataset, learner.dataset.census
+def facts(data: Dataset) -> dict[str, Any]:
+    """What the results file says about the scores."""
+    census = data.census
     assert census is not None
     found: dict[str, Any] = {TESTED_ON: _tested_on(data)}
     if data.has_classes:
@@ -120,30 +110,4 @@ def facts(learner: Learner, longest: int) -> dict[str, Any]:
         tested = public if census.public else census.test_classes
         shares = (tested / tested.sum(axis=1, keepdims=True)).mean(axis=0)
         found["majority_accuracy"] = round(float(shares.max()), 4)
-    arrays = [[str(one.dtype), one.shape[1:]] for one in (data.train_x, data.train_y)]
-    meaning = files.facts_of(data) | learner.task.facts()
-    text = json.dumps({"arrays": arrays, "classes": data.classes, "facts": meaning})
-    return found | ({NETWORK_FACTS: text} if len(text) <= longest else {})
-
-
-def learner_without_samples(config: Config, results: Path, stored: str) -> Learner:
-    """A learner that can build the network of a finished run. Raises UsageError.
-
-    - stored: NETWORK_FACTS of the run
-    """
-    try:
-        known = parse_json(stored)
-        meaning, chosen = known["facts"], config.chosen
-        x, y = (np.zeros((2, *shape), kind) for kind, shape in known["arrays"])
-        scale = np.array(meaning.get("mean", 0.0)), np.array(meaning.get("std", 1.0))
-        labels = tuple(meaning.get("classes") or meaning["targets"])
-        shape, features = tuple(meaning["input_shape"]), tuple(meaning.get("features", ()))
-        data = Dataset("local", x, y, x, y, known["classes"], shape, *scale, labels)
-    except LookupError, TypeError, ValueError:
-        allowed = "it does not describe its features, so the network cannot be built without them"
-        raise UsageError("OUT.h5", str(results), f"{allowed}; the weights are in /models") from None
-    data = replace(data, features=features, is_running_text=data.has_tokens)
-    what = config.run.seed, config.model.initial, chosen.model, data, {0: np.arange(2)}
-    learner = chosen.learner.make(*what, task=chosen.task)
-    learner.task.adopt(meaning)
-    return learner
+    return found

@@ -53,7 +53,7 @@ from healmpi.node import SLICES, Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.results import hosting
-from healmpi.runs import dry_run, local_data, memory_need, trackers
+from healmpi.runs import dry_run, local_data, memory_need, stored_reading, trackers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock
 from healmpi.transport.placement import Placement, cyclic, placed
@@ -62,7 +62,7 @@ _started: float | None = time.perf_counter()
 """When this module was imported. For the first run of a process, start-up time counts from here."""
 
 LONGEST_ATTRIBUTE = 50_000
-"""Longest text of an attribute in characters. HDF5 allows 64 kB."""
+"""Longest list of the names of classes, in characters."""
 
 _printed = ""
 """The last description of the data that was printed."""
@@ -358,10 +358,11 @@ def _with_learner(
             for node, part in shards.items()
         }
     read: dict[str, Any] = {"data_read": data.summary(), "class_names": class_names(data)}
+    read |= stored_reading.facts(learner)
     if remarks:
         read["privacy_remarks"] = "\n".join(remarks)
     if census:
-        read |= local_data.facts(learner, LONGEST_ATTRIBUTE)
+        read |= local_data.facts(data)
     elif data.has_classes:
         largest = data.class_sizes(data.test_y).max()
         read["majority_accuracy"] = round(float(largest / len(data.test_y)), 4)

@@ -22,7 +22,7 @@ from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused
 from healmpi.results.folder import refusing
 from healmpi.results.schema import COMPUTED_DIFFERENTLY, CORRECTED_IN, OUTDATED, UNRECORDED
-from healmpi.runs import computation
+from healmpi.runs import computation, stored_reading
 from healmpi.runs.output_path import contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import prepare
@@ -35,6 +35,15 @@ Paths = Mapping[str, OutputPath]
 
 def continued(suite: Suite, paths: Paths, ranks: Ranks, verify: bool) -> Suite:
     """The suite with the defaults that it began with. Called on all ranks together."""
+    suite = _with_kept_defaults(suite, paths, ranks, verify)
+    tables = [one for one in suite.experiments if one.config.data.file or one.config.data.folder]
+    labels = ranks.of_first(lambda: [paths[one.name].label_of(one.config) for one in tables])
+    for experiment, label in zip(tables, labels, strict=True):
+        stored_reading.keep_label(experiment.config, label)
+    return suite
+
+
+def _with_kept_defaults(suite: Suite, paths: Paths, ranks: Ranks, verify: bool) -> Suite:
     kept = ranks.of_first(lambda: _kept_defaults(suite.experiments, paths, verify))
     if not kept:
         return suite

@@ -13,7 +13,7 @@ from support.runs.simulate import until
 
 from healmpi.clocks.realtime import journal
 from healmpi.datasets.splits import labels
-from healmpi.datasets.tables import lost_lines, selection
+from healmpi.datasets.tables import cells, leaks
 from healmpi.engine.checkpoints import checkpoint
 from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits
@@ -24,6 +24,7 @@ from healmpi.results import info
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import seal
 from healmpi.results.schema import UNRECORDED
+from healmpi.runs import stored_reading
 from healmpi.settings import UsageError
 from healmpi.suites import run_suite, suite_file
 
@@ -41,10 +42,15 @@ def arrays(folder: Path, **named: np.ndarray) -> list[str]:
     return [f"data.file={folder / 'data.npz'}"]
 
 
-def names(folder: Path) -> list[str]:
+def counter(folder: Path) -> list[str]:
     values = np.random.default_rng(0).normal(size=80)
-    lines = [f"{'x' * (1 + at)},{one:.3f},{one > 0}" for at, one in enumerate(values)]
-    return table(folder, "who,height,label", lines)
+    lines = [f"{1001 + at},{one:.3f},{one > 0}" for at, one in enumerate(values)]
+    return table(folder, "serial,height,label", lines)
+
+
+def oversampled(folder: Path) -> list[str]:
+    x = np.random.default_rng(0).normal(size=(40, 4)).repeat(3, axis=0)
+    return arrays(folder, x=x, y=x[:, 0] > 0)
 
 
 def totals(folder: Path) -> list[str]:
@@ -75,11 +81,20 @@ def plain(folder: Path) -> list[str]:
     return table(folder, "height,label", [f"{one:.3f},{one > 0}" for one in values])
 
 
+@contextlib.contextmanager
+def as_first_version():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cells, "_has_sums", lambda *cell: False)
+        patch.setattr(leaks, "numbers_samples", lambda column: False)
+        patch.setattr(leaks, "ask_about_ids", lambda *column: None)
+        patch.setattr(labels, "compare", lambda data: ())
+        patch.setattr(stored_reading, "facts", lambda learner: {})
+        yield
+
+
 def of_first_version(overrides: list[str], out: Path) -> Path:
     """Results as version 0.1 wrote them: without some checks of data, and without `computation`."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(lost_lines, "_file_with_totals", lambda samples: "")
-        patch.setattr(labels, "compare", lambda data: ())
+    with as_first_version():
         until([*RUN, *overrides], out, None)
     with h5py.File(out, "r+") as file:
         del file["provenance"].attrs["computation"]
@@ -90,8 +105,9 @@ def of_first_version(overrides: list[str], out: Path) -> Path:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (names, "a column whose texts nearly all differ is left out"),
-        (totals, "has the sums of the other lines"),
+        (counter, "the features were 2 but are now 1"),
+        (oversampled, "copies of a sample lie on one side of the split"),
+        (totals, "the samples were 81 but are now 80"),
         (windows, "test samples do not overlap training samples"),
         (shifted_labels, "labels that no training sample has"),
         (padded, "masks, token types and positions are read"),
@@ -162,17 +178,16 @@ def test_a_suite_repeats_the_results_of_the_first_version_that_a_correction_conc
 
 
 def stopped_by_first_version(overrides: list[str], out: Path) -> Path:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(selection, "_useless_texts", lambda samples, place: "")
+    with as_first_version():
         until(overrides, out, 1)
     checkpoint.commit(PartsFolder(out), replace(checkpoint.find(PartsFolder(out)), healmpi="0.1.0"))
     return out
 
 
 def test_a_stopped_run_that_loses_a_column_is_refused(tmp_path):
-    overrides = [*RUN, *names(tmp_path)]
+    overrides = [*RUN, *counter(tmp_path)]
     out = stopped_by_first_version(overrides, tmp_path / "x.h5")
-    with pytest.raises(Refused, match="the number of features was 81 but is now 1"):
+    with pytest.raises(Refused, match="the features were 2 but are now 1"):
         until(overrides, out, None)
 
 

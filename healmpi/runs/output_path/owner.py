@@ -34,7 +34,7 @@ from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import merge, preflight
 from healmpi.results.folder import PartsFolder, refusal, refusing
 from healmpi.results.parts import Part
-from healmpi.runs import conversion
+from healmpi.runs import conversion, stored_reading
 from healmpi.runs.conversion import Conversion
 from healmpi.runs.options import Options
 from healmpi.runs.output_path import contents, disks
@@ -125,15 +125,30 @@ class OutputPath:
                     return nodes
         return ranks
 
+    def nodes_of_checkpoint(self) -> int:
+        """The number of nodes in the checkpoint; 0 if there is none."""
+        index = self.look().index
+        return 0 if index is None else int(index.identity.config["run"]["nodes"])
+
     def continued(self, config: Config, ranks: Ranks) -> Config:
         """The configuration with which the run continues: it keeps the defaults that it began with."""
         kept = ranks.of_first(lambda: self.look().kept_defaults(config))
-        if not kept:
-            return config
-        note(
-            f"{self.path} goes on as it began, with {described(kept)}; a new run has other defaults"
+        if kept:
+            values = described(kept)
+            note(f"{self.path} goes on as it began, with {values}; a new run has other defaults")
+            config = config.with_defaults(kept)
+        stored_reading.keep_label(config, ranks.of_first(lambda: self.label_of(config)))
+        return config
+
+    def label_of(self, config: Config) -> stored_reading.Label:
+        """The label column that this run has begun with, if no option names it; else ''."""
+        found = self.look(verify=False)
+        if config.data.label != "" or found.running or found.last_run is None:
+            return ""
+        label = stored_reading.label_of(contents.provenance(found, self.folder))
+        return (
+            "" if not label or config.identity().difference(found.last_run, MAY_CHANGE) else label
         )
-        return config.with_defaults(kept)
 
     # What the run does.
 
