@@ -40,15 +40,8 @@ _LAYOUTS: dict[str, Callable[[Path], bool]] = {
 """Data sets that are whole folders, each with a function that says whether a folder is one."""
 
 _ENDINGS = (
-    ".npz",
-    ".csv",
-    ".tsv",
-    *endings.BINARY,
-    ".txt",
-    *endings.LINES,
-    ".json",
-    ".npy",
-    ".bin",
+    *(".npz", ".csv", ".tsv", *endings.BINARY, ".txt", *endings.LINES),
+    *(".json", ".npy", ".bin", *endings.WORKBOOKS),
 )
 """Endings of the files in other folders. The first one that occurs decides."""
 
@@ -88,18 +81,16 @@ def _of_folder(section: Any, by_suffix: Mapping[str, str]) -> str:
             if folder.is_dir() and has_layout(folder):
                 return name
     names = names_in(folder)
-    stems = stems_of(names, (*_ENDINGS, *endings.WORKBOOKS))
+    stems = stems_of(names, _ENDINGS)
     if not stems:
         # CSV takes any ending, and reports a missing or empty folder.
         return _TEXT if any(folder.glob("*/*/*.txt")) and section.text == "" else _CSV
     others = [str(name) for name in names if name not in stems]
-    used, left, _ = in_parts(
-        [(stem, folder / name) for name, stem in stems.items()], folder, others
-    )
+    named = [(stem, folder / name) for name, stem in stems.items()]
+    used, left, _ = in_parts(named, folder, others)
     name = _of_file(str(used[0].path), by_suffix)
-    if name == _TYPED and any(
-        other.endswith(".json") and is_leaf(folder / other) for other in left
-    ):
+    documents = (folder / other for other in left if other.endswith(".json"))
+    if name == _TYPED and any(map(is_leaf, documents)):
         return "leaf"
     if name == _TYPED and sum(other.lower().endswith(".txt") for other in left) > len(used):
         return _CSV  # more than a README

@@ -7,6 +7,7 @@ city=Bonn/part-0.parquet                partitions of Hive, whose keys become co
 _delta_log/, part-0.parquet             a table of Delta Lake (lakes.py)
 """
 
+import functools
 import re
 import urllib.parse
 from collections import Counter
@@ -51,14 +52,15 @@ def tables_in(folder: Path) -> Listing:
         for path in (path for path in lakes.current_files(root) if top in path.parents):
             logged[path.relative_to(top)] = _without_keys(table).removesuffix(".parquet")
     paths = {path for pattern in ("*", "*/*", "*/*/*", "*=*/**/*") for path in top.glob(pattern)}
-    others = [
-        path.relative_to(top)
-        for path in sorted(paths)
-        if not any(part.startswith((".", "_", "~$")) for part in path.relative_to(top).parts)
-        and (path.suffix != ".parquet" or {*roots}.isdisjoint(path.parents))
-        and path.is_file()
-        and _is_listed(path)
-    ]
+    with_log = set(roots)
+    listed = functools.cache(_listed)
+    others = []
+    for path in sorted(filter(Path.is_file, paths)):
+        name = path.relative_to(top)
+        is_hidden = any(part.startswith((".", "_", "~$")) for part in name.parts)
+        is_logged = path.suffix == ".parquet" and not with_log.isdisjoint(path.parents)
+        if not (is_hidden or is_logged) and path.name in listed(path.parent):
+            others.append(name)
     return _tables(folder, [*{*others, *logged}], logged)
 
 
@@ -105,22 +107,22 @@ def _table_name(name: str) -> str:
     return _SHARD.sub("", name).removesuffix(".parquet")
 
 
-def _is_listed(path: Path) -> bool:
-    """False for the files of a saved data set that have no samples of it, such as its caches."""
-    state = _json(path.with_name(_STATE))
-    splits = _json(path.parent.with_name(_SPLITS))
-    if path.name == _SPLITS or path.parent.name not in splits.get("splits", [path.parent.name]):
-        return False
+def _listed(folder: Path) -> set[str]:
+    """The names in a folder, without the files of a saved data set that have none of its samples."""
+    state = _json(folder / _STATE)
+    splits = _json(folder.parent / _SPLITS)
+    if folder.name not in splits.get("splits", [folder.name]):
+        return set()
+    names = {path.name for path in folder.iterdir()} - {_SPLITS}
     if "_data_files" not in state:
-        return True
+        return names
     try:
-        listed = [entry["filename"] for entry in state["_data_files"]]
-        missing = [name for name in listed if not path.with_name(name).is_file()]
-    except (KeyError, TypeError, ValueError) as error:
-        raise TableError(f"a list of files in {path.with_name(_STATE)}") from error
-    if missing:
-        raise TableError(f"all files that {path.with_name(_STATE)} lists; {missing[0]} is missing")
-    return path.name in listed
+        listed = {str(entry["filename"]) for entry in state["_data_files"]}
+    except (KeyError, TypeError) as error:
+        raise TableError(f"a list of files in {folder / _STATE}") from error
+    if missing := listed - names:
+        raise TableError(f"all files that {folder / _STATE} lists; {min(missing)} is missing")
+    return listed
 
 
 def _json(path: Path) -> dict[str, Any]:

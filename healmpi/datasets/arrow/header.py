@@ -21,6 +21,9 @@ _TYPED_LINES = 20
 _FEWEST_COMPARED = 10
 """With fewer samples, the first one can look like a header by chance."""
 
+_MANY_ROWS = 50
+"""The whole parts of so many measurements would not all differ."""
+
 _UNIT = re.compile(r"[\[(].*[\])]|in .+|\S*[/°%µ²³$€£]\S*")
 
 
@@ -41,17 +44,16 @@ def find(head: Sequence[Line], named: Collection[str | int]) -> Header:
     """The top of a table. named: the columns that options name. Raises TableError."""
     if not head:
         raise TableError("a table; it is empty")
-    width = usual_width(head[len(head) > 1 :])
+    width = usual_width(head[1:] or head)
     lines = [Line(line.number, [cell.strip() for cell in line.cells]) for line in head]
     typed = [line.cells for line in lines[len(lines) // 2 :] if len(line.cells) == width]
-    numeric = [
-        at
-        for at, cells in enumerate(zip(*typed[:_TYPED_LINES], strict=True))
-        if _are_numbers(cells)
-    ]
-    at = _header_line(
-        lines, width, numeric, {*LABELS, *(folded(name) for name in named if isinstance(name, str))}
-    )
+    columns = zip(*typed[:_TYPED_LINES], strict=True)
+    numeric = [place for place, cells in enumerate(columns) if _are_numbers(cells)]
+    known = LABELS | {folded(name) for name in named if isinstance(name, str)}
+    at = _header_line(lines, width, numeric, known)
+    top = lines[0].cells
+    if at is None and len(top) < width and any(folded(cell) in known for cell in top[1:]):
+        at = 0  # it has too few names, as when decimal commas split the samples
     if at is None:
         at = next((at for at, line in enumerate(lines) if not _is_title(line, width)), 0)
         _refuse_doubtful(lines[at:], width)
@@ -97,7 +99,8 @@ def _header_line(
         are_names = 2 * len(new) > len(filled) if numeric else len(new) == len(filled)
         if are_names and not numbers and not _is_title(line, width):
             candidates.append(at)
-        if 2 * numbers > len(numeric) if numeric else line.filled >= fullest:
+        is_last = 2 * numbers > len(numeric) if numeric else line.filled >= fullest
+        if is_last:  # no header lies below a sample
             break
     return max(candidates, key=lambda at: lines[at].filled, default=None)
 
@@ -138,10 +141,9 @@ def _names(cells: list[str], below: Sequence[Line], width: int) -> list[str]:
         return cells + [""] * (width - len(cells))
     # R writes no name for the column of row names. A number split at its comma is none.
     firsts = [row[0] for row in rows]
-    are_row_names = _count_up(firsts) or (
-        len({*firsts}) == len(rows) and not any(map(is_number, firsts))
-    )
-    if len(cells) == width - 1 and (are_row_names or len({*firsts}) == len(rows) >= 50):
+    all_differ = len(set(firsts)) == len(rows)
+    are_no_pieces = len(rows) >= _MANY_ROWS or not any(map(is_number, firsts))
+    if len(cells) == width - 1 and (_count_up(firsts) or (all_differ and are_no_pieces)):
         return ["", *cells]
     return cells if any(cells[width:]) else cells[:width]
 

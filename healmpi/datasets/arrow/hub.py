@@ -139,6 +139,5 @@ def _recorded(record: Path) -> Named:
 
 
 def _short(error: Exception) -> str:
-    return (
-        " ".join(str(error).partition("Example of usage")[0].split())[:400] or type(error).__name__
-    )
+    text = " ".join(str(error).partition("Example of usage")[0].split())
+    return text[:400] or type(error).__name__

@@ -68,8 +68,9 @@ def _of_document(document: Any) -> Piece:
             return Piece(table.drop_columns(index), left=[INDEX for _ in index])
         case [list(first), list(second), *rows]:
             has_names = {*map(type, first)} == {str} and bool({*map(type, second)} & {int, float})
-            names = first if has_names else [""] * len(first)
-            return _of_rows(names, document[has_names:])._replace(has_names=has_names)
+            if has_names:
+                return _of_rows(first, [second, *rows])
+            return _of_rows([""] * len(first), document)
         case dict() if {*map(type, document.values())} == {list}:
             return Piece(pa.table({name: column_of(cells) for name, cells in document.items()}))
         case dict() if {*map(type, document.values())} == {dict}:
@@ -81,9 +82,8 @@ def _of_rows(names: Sequence[str], rows: Sequence[Any]) -> Piece:
     for number, row in enumerate(rows, 1):
         if not isinstance(row, list) or len(row) != len(names):
             raise TableError(f"{len(names)} values in each row; row {number} is {row!r:.40}")
-    return Piece(
-        pa.table([column_of([row[at] for row in rows]) for at in range(len(names))], names)
-    )
+    columns = [column_of([row[at] for row in rows]) for at in range(len(names))]
+    return Piece(pa.table(columns, names))
 
 
 def _of_records(records: Sequence[Any]) -> Piece:

@@ -17,14 +17,13 @@ INDEX = "the index of pandas"
 class Piece(NamedTuple):
     """The table of one file, owner or part.
 
-    - has_names: whether the names of the columns are the user's
+    - table: its columns are called '' if they have no names
     - left: what was left out, for the description of the data
     - lines: for a csv file or a sheet, finds the number of each row there
     - separator, decimal: of a csv file; the latter if its first lines show one
     """
 
     table: pa.Table
-    has_names: bool = True
     left: Sequence[str] = ()
     lines: Callable[[], Sequence[int]] | None = None
     separator: str = ""
@@ -57,7 +56,8 @@ class Piece(NamedTuple):
             [name for name, _ in fields],
             metadata=self.table.schema.metadata,
         )
-        return self._replace(table=table, left=[*self.left, *[INDEX][: len(names) - len(kept)]])
+        left = [*self.left, INDEX] if len(kept) < len(names) else self.left
+        return self._replace(table=table, left=left)
 
 
 @contextlib.contextmanager

@@ -31,6 +31,9 @@ _CACHED_BYTES = 2**18
 _BYTES_PER_COLUMN = 2**11
 """How much pyarrow parses at once. It is half again as fast if that fits into the cache."""
 
+_MARKED_COLUMNS = 1000
+"""So many columns show the decimal mark."""
+
 _MOST_REREADS = 3
 _TEXTS = pa.dictionary(pa.int32(), pa.string())
 
@@ -39,10 +42,10 @@ def read(path: Path, settings: CsvSettings) -> Piece:
     """The table in a file. Raises TableError."""
     given = SEPARATOR_NAMES.get(settings.separator, settings.separator)
     with dialect.opened(path, ".", given) as text:
-        named = text.head[0].cells if text.is_arff else settings.named_columns()
+        named = text.head[0].cells if text.is_arff and text.head else settings.named_columns()
         top = header.find(text.head, named)
         samples = [line.cells for line in text.head if line.number >= top.first]
-        sure, _ = numbers.marks_in(cell for cells in samples for cell in cells[:1000])
+        sure, _ = numbers.marks_in(cell for cells in samples for cell in cells[:_MARKED_COLUMNS])
         decimal = sure.pop() if len(sure) == 1 else ""
         mark = decimal or settings.decimal or ("," if text.separator == ";" else ".")
         kinds = _kinds(samples, top.names, settings, mark if decimal or mark == "." else "")
@@ -53,16 +56,16 @@ def read(path: Path, settings: CsvSettings) -> Piece:
             table = parser.parse(source, text.separator, top.first - 1, text.encoding)
         lines: Callable[[], Sequence[int]] = functools.partial(_lines, path, given, top)
         if table is None or _may_be_misread(table):
-            content, kept, parser.comments = _tidied(text, top)
+            content, kept, comments = _tidied(text, top)
             parser.block_size = len(content)
             table = parser.parse(functools.partial(io.BytesIO, content), ",", 1, "utf_8")
+            parser.comments = comments
             lines = kept.copy
     if table is None:
         raise TableError("a csv file that pyarrow can read")
     left = [*top.left, plural(parser.comments, "comment line")] if parser.comments else top.left
-    return Piece(
-        table.rename_columns(top.names), any(top.names), left, lines, text.separator, decimal
-    )
+    table = table.rename_columns(top.names)
+    return Piece(table, left, lines, text.separator, decimal)
 
 
 class _Parser:
@@ -97,9 +100,8 @@ class _Parser:
             )
             try:
                 with source() as stream:
-                    return self._compact(
-                        csv_options.open_csv(stream, reading, splitting, converting)
-                    )
+                    reader = csv_options.open_csv(stream, reading, splitting, converting)
+                    return self._compact(reader)
             except pa.ArrowInvalid as error:
                 if not (column := re.match(r"In CSV column #(\d+)", str(error))):
                     return None
@@ -147,9 +149,8 @@ def _kinds(
     kinds = []
     for place, name in enumerate(names):
         cells = (cells[place] for cells in samples if place < len(cells))
-        is_plain = verbatim.isdisjoint([folded(name), str(place + 1)]) and all(
-            map(plain.fullmatch, cells)
-        )
+        is_verbatim = folded(name) in verbatim or str(place + 1) in verbatim
+        is_plain = not is_verbatim and all(map(plain.fullmatch, cells))
         kinds.append(pa.float64() if is_plain else _TEXTS)
     return kinds
 
@@ -177,12 +178,10 @@ def _tidied(text: dialect.Table, top: header.Header) -> tuple[bytes, list[int], 
             notes.append(line)  # such lines may only follow the table
         elif notes or len(line.cells) < width or any(map(str.strip, line.cells[width:])):
             number, cells = (*notes, line)[0]
-            advice = (
-                "; decimal commas need semicolons between the columns" if len(cells) > width else ""
-            )
-            raise TableError(
-                f"{width} columns; line {number} has {plural(len(cells), 'column')}{advice}"
-            )
+            problem = f"{width} columns; line {number} has {plural(len(cells), 'column')}"
+            if len(cells) > width and text.separator == ",":
+                problem += "; decimal commas need semicolons between the columns"
+            raise TableError(problem)
         else:
             writer.writerow(line.cells[:width])
             kept.append(line.number)

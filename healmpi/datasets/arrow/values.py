@@ -12,6 +12,7 @@ import pyarrow as pa
 from healmpi.datasets.tables.summary import Cells, Coded, number_text
 from healmpi.files.text_tables import numbers
 
+_PER_SECOND = {"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}
 _EXACT = 2**53  # float64 has all whole numbers up to this one
 
 
@@ -82,9 +83,7 @@ def cells(column: Any) -> Cells:
     if pa.types.is_float64(kind) and not array.null_count:
         return np.from_dlpack(array)
     if pa.types.is_duration(kind):
-        return (
-            _floats(array.cast(pa.int64())) / {"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}[kind.unit]
-        )
+        return _floats(array.cast(pa.int64())) / _PER_SECOND[kind.unit]
     if is_number(kind) or pa.types.is_null(kind):
         # A direct cast of decimals does not round to the nearest.
         values = _floats(array.cast(pa.string()) if pa.types.is_decimal(kind) else array)
@@ -107,7 +106,9 @@ def text_of(value: Any) -> str:
     if isinstance(value, datetime.datetime):
         return _short(value.replace(tzinfo=None).isoformat(timespec="microseconds"), False)
     value = value.total_seconds() if isinstance(value, datetime.timedelta) else value
-    return "" if value is None else number_text(value) if isinstance(value, float) else str(value)
+    if value is None:
+        return ""
+    return number_text(value) if isinstance(value, float) else str(value)
 
 
 def column_of(values: Sequence[Any]) -> Any:
@@ -124,9 +125,11 @@ def column_of(values: Sequence[Any]) -> Any:
     # Beside texts with decimal commas, 1.234 would be a thousand.
     marks, _ = numbers.marks_in(value for value in values if isinstance(value, str))
     mark = "," if marks == {","} else "."
-    return pa.array(
-        [text_of(value).replace(".", mark if isinstance(value, float) else ".") for value in values]
-    )
+    texts = [
+        number_text(value).replace(".", mark) if isinstance(value, float) else text_of(value)
+        for value in values
+    ]
+    return pa.array(texts)
 
 
 def digest_of(table: Any) -> str:
@@ -149,9 +152,8 @@ def _contents(column: Any) -> Iterator[bytes]:
             yield from _contents(inner)
     else:
         for value in (cell.as_py() for cell in column):
-            yield hashlib.sha256(
-                value if isinstance(value, bytes) else repr(value).encode()
-            ).digest()
+            content = value if isinstance(value, bytes) else repr(value).encode()
+            yield hashlib.sha256(content).digest()
 
 
 def _floats(array: Any) -> np.ndarray:

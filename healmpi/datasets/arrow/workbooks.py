@@ -16,7 +16,7 @@ from healmpi.datasets.arrow import header
 from healmpi.datasets.arrow.piece import Piece, from_extra
 from healmpi.datasets.arrow.values import column_of, text_of
 from healmpi.datasets.formats.options import TableSettings
-from healmpi.datasets.tables.questions import Question, undecided
+from healmpi.datasets.tables.questions import asking
 from healmpi.files.text_tables.dialect import Line, TableError
 
 _HEAD_ROWS = 200
@@ -31,7 +31,6 @@ def read(path: Path, settings: TableSettings) -> Piece:
     with from_extra("tables"):
         import python_calamine as calamine
     try:
-        # Either default for merged cells gives the same, and version 0.11 lacks the argument.
         with path.open("rb") as file, warnings.catch_warnings(action="ignore"):
             sheet = _chosen(calamine.load_workbook(file), settings, path)
             cells = sheet.to_python(skip_empty_area=False)
@@ -49,7 +48,7 @@ def read(path: Path, settings: TableSettings) -> Piece:
         for place in range(len(top.names))
     ]
     lines = [number for number, _ in rows]
-    return Piece(pa.table(columns, top.names), any(top.names), top.left, lines.copy)
+    return Piece(pa.table(columns, top.names), top.left, lines.copy)
 
 
 def _chosen(book: Any, settings: TableSettings, path: Path) -> Any:
@@ -67,9 +66,7 @@ def _chosen(book: Any, settings: TableSettings, path: Path) -> Any:
     filled = [sheet for sheet in map(book.get_sheet_by_name, shown) if sheet.height]
     if len(filled) > 1:
         first = filled[0].name
-        raise undecided(
-            Question(allowed, "set data.sheet", {"sheet": first}, f"the sheet {first!r}")
-        )
+        raise asking(allowed, "set data.sheet", f"the sheet {first!r}", sheet=first)
     return filled[0] if filled else book.get_sheet_by_index(0)
 
 

@@ -158,9 +158,9 @@ class Tables(SplitTables):
         from healmpi.datasets.arrow import folders
 
         folder = folder_of(self.settings) if self.settings.folder else self._folder()
-        return (
-            folders.tables_in(folder) if folder else Listing([("", existing_file(self.settings))])
-        )
+        if folder:
+            return folders.tables_in(folder)
+        return Listing([("", existing_file(self.settings))])
 
     def piece(self, path: Path, settings: TableSettings) -> Piece:
         """The keys of Hive's partitions become its first columns."""
@@ -173,9 +173,8 @@ class Tables(SplitTables):
         folder = self._folder()
         keys = folders.keys_of(path.relative_to(folder)) if folder in path.parents else {}
         for key in reversed([key for key in keys if key not in table.column_names]):
-            table = table.add_column(
-                0, key, pa.repeat(pa.scalar(keys[key], pa.string()), len(table))
-            )
+            column = pa.repeat(pa.scalar(keys[key], pa.string()), len(table))
+            table = table.add_column(0, key, column)
         return piece._replace(table=table)
 
     def _folder(self) -> Any:

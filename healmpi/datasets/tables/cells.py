@@ -5,7 +5,7 @@ a ClassLabel of Hugging Face its name.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -14,7 +14,7 @@ from healmpi.datasets.arrow import values
 from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.tables.names import LABELS, folded
-from healmpi.datasets.tables.summary import Cells, Coded, coded, number_text
+from healmpi.datasets.tables.summary import Cells, Coded, coded
 from healmpi.datasets.targets import FLAGS
 from healmpi.files.text_tables import dialect, numbers
 from healmpi.files.text_tables.dialect import TableError
@@ -54,48 +54,57 @@ class File(NamedTuple):
 
 def file_of(reading: Reading, piece: Piece, keeps_lists: bool) -> File:
     """keeps_lists: whether lists of numbers stay nested. Raises TableError."""
-    pairs = list(_columns(reading, piece, keeps_lists))
-    if len(pairs) > dialect.MOST_COLUMNS:
-        raise dialect.too_wide(len(pairs))
-    rows = np.arange(len(piece.table), dtype=np.int32)
-    file = File([pair[0] for pair in pairs], [pair[1] for pair in pairs], rows, piece.left)
+    declared = []
+    columns = []
+    classes = piece.classes()
+    for name, column in zip(piece.table.column_names, piece.table.columns, strict=True):
+        own = Declared(name, classes.get(name, []))
+        if values.is_single(column.type):
+            # The columns of a csv file are dictionaries only to save memory.
+            is_unordered = not piece.separator and not getattr(column.type, "ordered", True)
+            own = own._replace(is_categorical=is_unordered and values.is_text(column.type))
+            entries = [(own, _named(name, column, own.classes))]
+        else:
+            entries = _of_nested(reading, own, column, keeps_lists)
+        declared += [entry for entry, _ in entries]
+        columns += [cells for _, cells in entries]
+        if len(columns) > dialect.MOST_COLUMNS:
+            raise dialect.too_wide(max(len(columns), piece.table.num_columns))
+    file = File(declared, columns, np.arange(len(piece.table), dtype=np.int32), piece.left)
     return file if piece.lines is None else _without_margins(file)
 
 
-def _columns(reading: Reading, piece: Piece, keeps_lists: bool) -> Iterator[tuple[Declared, Cells]]:
-    all_classes = piece.classes()
-    labels = {*map(folded, reading.settings.columns("label"))}
-    for name, column in zip(piece.table.column_names, piece.table.columns, strict=True):
-        kind = column.type
-        classes = all_classes.get(name, [])
-        if values.is_single(kind):
-            is_categorical = not (
-                piece.separator or getattr(kind, "ordered", True)
-            ) and values.is_text(kind)
-            yield Declared(name, classes, "", is_categorical), _named(name, column, classes)
-            continue
-        is_flat = values.is_list(kind) and values.is_single(values.stored(kind).value_type)
-        sizes = values.lengths(column) if is_flat else np.zeros(0)
-        widths = {*sizes.tolist()} - {-1}
-        width = widths.pop() if len(widths) == 1 and values.axes(kind) else 0
-        is_label = folded(name) in (labels or LABELS) or not (
-            labels or (values.axes(kind) and not classes)
-        )
-        if is_flat and is_label and reading.wanted == FLAGS:
-            entries = coded(_named(name, values.plain(column).flatten(), classes))
-            if classes or width < 2 or not {*entries.texts} <= {"0", "1"}:
-                yield Declared(name, classes), _joined(entries, sizes)
-                continue
-        if width and not keeps_lists and name not in reading.settings.drop:
-            matrix = np.full((len(sizes), width), np.nan)
-            matrix[sizes >= 0] = values.plain(column).flatten().to_numpy(False).reshape(-1, width)
-            yield from ((Declared(f"{name}[{at}]"), matrix[:, at]) for at in range(width))
-            continue
-        lists = "lists of several lengths" if values.axes(kind) else "lists of texts"
-        yield (
-            Declared(name, nested=lists if is_flat else "nested values"),
-            np.full(len(column), np.nan),
-        )
+def _of_nested(
+    reading: Reading, declared: Declared, column: Any, keeps_lists: bool
+) -> list[tuple[Declared, Cells]]:
+    """The columns that a column of lists or records becomes."""
+    name, classes, *_ = declared
+    kind = column.type
+    empty = np.full(len(column), np.nan)
+    if not (values.is_list(kind) and values.is_single(values.stored(kind).value_type)):
+        return [(Declared(name, nested="nested values"), empty)]
+    sizes = values.lengths(column)
+    entries = values.plain(column).flatten()
+    has_numbers = values.axes(kind) > 0
+    widths = set(sizes.tolist()) - {-1}
+    width = widths.pop() if has_numbers and len(widths) == 1 else 0
+    if labels := set(map(folded, reading.settings.columns("label"))):
+        is_label = folded(name) in labels
+    else:
+        is_label = folded(name) in LABELS or bool(classes) or not has_numbers
+    if is_label and reading.wanted == FLAGS:
+        named = coded(_named(name, entries, classes))
+        are_flags = not classes and width > 1 and set(named.texts) <= {"0", "1"}
+        if not are_flags:
+            return [(declared, _joined(named, sizes))]
+    if width and not keeps_lists and name not in reading.settings.drop:
+        if width > dialect.MOST_COLUMNS:
+            raise dialect.too_wide(width)
+        matrix = np.full((len(sizes), width), np.nan)
+        matrix[sizes >= 0] = entries.to_numpy(zero_copy_only=False).reshape(-1, width)
+        return [(Declared(f"{name}[{at}]"), matrix[:, at]) for at in range(width)]
+    lists = "lists of several lengths" if has_numbers else "lists of texts"
+    return [(Declared(name, nested=lists), empty)]
 
 
 def _named(name: str, column: Any, classes: Sequence[str]) -> Cells:
@@ -162,23 +171,21 @@ def _rows_with(columns: Sequence[Cells], texts: Sequence[str]) -> np.ndarray:
 
 def _is_note(columns: Sequence[Cells], row: int) -> bool:
     """Whether a row begins with the word total, or has only a few texts that no other row has."""
-    filled = []
+    filled = 0
     for cells in columns:
-        text = (
-            cells.texts[cells.codes[row]].strip()
-            if isinstance(cells, Coded)
-            else number_text(cells[row])
-        )
-        if text and (not filled or 2 * len(filled) < len(columns)):
-            is_unique = (
-                isinstance(cells, Coded) and np.count_nonzero(cells.codes == cells.codes[row]) == 1
-            )
-            if not is_unique or numbers.is_number(text):
+        if not isinstance(cells, Coded):
+            if np.isnan(cells[row]):
+                continue
+            return False
+        if text := cells.texts[cells.codes[row]].strip():
+            if numbers.is_number(text) or np.count_nonzero(cells.codes == cells.codes[row]) > 1:
                 return False
             if not filled and _TOTAL.fullmatch(text):
                 return True
-        filled += [text] if text else []
-    return 2 * len(filled) <= len(columns)
+            filled += 1
+        if 2 * filled > len(columns):
+            return False
+    return True
 
 
 def _has_sums(columns: Sequence[Cells], row: int) -> bool:
@@ -187,10 +194,8 @@ def _has_sums(columns: Sequence[Cells], row: int) -> bool:
     for cells in columns:
         if not isinstance(cells, Coded) and cells[row] > 0:
             above = cells[:row]
-            if (
-                not np.isclose(cells[row], np.nansum(above), rtol=1e-3)
-                or (2 * above >= cells[row]).any()
-            ):
+            is_sum = np.isclose(cells[row], np.nansum(above), rtol=1e-3)
+            if not is_sum or (2 * above >= cells[row]).any():
                 return False
             summands += np.count_nonzero(above > 0)
     return bool(summands >= _FEWEST_SUMMED)

@@ -14,13 +14,18 @@ from datetime import UTC, date, datetime
 import numpy as np
 
 from healmpi.datasets.ranks import Peers
+from healmpi.files.text_tables.numbers import NO_NUMBER
 
 ORDERS = {"dmy": "day, month, year", "mdy": "month, day, year", "ymd": "year, month, day"}
 
 CYCLES = {"month": 12, "weekday": 7, "hour": 24}
 """What repeats in time, with the number of its values."""
 
+SERIALS = 36_526, 51_136
+"""The years 2000 to 2039, as spreadsheets count days."""
+
 _DAY = 86_400
+_EPOCH_SERIAL = 25_569
 _EPOCH = date(1970, 1, 1).toordinal()
 _FIRST_SHORT_YEAR = 69  # as in POSIX: 69 is 1969, and 68 is 2068
 _EPOCH_WEEKDAY = 3  # 1 January 1970 was a Thursday
@@ -55,12 +60,13 @@ _FILLERS = re.compile(
 
 _ZONES = {
     zone: hours
-    for hours, zones in {
-        0: "z utc gmt wet", 1: "west bst cet mez", 2: "cest mesz eet", 3: "eest msk", 9: "jst kst",
-        10: "aest", 11: "aedt", -4: "edt", -5: "est cdt", -6: "cst mdt", -7: "mst pdt", -8: "pst",
-    }.items()
+    for hours, zones in (
+        *((0, "z utc gmt wet"), (1, "west bst cet mez"), (2, "cest mesz eet"), (3, "eest msk")),
+        *((9, "jst kst"), (10, "aest"), (11, "aedt")),
+        *((-4, "edt"), (-5, "est cdt"), (-6, "cst mdt"), (-7, "mst pdt"), (-8, "pst")),
+    )
     for zone in zones.split()
-}  # fmt: skip
+}
 """Hours ahead of UTC."""
 
 _CLOCK = re.compile(
@@ -79,7 +85,8 @@ def seconds(text: str, order: str, digits: bool = False) -> float:
     """The time in a text; NaN if it has none.
 
     - order: one of ORDERS; it matters only if the text does not show its own
-    - digits: whether digits alone are a time: 20240131, or seconds or milliseconds since 1970
+    - digits: whether digits alone are a time: 20240131, seconds or milliseconds since 1970, or the
+      days of a spreadsheet
     """
     try:
         if text[4:5] == text[7:8] == "-":
@@ -91,6 +98,8 @@ def seconds(text: str, order: str, digits: bool = False) -> float:
             return _iso("{}-{}-{}T{}:{}:{}".format(*compact.groups("00")))
         if digits and re.fullmatch(r"\d{9,10}(\.\d+)?|\d{12,13}", text):
             return float(text) / (1000 if float(text) >= _LEAST_MILLISECONDS else 1)
+        if digits and re.fullmatch(r"\d{5}(\.\d+)?", text):
+            return round((float(text) - _EPOCH_SERIAL) * _DAY)
         return _national(text.casefold(), order)
     except ValueError:
         return math.nan
@@ -101,27 +110,51 @@ def is_date(text: str, digits: bool = False) -> bool:
     return any(not math.isnan(seconds(text, order, digits)) for order in ORDERS)
 
 
-def readings(texts: Sequence[str], digits: bool = False) -> dict[str, np.ndarray]:
-    """For each of ORDERS, the times in the texts: float64 [texts], NaN where there is none."""
-    first = np.array([seconds(text, "dmy", digits) for text in texts])
-    times = {order: first.copy() for order in ORDERS}
-    for at, text in enumerate(texts):
-        if not text[:4].isdecimal():
-            for order in ("mdy", "ymd"):
-                times[order][at] = seconds(text, order, digits)
-    return times
+class Dates:
+    """The different texts of a column in one file, read in each of ORDERS.
 
+    - times: for each order, the seconds of each text; NaN where there are none
+    - slips: for each order, the indices of the texts that are neither times nor gaps
+    """
 
-def chosen_order(
-    texts: Sequence[str], times: dict[str, np.ndarray], fitting: Sequence[str], given: str
-) -> str:
-    """The order of a column, among those that fit all its `readings`; '' if the user must say."""
-    if given in fitting or not fitting:
-        return given
-    if not (np.ptp([times[order] for order in fitting], axis=0) > 0).any():
-        return fitting[0]
-    has_stops = any(re.match(r"\d\d?\. ?\d+\.", text) for text in texts)  # then the day comes first
-    return "dmy" if has_stops and "dmy" in fitting else ""
+    def __init__(self, texts: Sequence[str], digits: bool):
+        first = np.array([seconds(text, "dmy", digits) for text in texts])
+        self.times = {order: first.copy() for order in ORDERS}
+        for at, text in enumerate(texts):
+            if not text[:4].isdecimal():
+                for order in "mdy", "ymd":
+                    self.times[order][at] = seconds(text, order, digits)
+        is_gap = [text in ("", "NA") or text.casefold() in NO_NUMBER for text in texts]
+        is_filled = ~np.array(is_gap, bool)
+        self.slips = {
+            order: np.flatnonzero(np.isnan(times) & is_filled)
+            for order, times in self.times.items()
+        }
+        self._fitting = [order for order in ORDERS if not len(self.slips[order])]
+        self._has_stops = any(re.match(r"\d\d?\. ?\d+\.", text) for text in texts)
+
+    def doubtful(self, orders: Sequence[str]) -> np.ndarray:
+        """The indices of the texts whose times differ among these orders."""
+        return np.flatnonzero(np.ptp([self.times[order] for order in orders], axis=0) > 0)
+
+    def sure_order(self) -> str:
+        """The order if only one fits, and the dates have no full stops; else ''."""
+        return self._fitting[0] if len(self._fitting) == 1 and not self._has_stops else ""
+
+    def orders(self, given: str, of_files: Sequence[str]) -> list[str]:
+        """The order to use; several if the user must choose, and none if there are slips.
+
+        - given: `data.date_order`
+        - of_files: the `sure_order` of all files
+        """
+        if given in self._fitting:
+            return [given]
+        # A single mistyped date must not turn a file against the others.
+        if any(len(self.slips[order]) == 1 for order in of_files if order):
+            return []
+        if not self._fitting or not len(self.doubtful(self._fitting)):
+            return self._fitting[:1]
+        return ["dmy"] if self._has_stops and "dmy" in self._fitting else self._fitting
 
 
 def _iso(text: str) -> float:

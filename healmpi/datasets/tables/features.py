@@ -11,10 +11,11 @@ import numpy as np
 from healmpi.datasets.scaling import origins
 from healmpi.datasets.summaries import first_of
 from healmpi.datasets.tables import dates, leaks, roles
-from healmpi.datasets.tables.questions import Question, Undecided, undecided
+from healmpi.datasets.tables.columns import Column
+from healmpi.datasets.tables.leaks import dropping
+from healmpi.datasets.tables.questions import Question, Undecided, asking
 from healmpi.datasets.tables.summary import FEW, coded
-from healmpi.datasets.tables.table import Column, Table
-from healmpi.files.text_tables.numbers import NO_NUMBER
+from healmpi.datasets.tables.table import Table
 
 MOST_TEXTS = 100
 """Largest number of categories in a column, apart from those for rare texts and gaps."""
@@ -41,8 +42,8 @@ class Feature(NamedTuple):
 
 def features_of(table: Table, columns: Sequence[Column]) -> list[Feature]:
     """The columns that have information; the others are added to `table.left`."""
-    categories = table.find("categories")
-    times = table.find("dates")
+    categories = set(table.find("categories"))
+    times = set(table.find("dates"))
     features = []
     questions: list[Question] = []
     for column in columns:
@@ -56,7 +57,7 @@ def features_of(table: Table, columns: Sequence[Column]) -> list[Feature]:
         elif column.name or column.summary.filled:
             table.left.append(f"{column} with {feature}")
     if questions:
-        raise undecided(*questions)
+        raise Undecided("data", tuple(questions))
     return features
 
 
@@ -65,7 +66,7 @@ def _feature(table: Table, column: Column, has_categories: bool, has_dates: bool
     summary = column.summary
     is_kept = column in table.kept
     if column.declared.nested:
-        raise _dropping(column, f"{column} has {column.declared.nested}", "add it to data.drop")
+        raise dropping(column, f"has {column.declared.nested}", "add it to data.drop")
     if not summary.filled:
         return "only empty cells"
     if has_categories:
@@ -79,78 +80,66 @@ def _feature(table: Table, column: Column, has_categories: bool, has_dates: bool
     is_mixed = len(summary.units) > 1 or bool(summary.words)
     if summary.has_numbers and not column.declared.is_categorical and not (is_kept and is_mixed):
         check_numbers(table, column, is_label=False)
+        if summary.serials == summary.filled and summary.different > FEW and not is_kept:
+            advice = "if they are dates that a spreadsheet has counted, name it in data.dates"
+            table.notes.append(f"{column} is read as numbers; {advice}")
         return Feature(column, column.numbers)
     if is_kept:
         return _categories(table, column)
-    named = "add it to data.drop to leave it out, or name it in data.{} to {}"
+    ways = "add it to data.drop to leave it out, or name it in"
     if roles.has_sentences(column) and roles.is_long(column):
-        raise _dropping(
-            column, f"{column} has sentences", named.format("text", "learn only from them")
-        )
+        raise dropping(column, "has sentences", f"{ways} data.text to learn only from them")
     if summary.mostly(summary.measured) and summary.most_different > FEW:
-        problem = f"{column} has numbers with an unknown unit or sign"
-        raise _dropping(column, problem, named.format("categories", "treat them as categories"))
-    if table.peers.is_local and roles.is_long(column):  # names must not be sent to compare them
-        problem = f"{column} has too many different texts"
-        raise _dropping(column, problem, named.format("categories", "send them to all ranks"))
+        problem = "has numbers with an unknown unit or sign"
+        raise dropping(column, problem, f"{ways} data.categories to treat them as categories")
+    # Texts that may be names must not be sent, even if only one owner has them.
+    if table.peers.is_local and (summary.varied or roles.is_long(column)):
+        problem = "has too many different texts"
+        raise dropping(column, problem, f"{ways} data.categories to send them to all ranks")
     return _categories(table, column)
-
-
-def _dropping(column: Column, problem: str, ways: str) -> Undecided:
-    return undecided(Question(problem, ways, {"drop": (column.key,)}, "left out"))
 
 
 def check_numbers(table: Table, column: Column, is_label: bool) -> None:
     """Ask about slips, several units and doubtful decimal marks in a column of numbers."""
     summary = column.summary
+    parts = column.parts.items()
     if summary.words:
-        table.ask(
-            {
-                index: _about_slips(table, column, index, is_label)
-                for index, part in column.parts.items()
-                if len(part.slips)
-            }
-        )
+        own = {}
+        for index, part in parts:
+            if len(part.slips) and not own:  # to find the line, the file is read again
+                what = "a number that float32 has"
+                own[index] = _about_slips(table, column, index, part.slips, what, is_label)
+        table.ask(own)
     if len(summary.units) > 1:
         units = " and ".join(unit or "none" for unit in summary.units)
-        ways = "use one unit, or add it to data.drop, or to data.keep to treat its values as categories"
-        raise _dropping(column, f"{column} has numbers in several units: {units}", ways)
+        ways = "use one unit, or add it to data.drop, or to data.keep to treat them as categories"
+        raise dropping(column, f"has numbers in several units: {units}", ways)
     if summary.doubtful:
-        own = {}
-        for index, part in (pair for pair in column.parts.items() if pair[1].doubt):
-            mark = "," if "." in part.doubt.partition(" ")[0] else "."
-            example = "" if table.peers.is_local else f": {part.doubt}"
-            problem = (
-                f"the decimal mark of {column} in {table.files.name(index)} is ambiguous{example}"
-            )
-            own[index] = Question(
-                problem,
-                "set data.decimal to '.' or ','",
-                {"decimal": mark},
-                f"{mark!r} as the decimal mark",
-            )
-        table.ask(own)
+        table.ask({index: _about_mark(table, column, index) for index, part in parts if part.doubt})
 
 
-def _about_slips(table: Table, column: Column, index: int, is_label: bool) -> Question:
-    part = column.parts[index]
-    problem = f"{table.where(column, index, part.slips[0])} is not a number that float32 has"
-    return _as_gaps(
-        table, column, problem, [coded(part.cells).texts[code] for code in part.slips], is_label
-    )
+def _about_mark(table: Table, column: Column, index: int) -> Undecided:
+    doubt = column.parts[index].doubt
+    problem = f"the decimal mark of {column} in {table.files.name(index)} is ambiguous"
+    if not table.peers.is_local:
+        problem += f": {doubt}"
+    mark = "," if "." in doubt.partition(" ")[0] else "."
+    ways = "set data.decimal to '.' or ','"
+    return asking(problem, ways, f"{mark!r} as the decimal mark", decimal=mark)
 
 
-def _as_gaps(
-    table: Table, column: Column, problem: str, texts: Sequence[str], is_label: bool = False
-) -> Question:
-    """The question about cells that do not fit. Few different ones may be marks for gaps."""
+def _about_slips(
+    table: Table, column: Column, index: int, slips: np.ndarray, what: str, is_label: bool = False
+) -> Undecided:
+    """The question about the texts of a file that are not `what`. A few may be marks for gaps."""
+    problem = f"{table.where(column, index, slips[0])} is not {what}"
     ways = "correct it, or name it as a gap in data.missing, or leave out the column with data.drop"
-    if len(texts) <= _MOST_MARKS and not table.peers.is_local:
-        marks = tuple(f"{column.key}={text}" for text in texts)
-        return Question(
-            problem, ways, {"missing": marks}, f"{first_of([*map(repr, texts)])} as a gap"
-        )
-    return Question(problem, ways, {} if is_label else {"drop": (column.key,)}, "left out")
+    if len(slips) <= _MOST_MARKS and not table.peers.is_local:
+        texts = coded(column.parts[index].cells).texts
+        marks = tuple(f"{column.key}={texts[code]}" for code in slips)
+        listed = first_of([repr(texts[code]) for code in slips])
+        return asking(problem, ways, f"{listed} as a gap", missing=marks)
+    return asking(problem, ways, "left out", drop=() if is_label else (column.key,))
 
 
 def _categories(table: Table, column: Column, pools: bool = False) -> Feature | str:
@@ -167,9 +156,7 @@ def _categories(table: Table, column: Column, pools: bool = False) -> Feature | 
     elif len(texts) > MOST_TEXTS:
         problem = f"{column} has more than {MOST_TEXTS} different texts"
         ways = "add it to data.drop to leave it out, or to data.categories to use the frequent ones"
-        raise undecided(
-            Question(problem, ways, {"categories": (column.key,)}, "categories, rare ones pooled")
-        )
+        raise asking(problem, ways, "categories, rare ones pooled", categories=(column.key,))
     if len(texts) < 2 and not (table.settings.gaps == "fill" and table.count(codes < 0)):
         return "a constant value"
     return Feature(column, lambda: np.where(codes < 0, np.nan, codes), texts)
@@ -177,32 +164,25 @@ def _categories(table: Table, column: Column, pools: bool = False) -> Feature | 
 
 def _times(table: Table, column: Column, has_digits: bool) -> np.ndarray:
     """The seconds of each row. Each file can have its own order of day and month."""
+    cells = {index: coded(part.cells) for index, part in column.parts.items()}
+    files = {index: dates.Dates(own.texts, has_digits) for index, own in cells.items()}
+    sure = table.peers.union("checks", (file.sure_order() for file in files.values()))
     times = []
     questions = {}
-    for index, part in column.parts.items():
-        texts, codes = coded(part.cells)
-        is_gap = np.array(
-            [text in ("", "NA") or text.casefold() in NO_NUMBER for text in texts], bool
-        )
-        readings = dates.readings(texts, has_digits)
-        wrong = {order: np.flatnonzero(np.isnan(own) & ~is_gap) for order, own in readings.items()}
-        fitting = [order for order in readings if not len(wrong[order])]
-        order = dates.chosen_order(texts, readings, fitting, table.settings.date_order)
-        if not fitting:
-            slips = min(wrong.values(), key=len)
-            problem = f"{table.where(column, index, slips[0])} is not a date like the others"
-            questions[index] = _as_gaps(table, column, problem, [texts[code] for code in slips])
-        elif not order:
-            code = np.argmax(np.ptp([readings[order] for order in fitting], axis=0) > 0)
-            problem = (
-                f"{table.where(column, index, code)} fits several orders of day, month and year"
-            )
-            ways = f"set data.date_order to {' or '.join(map(repr, fitting))}"
-            questions[index] = Question(
-                problem, ways, {"date_order": fitting[0]}, dates.ORDERS[fitting[0]]
-            )
+    for index, file in files.items():
+        orders = file.orders(table.settings.date_order, sure)
+        if len(orders) == 1:
+            times.append(file.times[orders[0]][cells[index].codes])
+            continue
+        if orders:
+            where = table.where(column, index, file.doubtful(orders)[0])
+            problem = f"{where} fits several orders of day, month and year"
+            ways = f"set data.date_order to {' or '.join(map(repr, orders))}"
+            questions[index] = asking(problem, ways, dates.ORDERS[orders[0]], date_order=orders[0])
         else:
-            times.append(readings[order][codes])
+            slips = min(filter(len, file.slips.values()), key=len)
+            questions[index] = _about_slips(table, column, index, slips, "a date like the others")
+        break
     table.ask(questions)
     return np.concatenate(times)
 

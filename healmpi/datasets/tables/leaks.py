@@ -4,19 +4,26 @@ If rows are sorted by class, any counter predicts it. `data.keep` makes each of 
 """
 
 import itertools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
 from healmpi.datasets.tables import names
-from healmpi.datasets.tables.questions import Question, undecided
+from healmpi.datasets.tables.columns import Column
+from healmpi.datasets.tables.questions import Undecided, asking
 from healmpi.datasets.tables.summary import FEW, MOSTLY
-from healmpi.datasets.tables.table import Column, Table
+from healmpi.datasets.tables.table import Table
 
 _FEWEST_ROWS = 50
-"""With fewer, a feature can match the labels by chance. So many also rule out most columns."""
+"""With fewer, a feature can match the labels by chance."""
+
+_TRIED_ROWS = 200
+"""So many rule out most columns, which saves time."""
 
 _LARGE_ID = 1000
+
+Features = Mapping[Column, Callable[[], np.ndarray]]
+"""Columns, each with a function that returns its numbers, or the numbers of its texts."""
 
 
 def numbers_samples(column: Column) -> bool:
@@ -29,9 +36,8 @@ def numbers_samples(column: Column) -> bool:
 
 def is_useless(table: Table, column: Column) -> bool:
     """Whether a column is empty, constant, or numbers the samples."""
-    return column not in table.kept and (
-        column.summary.most_different < 2 or numbers_samples(column)
-    )
+    is_constant = column.summary.most_different < 2
+    return column not in table.kept and (is_constant or numbers_samples(column))
 
 
 def ask_about_ids(table: Table, column: Column) -> None:
@@ -43,51 +49,93 @@ def ask_about_ids(table: Table, column: Column) -> None:
         are_large = table.peers.all("checks", not (column.numbers() < _LARGE_ID).any())
         may_be_ids |= are_large and summary.different > MOSTLY * summary.filled
     is_group = names.GROUPS.fullmatch(names.words(column.name)) and not summary.fractions
-    if may_be_ids or (is_group and summary.different > 1 and not summary.is_varied):
-        what = "could be a sample id or a feature" if may_be_ids else "may name owners or parts"
-        others = "" if may_be_ids else "; data.owner and data.split give it these roles"
-        ways = (
-            f"add it to data.drop to leave it out, or to data.keep to use it as a feature{others}"
-        )
-        raise undecided(Question(f"{column} {what}", ways, {"drop": (column.key,)}, "left out"))
+    ways = "add it to data.drop to leave it out, or to data.keep to use it as a feature"
+    if may_be_ids:
+        raise dropping(column, "could be a sample id or a feature", ways)
+    if is_group and summary.different > 1 and not summary.is_varied:
+        ways += "; data.owner and data.split give it these roles"
+        raise dropping(column, "may name owners or parts", ways)
+
+
+def dropping(column: Column, problem: str, ways: str) -> Undecided:
+    """A question about a column, whose answer is to leave it out."""
+    return asking(f"{column} {problem}", ways, "left out", drop=(column.key,))
 
 
 def copies(
     table: Table,
-    features: Mapping[Column, Callable[[], np.ndarray]],
+    features: Features,
     y: np.ndarray,
     rows: np.ndarray,
 ) -> list[Column]:
     """The features that repeat the target, or count rows that are sorted by class; unless all do.
 
-    - features: each with a function that returns its numbers, or the numbers of its texts
     - y: the class of each row, or its numbers to predict
     - rows: bool, those that are used
     """
     count = table.count(rows)
-    suspects = [column for column in features if column not in table.kept and count >= _FEWEST_ROWS]
-    follows, is_copy = _has_value_of_class, _is_one_to_one
-    if y.ndim > 1:
-        suspects = [column for column in suspects if column.summary.has_numbers]
-        follows, is_copy = _rises_or_falls_with, _is_as_fine
-    first_rows = np.flatnonzero(rows)[: 4 * _FEWEST_ROWS]
-    copied = set()
-    for target in y.reshape(len(y), -1).T:
-        fits = [
-            all(follows(features[column]()[some], target[some]) for some in (first_rows, rows))
-            for column in suspects
-        ]
-        fitting = itertools.compress(suspects, table.peers.all("checks", fits))
-        copied |= {
-            column for column in fitting if is_copy(table, features[column]()[rows], target[rows])
-        }
+    if count < _FEWEST_ROWS:
+        return []
+    suspects = [column for column in features if column not in table.kept]
+    values = {column: features[column] for column in suspects}
     if y.ndim == 1:
-        changes = [np.diff(own, prepend=own[:1]) != 0 for own in table.by_file(y).values()]
-        if FEW * table.count(np.concatenate(changes)) < count:
-            copied |= {
-                column for column in suspects if column.summary.mostly(column.summary.counted)
-            }
-    return [column for column in suspects if column in copied and len(copied) < len(features)]
+        copied = _copies_of_classes(table, values, y, rows)
+    else:
+        numeric = {column: values[column] for column in suspects if column.summary.has_numbers}
+        copied = set().union(*(_copies_of_numbers(table, numeric, target, rows) for target in y.T))
+    if y.ndim == 1 and FEW * _changes_of_class(table, y) < count:
+        copied |= {column for column in suspects if column.summary.mostly(column.summary.counted)}
+    if len(copied) == len(features):
+        return []
+    return [column for column in suspects if column in copied]
+
+
+def _changes_of_class(table: Table, y: np.ndarray) -> int:
+    """The number of rows whose class is not that of the row above in its file."""
+    changes = [np.diff(own, prepend=own[:1]) != 0 for own in table.by_file(y).values()]
+    return table.count(np.concatenate(changes))
+
+
+def _copies_of_classes(
+    table: Table, features: Features, y: np.ndarray, rows: np.ndarray
+) -> set[Column]:
+    used = np.flatnonzero(rows)
+    fits = [_holds(_has_value_of_class, values(), y, [used]) for values in features.values()]
+    fitting = itertools.compress(features, table.peers.all("checks", fits))
+    return {
+        column for column in fitting if _is_one_to_one(table, features[column]()[used], y[used])
+    }
+
+
+def _copies_of_numbers(
+    table: Table, features: Features, target: np.ndarray, rows: np.ndarray
+) -> set[Column]:
+    """Each file is judged by itself, so that it does not matter which rank has it."""
+    places = table.by_file(np.arange(len(rows))).values()
+    groups = [own[rows[own]] for own in places]
+    fits = [_holds(_rises_or_falls_with, values(), target, groups) for values in features.values()]
+    copied = set()
+    for column in itertools.compress(features, table.peers.all("checks", fits)):
+        values = features[column]()
+        witnesses = groups
+        if not table.peers.is_local and _rises_or_falls_with(values[rows], target[rows]):
+            witnesses = [*groups, rows]  # each file alone may be too small
+        if table.peers.any(
+            "checks", any(_is_as_fine(values[own], target[own]) for own in witnesses)
+        ):
+            copied.add(column)
+    return copied
+
+
+def _holds(
+    test: Callable[[np.ndarray, np.ndarray], bool],
+    values: np.ndarray,
+    target: np.ndarray,
+    groups: Sequence[np.ndarray],
+) -> bool:
+    """Whether a test holds for each group of rows."""
+    tried = (rows for group in groups for rows in (group[:_TRIED_ROWS], group))
+    return all(test(values[rows], target[rows]) for rows in tried)
 
 
 def _has_value_of_class(values: np.ndarray, y: np.ndarray) -> bool:
@@ -117,7 +165,7 @@ def _rises_or_falls_with(values: np.ndarray, target: np.ndarray) -> bool:
     )
 
 
-def _is_as_fine(table: Table, values: np.ndarray, target: np.ndarray) -> bool:
+def _is_as_fine(values: np.ndarray, target: np.ndarray) -> bool:
     """For numbers in the order of the target: whether they are more than a threshold of it."""
     counts = [len(np.unique(own[~np.isnan(values)])) for own in (values, target)]
-    return bool(table.peers.any("checks", min(counts) > FEW or counts[0] == counts[1] > 1))
+    return min(counts) > FEW or (counts[0] == counts[1] > 1 and len(values) >= _FEWEST_ROWS)

@@ -5,17 +5,8 @@ import re
 LABELS = frozenset(
     {
         *("label", "labels", "class", "classes", "target", "targets", "y", "species", "diagnosis"),
-        *(
-            "outcome",
-            "klasse",
-            "etikett",
-            "ziel",
-            "clase",
-            "etiqueta",
-            "classe",
-            "étiquette",
-            "cible",
-        ),
+        *("outcome", "klasse", "etikett", "ziel", "clase", "etiqueta"),
+        *("classe", "étiquette", "cible"),
     }
 )
 RIVALS = frozenset({"survived", "category", "kategorie"})

@@ -32,7 +32,7 @@ class Question(NamedTuple):
 
 @record
 class Undecided(UsageError):
-    """Questions about a table. `undecided` creates it."""
+    """Questions about a table. `asking` creates it, with one question."""
 
     @property
     def questions(self) -> tuple[Question, ...]:
@@ -42,9 +42,9 @@ class Undecided(UsageError):
         return "; ".join(f"{question.problem}; {question.ways}" for question in self.questions)
 
 
-def undecided(*questions: Question) -> Undecided:
-    """The error for these questions."""
-    return Undecided("data", questions)
+def asking(problem: str, ways: str, effect: str, **answer: Any) -> Undecided:
+    """The error for a Question."""
+    return Undecided("data", (Question(problem, ways, answer, effect),))
 
 
 def decided[Result](reading: Reading, read: Callable[[Reading], Result]) -> Result:
@@ -73,11 +73,14 @@ def decided[Result](reading: Reading, read: Callable[[Reading], Result]) -> Resu
 
 def _answered(reading: Reading, questions: Sequence[Question]) -> Reading:
     changes: dict[str, Any] = {}
-    for name, value in (pair for question in questions for pair in question.answer.items()):
-        if isinstance(value, tuple):
-            present = changes.get(name, reading.settings.columns(name))
-            value = tuple(dict.fromkeys((*present, *value)))
-        changes[name] = value
+    for question in questions:
+        for name, value in question.answer.items():
+            if isinstance(value, tuple):
+                changes.setdefault(name, list(reading.settings.columns(name))).extend(value)
+            else:
+                changes[name] = value
+    for name, value in changes.items():
+        changes[name] = tuple(dict.fromkeys(value)) if isinstance(value, list) else value
     wanted = changes.pop("task", reading.wanted)
     return replace(reading, wanted=wanted, settings=replace(reading.settings, **changes))
 

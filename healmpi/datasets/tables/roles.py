@@ -12,12 +12,15 @@ import numpy as np
 from healmpi.datasets.splits.labels import plain
 from healmpi.datasets.summaries import first_of
 from healmpi.datasets.tables import leaks, names
-from healmpi.datasets.tables.questions import Question, undecided
+from healmpi.datasets.tables.columns import Column
+from healmpi.datasets.tables.questions import asking
 from healmpi.datasets.tables.summary import part_in
-from healmpi.datasets.tables.table import Column, Table
+from healmpi.datasets.tables.table import Table
 from healmpi.datasets.targets import CLASSES, FLAGS, NUMBERS, TOKENS
 from healmpi.datasets.user_files import in_order, numbered
 from healmpi.settings import toml_value
+
+_OPTIONS = ("label", "owner", "split", "text", "categories", "dates")
 
 _SHOWN = 8
 _MOST_NUMBERED = 100
@@ -29,44 +32,42 @@ _NO = {"0", "f", "false", "n", "no"}
 
 
 class Roles(NamedTuple):
-    """The columns by their roles. There is at most one of `owner`, and one of `split`."""
+    """The columns by their roles."""
 
     labels: list[Column]
     texts: list[Column]
-    owner: list[Column]
-    split: list[Column]
+    owner: Column | None
+    split: Column | None
     features: list[Column]
 
 
 def roles_of(table: Table, whole: Sequence[Column] = ()) -> Roles:
     """The roles. whole: the columns that belong to whole samples, beside which texts have none."""
-    given = {
-        option: table.find(option) for option in ("label", "text", "owner", "categories", "dates")
-    }
-    given["split"] = table.find("split", table.split_key())
+    given = {option: table.find(option) for option in _OPTIONS}
     _check_options(table, given, whole)
-    taken = {*whole, *(column for columns in given.values() for column in columns)}
+    taken = set(whole).union(*given.values())
     free = [column for column in table.columns if column not in taken]
-    split = given["split"] or [column for column in free if _assigns_parts(table, column)][:1]
-    free = [column for column in free if column not in split]
+    owner = next(iter(given["owner"]), None)
+    assigning = (column for column in free if _assigns_parts(table, column))
+    split = next(iter(given["split"] or assigning), None)
+    free = [column for column in free if column is not split]
     labels = given["label"]
     if not labels and table.reading.wanted != TOKENS:
-        labels = [_label(table, free, is_beside_samples=bool(whole or given["text"]))]
-    others = [
-        column
-        for column in table.columns
-        if column not in {*whole, *labels, *split, *given["owner"]}
-    ]
-    texts = given["text"] or ([] if whole else _texts(table, others, taken))
-    return Roles(
-        labels, texts, given["owner"], split, [column for column in others if column not in texts]
-    )
+        is_beside_samples = bool(whole or given["text"])
+        labels = _entries_of_label(free) or [_label(table, free, is_beside_samples)]
+    no_features = {*whole, *labels, split, owner}
+    others = [column for column in table.columns if column not in no_features]
+    texts = given["text"]
+    if not texts and not whole:
+        texts = _texts(table, others, taken)
+    features = [column for column in others if column not in texts]
+    return Roles(labels, texts, owner, split, features)
 
 
 def _check_options(table: Table, given: dict[str, list[Column]], whole: Sequence[Column]) -> None:
     refusal = table.settings.refusal
     holders = dict.fromkeys(table.find("drop"), "data.drop") | dict.fromkeys(whole, "the samples")
-    for option in ("label", "owner", "split", "text", "categories", "dates"):
+    for option in _OPTIONS:
         for column in given[option]:
             holder = holders.get(column, "")
             if holder == f"data.{option}":
@@ -74,14 +75,14 @@ def _check_options(table: Table, given: dict[str, list[Column]], whole: Sequence
             if holder and (holder != "data.drop" or option not in ("categories", "dates")):
                 raise refusal(option, f"{column} cannot also be in {holder}")
             if column.declared.nested and option != "label":
-                raise refusal(
-                    option, f"expected a number or a text in each cell; {column} is nested"
-                )
+                allowed = f"expected a number or a text in each cell; {column} is nested"
+                raise refusal(option, allowed)
             holders[column] = f"data.{option}"
     if len(given["text"]) > 2:
         raise refusal("text", "expected one column, or two different ones")
-    if len(given["owner"]) > 1 or len(given["split"]) > 1:
-        raise refusal("owner" if len(given["owner"]) > 1 else "split", "expected a single column")
+    for option in "owner", "split":
+        if len(given[option]) > 1:
+            raise refusal(option, "expected a single column")
     if given["label"] and table.reading.wanted == TOKENS and not whole:
         raise refusal("label", "expected '', since the next token is predicted")
 
@@ -90,38 +91,49 @@ def _check_options(table: Table, given: dict[str, list[Column]], whole: Sequence
 
 
 def _label(table: Table, free: Sequence[Column], is_beside_samples: bool) -> Column:
-    table.settings.require(
-        len(free) > (0 if is_beside_samples else 1)
-        or table.settings.categories
-        or table.settings.dates,
-        "at least two columns are needed, separated by commas, semicolons, tabs or data.separator",
-    )
-    folded = {column: names.folded(column.name) for column in free}
-    called = [column for column in free if folded[column] in names.LABELS]
-    if "x" in folded.values() and len(free) > 2:  # then y is a coordinate
-        called = [column for column in called if folded[column] != "y"]
-    called = called and [*called, *(column for column in free if folded[column] in names.RIVALS)]
-    called = called or [column for column in free if column.declared.classes]
-    possible = called or [
-        column for column in free if _could_be(column, table.reading.wanted, is_beside_samples)
-    ]
+    """The only column that is named like a label, or else the only one that could be it."""
+    ways = "separated by commas, semicolons, tabs or data.separator"
+    table.settings.require(len(table.names.all) > 1, f"at least two columns are needed, {ways}")
+    wanted = table.reading.wanted
+    possible = _called_label(free)
+    if not possible:
+        if declared := _called_label(table.find("categories")):
+            allowed = f"expected columns of features; {declared[0]} is named like a label"
+            raise table.settings.refusal("categories", f"{allowed}, so set data.label")
+        possible = [column for column in free if _could_be(column, wanted, is_beside_samples)]
     if len(possible) == 1:
         return possible[0]
+    problem = "{} could each be the label"
     answer = {}
-    if not possible and table.reading.wanted == CLASSES:
+    if not possible and wanted == CLASSES:
         possible = [column for column in free if _could_be(column, NUMBERS, False)]
+        problem = "no column has classes; with task.name = 'regression', {} could be predicted"
         answer["task"] = NUMBERS
     table.settings.require(possible, "no column could be the label; set data.label")
-    listed = first_of([*map(str, possible)], _SHOWN)
-    problem = (
-        f"{listed} could each be the label" if len(possible) > 1 else f"{listed} could be predicted"
-    )
-    if answer:
-        problem = f"no column has classes; with task.name = 'regression', {problem}"
+    listed = first_of(list(map(str, possible)), _SHOWN)
     keys = [shlex.quote(f"data.label={toml_value(column.key)}") for column in possible[-_SHOWN:]]
     ways = "choose with " + " or ".join(f"--set {key}" for key in keys)
     last = possible[-1]
-    raise undecided(Question(problem, ways, {"label": last.key, **answer}, f"{last} as the label"))
+    raise asking(problem.format(listed), ways, f"{last} as the label", label=last.key, **answer)
+
+
+def _entries_of_label(free: Sequence[Column]) -> list[Column]:
+    """The entries of a list such as `labels`, if no other column is named like a label."""
+    lists = {column: column.name.rpartition("[")[0] for column in free}
+    entries = [column for column in free if names.folded(lists[column]) in names.LABELS]
+    is_one_list = len({lists[column] for column in entries}) == 1
+    return entries if is_one_list and not _called_label(free) else []
+
+
+def _called_label(columns: Sequence[Column]) -> list[Column]:
+    """The columns that are labels by their names, or else by their types."""
+    folded = {column: names.folded(column.name) for column in columns}
+    called = [column for column in columns if folded[column] in names.LABELS]
+    if "x" in folded.values() and len(columns) > 2:  # then y is a coordinate
+        called = [column for column in called if folded[column] != "y"]
+    if not called:
+        return [column for column in columns if column.declared.classes]
+    return called + [column for column in columns if folded[column] in names.RIVALS]
 
 
 def _could_be(column: Column, wanted: str, may_be_nested: bool) -> bool:
@@ -152,28 +164,21 @@ def _texts(table: Table, features: Sequence[Column], taken: set[Column]) -> list
     reading = table.reading
     is_needed = bool(reading.pretrained) or reading.wanted == TOKENS
     free = [column for column in features if column not in taken and column not in table.kept]
-    possible = [
-        column for column in free if has_sentences(column) and (is_needed or is_long(column))
-    ]
+    possible = list(filter(has_sentences, free))
+    if not is_needed:
+        possible = list(filter(is_long, possible))
     if is_needed and not possible:
         needer = "the task" if reading.wanted == TOKENS else "model.pretrained"
         allowed = f"{needer} needs texts, but no column of sentences is found; name one"
         raise table.settings.refusal("text", allowed)
     called = [column for column in possible if names.TEXTS.fullmatch(names.folded(column.name))]
-    others = [
-        column
-        for column in features
-        if column not in possible and not leaks.is_useless(table, column)
-    ]
-    chosen = called or (possible if is_needed or not others else [])
+    are_alone = all(leaks.is_useless(table, column) for column in set(features) - set(possible))
+    chosen = called or (possible if is_needed or are_alone else [])
     if len(chosen) > 1:
         problem = f"{' and '.join(map(str, chosen))} have sentences"
-        answer = {"text": tuple(column.key for column in chosen[:2])}
-        raise undecided(
-            Question(
-                problem, "set data.text to one of them, or to two", answer, "pairs of sentences"
-            )
-        )
+        pair = chosen[0].key, chosen[1].key
+        ways = "set data.text to one of them, or to two"
+        raise asking(problem, ways, "pairs of sentences", text=pair)
     return chosen
 
 
@@ -189,9 +194,8 @@ def owners(table: Table, column: Column | None) -> tuple[Sequence[str], np.ndarr
     """The names of the owners, and each row's, from its file or a column; -1: it has none."""
     files = table.files
     if column is None:
-        return files.owners, np.array(files.owner_numbers)[
-            table.file_of_rows
-        ] if files.owners else None
+        of_files = np.array(files.owner_numbers)
+        return files.owners, of_files[table.file_of_rows] if files.owners else None
     if files.owners:
         allowed = "the folder already has one file per owner; leave this option empty"
         raise table.settings.refusal("owner", allowed)
@@ -211,30 +215,30 @@ def parts(table: Table, column: Column | None) -> np.ndarray | None:
     if column is None:
         return None
     texts, codes = table.categories(column)
-    _, tested = table.with_value(settings.split)
+    _, tested = table.names.with_value(settings.split)
     named = _named_parts(column, texts)
     if tested is not None:
         named = ["test" if plain(text) == plain(tested) else "train" for text in texts]
     test = "test" if "test" in named else "val"
     if "train" not in named or test not in named:
         texts.sort(key=in_order)
-        advice = (
-            f"; name the value of the test part, as in {column.key}={texts[-1]}" if texts else ""
-        )
-        has = first_of([*map(repr, texts)]) or "nothing"
-        raise settings.refusal(
-            "split", f"expected a column with both parts, but {column} has {has}{advice}"
-        )
-    return np.array([*({"train": 0, test: 1}.get(part, -1) for part in named), -1])[codes]
+        has = first_of(list(map(repr, texts))) or "nothing"
+        allowed = f"expected a column with both parts, but {column} has {has}"
+        if texts:
+            allowed += f"; name the value of the test part, as in {column.key}={texts[-1]}"
+        raise settings.refusal("split", allowed)
+    numbers = [{"train": 0, test: 1}.get(part, -1) for part in named]
+    return np.array([*numbers, -1])[codes]
 
 
 def _assigns_parts(table: Table, column: Column) -> bool:
     summary = column.summary
-    is_flag = names.FLAGS.fullmatch(names.folded(column.name)) and summary.most_different <= 2
-    has_words = (
-        0 < summary.parts == summary.filled and names.folded(column.name) not in names.LABELS
-    )
-    if column in table.kept or not (is_flag or has_words):
+    name = names.folded(column.name)
+    is_flag = names.FLAGS.fullmatch(name) and summary.most_different <= 2
+    has_words = 0 < summary.parts == summary.filled and name not in names.LABELS
+    # Ids such as train_17 must not be sent to other ranks.
+    is_private = table.peers.is_local and summary.varied
+    if column in table.kept or is_private or not (is_flag or has_words):
         return False
     named = set(_named_parts(column, table.categories(column)[0]))
     return named > {"train"} and "" not in named

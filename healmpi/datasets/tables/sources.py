@@ -38,22 +38,11 @@ def read(reading: Reading, source: Source) -> tuple[UserFiles, dict[int, Piece],
     for index, file in files.here.items():
         with reading.peers.privately(file.path.name), _naming(files, file):
             pieces[index] = source.piece(file.path, settings).tidied(settings.drop)
-    tests = {
-        index: file for index, file in files.here.items() if file.is_test and not file.is_public
-    }
-    if isinstance(listing, Listing) and tests and not settings.test_split:
-        training = next(pieces[index] for index, file in files.here.items() if not file.is_test)
-        if all(_lacks_labels(pieces[index], training, settings) for index in tests):
-            hidden = {
-                name
-                for name, path in listing.named
-                if path in {file.path for file in tests.values()}
-            }
-            others = listing._replace(
-                named=[pair for pair in listing.named if pair[0] not in hidden]
-            )
-            files, pieces, column = read(reading, source._replace(files=others))
-            return files.noting(dict.fromkeys(sorted(hidden), "it has no labels")), pieces, column
+    if isinstance(listing, Listing) and (hidden := _unlabelled(files, pieces, settings)):
+        names = sorted({name for name, path in listing.named if path in hidden})
+        others = [(name, path) for name, path in listing.named if name not in names]
+        files, pieces, column = read(reading, source._replace(files=listing._replace(named=others)))
+        return files.noting(dict.fromkeys(names, "it has no labels")), pieces, column
     has_sheets = any(piece.lines and not piece.separator for piece in pieces.values())
     if settings.sheet != "" and not reading.peers.any("checks", has_sheets):
         raise settings.refusal("sheet", f"expected '', since {files.name(0)} is no workbook")
@@ -64,9 +53,8 @@ def read(reading: Reading, source: Source) -> tuple[UserFiles, dict[int, Piece],
         raise settings.refusal("partitioner_options", "expected none without data.partitioner")
     if all(bool(file.owner) != bool(file.is_test) for file in files.files):
         # Only the training files have owners, so the test files are those of all.
-        files = files._replace(
-            files=tuple(file._replace(is_public=not file.owner) for file in files.files)
-        )
+        marked = tuple(file._replace(is_public=not file.owner) for file in files.files)
+        files = files._replace(files=marked)
     return files, pieces, column
 
 
@@ -80,18 +68,35 @@ def _naming(files: UserFiles, file: UserFile) -> Iterator[None]:
         raise TableError(f"{error} (in {file.path.name})") from error
 
 
+def _unlabelled(files: UserFiles, pieces: dict[int, Piece], settings: TableSettings) -> set[Path]:
+    """The files of the test split if it has no labels, and no option has named it; else none."""
+    here = files.here.items()
+    tests = {index: file.path for index, file in here if file.is_test and not file.is_public}
+    if not tests or settings.test_split:
+        return set()
+    training = next(pieces[index] for index, file in here if not file.is_test)
+    lack_labels = all(_lacks_labels(pieces[index], training, settings) for index in tests)
+    return set(tests.values()) if lack_labels else set()
+
+
 def _lacks_labels(test: Piece, train: Piece, settings: TableSettings) -> bool:
     """Whether the label column of a test split is absent, empty, or -1 unlike any label."""
     known = {*map(folded, settings.columns("label") or LABELS)}
     labels = [name for name in train.table.column_names if folded(name) in known]
     labels = labels or ([] if settings.label else [*train.classes()])
-    if len(labels) != 1 or labels[0] not in test.table.column_names:
-        return len(labels) == 1 and folded(labels[0]) not in map(folded, test.table.column_names)
-    tested, trained = (piece.table[labels[0]] for piece in (test, train))
+    if len(labels) != 1:
+        return False
+    (label,) = labels
+    if label not in test.table.column_names:
+        return folded(label) not in map(folded, test.table.column_names)
+    if test.table.column_names.count(label) > 1:
+        return False
+    tested = test.table[label]
+    trained = train.table[label]
     if not values.is_single(tested.type):
         return bool(tested.null_count == len(tested))
     cells = {*coded(values.cells(tested)).tolist()} - {""}
-    is_class = labels[0] not in test.classes() and "-1" in coded(values.cells(trained)).texts
+    is_class = label not in test.classes() and "-1" in coded(values.cells(trained)).texts
     return not cells or (cells == {"-1"} and not is_class)
 
 
@@ -118,8 +123,5 @@ def _partitioned(
         for number in range(len(partitions))
     ]
     divided = dict(enumerate([*partitions, *(pieces[index] for index in tests)]))
-    return (
-        files._replace(files=(*owners, *tests.values())),
-        divided,
-        flower.owner_column(partitioner),
-    )
+    files = files._replace(files=(*owners, *tests.values()))
+    return files, divided, flower.owner_column(partitioner)

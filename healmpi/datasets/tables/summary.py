@@ -50,8 +50,10 @@ class Summary(NamedTuple):
     - dates, sentences, measured, parts: cells in columns of dates, of sentences, of numbers with an
       unknown unit, and of the words train and test
     - counted, ordered: cells in columns that count in steps of one size, and that only rise or fall
+    - serials: cells in columns whose numbers may be the days of a spreadsheet
     - doubtful: numbers with two meanings
     - different, different_texts: different cells in each file, unless they are fractions
+    - varied: cells in files in which nearly all differ
     - most_different: in one file
     """
 
@@ -66,16 +68,21 @@ class Summary(NamedTuple):
     parts: int = 0
     counted: int = 0
     ordered: int = 0
+    serials: int = 0
     doubtful: int = 0
     different: int = 0
     different_texts: int = 0
+    varied: int = 0
     most_different: int = 0
     units: tuple[str, ...] = ()
 
     @classmethod
     def of_all(cls, summaries: Sequence[Summary]) -> Summary:
-        *counts, most, units = zip(*summaries, strict=True)
-        return cls._make([*map(sum, counts), max(most), tuple(sorted(set().union(*units)))])
+        """The summary of a column, from those of its files."""
+        *counts, _, most, units = zip(*summaries, strict=True)
+        varied = sum(summary.filled for summary in summaries if summary.is_varied)
+        all_units = tuple(sorted(set().union(*units)))
+        return cls._make([*map(sum, counts), varied, max(most), all_units])
 
     def mostly(self, count: int) -> bool:
         """Whether so many are more than half of the filled cells."""
@@ -102,6 +109,7 @@ class Typed:
     """A column of one file.
 
     - cells: with tidy texts, in which '' stands for all gaps but NA, which can be a category
+    - written: the cells as they are in the file
     - marks: how many cells have each mark for a gap, such as -999
     - slips: the codes of the texts that are neither numbers nor gaps
     - doubt: a sentence on a number with two meanings; '' if there is none
@@ -112,30 +120,31 @@ class Typed:
         self.marks: Counter[str] = Counter()
         self.slips = np.zeros(0, np.int64)
         self.doubt = ""
-        self._values = np.zeros(0)
-        self._readings = np.zeros((0, 2))
-        self._units: list[str] = []
         self.written = cells
-        if not isinstance(cells, Coded):
-            if max(np.fmax.reduce(cells, initial=0), -np.fmin.reduce(cells, initial=0)) <= LARGEST:
-                self.cells: Cells = without_marks(cells, missing, self.marks)
-                return
-            cells = coded(cells)
+        self.cells = cells
+        self._values = np.zeros(0)
+        self._readings = np.zeros((0, 2))  # of each text, with a decimal point and with a comma
+        if isinstance(cells, Coded) or np.fmax.reduce(np.abs(cells), initial=0) > LARGEST:
+            self._read_texts(coded(cells), missing, is_exact)
+        else:
+            self.cells = without_marks(cells, missing, self.marks)
+
+    def _read_texts(self, cells: Coded, missing: Collection[str], is_exact: bool) -> None:
         self._sizes = np.bincount(cells.codes, minlength=len(cells.texts))
         texts = [" ".join(unicodedata.normalize("NFC", text).split()) for text in cells.texts]
         readings = [numbers.readings(text) for text in texts]
         self._units = [unit for _, _, unit in readings]
         self._readings = np.array([reading[:2] for reading in readings]).reshape(-1, 2)
-        is_marked = np.isnan(
-            without_marks(np.nan_to_num(self._readings, nan=np.inf), missing, Counter())
-        )
+        self._readings[np.isinf(self._readings)] = np.nan
+        unmarked = without_marks(self._readings, missing, Counter())
+        is_marked = (np.isnan(unmarked) & ~np.isnan(self._readings)).any(axis=1)
         for code, text in enumerate(texts):
-            if self._sizes[code] and (text.casefold() in missing or is_marked[code].any()):
-                self.marks[text] += int(self._sizes[code])
+            size = int(self._sizes[code])
+            is_usual_gap = text.casefold() in numbers.MISSING and text != "NA" and not is_exact
+            if size and (text.casefold() in missing or is_marked[code]):
+                self.marks[text] += size
                 texts[code] = ""
-            elif not self._sizes[code] or (
-                text.casefold() in numbers.MISSING and text != "NA" and not is_exact
-            ):
+            elif not size or is_usual_gap:
                 texts[code] = ""
         self._readings[[not text for text in texts]] = np.nan
         self.cells = Coded(texts, cells.codes)
@@ -153,39 +162,27 @@ class Typed:
         """Read the numbers. decimal: the mark of the file, for cells that show none; or ''."""
         if not isinstance(self.cells, Coded):
             return _of_numbers(self.cells)
-        own = self.sure_marks()
-        decimal = own.pop() if len(own) == 1 else decimal
-        with_point, with_comma = self._readings.T
-        values = np.where(
-            np.isnan(with_point) | (decimal == ",") & ~np.isnan(with_comma), with_comma, with_point
-        )
-        self._values = np.where(np.abs(values) <= LARGEST, values, np.nan)
         texts = self.cells.texts
-        is_doubtful = (np.abs(with_point - with_comma) > 0) & (not decimal)
-        self.doubt = numbers.two_meanings(
-            (texts[code] for code in np.flatnonzero(is_doubtful)), separator
-        )
-        others = [
-            code for code in np.flatnonzero(np.isnan(self._values)) if texts[code] not in ("", "NA")
-        ]
-        self.slips = np.array(
-            [code for code in others if texts[code].casefold() not in numbers.NO_NUMBER], int
-        )
+        self._read_numbers(texts, decimal, separator)
+        is_text = np.isnan(self._values)
+        known = np.flatnonzero(~is_text).tolist()
+        others = [code for code in np.flatnonzero(is_text) if texts[code] not in ("", "NA")]
+        slips = [code for code in others if texts[code].casefold() not in numbers.NO_NUMBER]
+        self.slips = np.array(slips, int)
         of_numbers = _of_numbers(self.numbers())
         count = int(self._sizes[others].sum())
-        filled = of_numbers.filled + count
-        known = np.flatnonzero(~np.isnan(self._values)).tolist()
         different_texts = len({texts[code] for code in others})
         different = len({texts[code] for code in known}) + different_texts
-        tried = [texts[code] for code in self.slips[:_TRIED]]
+        tried = [texts[code] for code in slips[:_TRIED]]
 
         def cells_if(test: Callable[[str], object], share: float = 0.5) -> int:
-            return count if sum(map(bool, map(test, tried))) > share * len(tried) else 0
+            passed = sum(bool(test(text)) for text in tried)
+            return count if passed > share * len(tried) else 0
 
         return of_numbers._replace(
-            filled=filled,
+            filled=of_numbers.filled + count,
             texts=count,
-            words=int(self._sizes[self.slips].sum()),
+            words=int(self._sizes[slips].sum()),
             truths=sum(texts[code].casefold() in numbers.TRUTHS for code in known),
             dates=cells_if(dates.is_date, 0.8),
             sentences=cells_if(_is_sentence),
@@ -197,6 +194,17 @@ class Typed:
             most_different=different,
             units=tuple(sorted({self._units[code] for code in known})),
         )
+
+    def _read_numbers(self, texts: Sequence[str], decimal: str, separator: str) -> None:
+        own = self.sure_marks()
+        decimal = own.pop() if len(own) == 1 else decimal
+        with_point, with_comma = self._readings.T
+        usual, other = (with_comma, with_point) if decimal == "," else (with_point, with_comma)
+        values = np.where(np.isnan(usual), other, usual)
+        self._values = np.where(np.abs(values) <= LARGEST, values, np.nan)
+        if not decimal:
+            doubtful = np.flatnonzero((with_point < with_comma) | (with_point > with_comma))
+            self.doubt = numbers.two_meanings((texts[code] for code in doubtful), separator)
 
 
 def number_text(number: float) -> str:
@@ -224,8 +232,9 @@ def without_marks(values: np.ndarray, missing: Collection[str], counts: Counter[
         if abs(number) <= LARGEST and mark not in numbers.TRUTHS:
             # A column that was stored as float32 has the mark rounded.
             is_marked = (values == number) | (values == float(np.float32(number)))
-            counts.update({number_text(number): int(is_marked.sum())} if is_marked.any() else {})
-            values = np.where(is_marked, np.nan, values)
+            if is_marked.any():
+                counts[number_text(number)] += int(is_marked.sum())
+                values = np.where(is_marked, np.nan, values)
     return values
 
 
@@ -235,20 +244,24 @@ def _of_numbers(column: np.ndarray) -> Summary:
     count = len(values)
     if not count:
         return Summary()
+    first, last = dates.SERIALS
+    are_serials = first <= values[0] < last and first <= values.min() and values.max() < last
+    summary = Summary(count, serials=count if are_serials else 0, units=("",))
     if (values[:_TRIED] % 1).any() or (values != np.floor(values)).any():
         is_even = count >= FEW and _is_even(np.diff(values[:_TRIED])) and _is_even(np.diff(values))
-        summary = Summary(count, fractions=count, counted=count * is_even, units=("",))
+        summary = summary._replace(fractions=count, counted=count if is_even else 0)
         return summary._replace(different=count, most_different=count)
     distinct = np.unique(values)
-    summary = Summary(count, different=len(distinct), most_different=len(distinct), units=("",))
+    summary = summary._replace(different=len(distinct), most_different=len(distinct))
     if count < FEW or len(distinct) < MOSTLY * count:
         return summary
     steps = np.diff(values)
     is_ordered = max((steps > 0).mean(), (steps < 0).mean()) >= MOSTLY
     # Rows may have been shuffled or filtered. Few of them can look so by chance.
     _, repeats = np.unique(np.diff(distinct), return_counts=True)
-    is_counter = (is_ordered or count >= 2 * FEW) and 2 * repeats.max() >= len(distinct)
-    return summary._replace(counted=count * int(is_counter), ordered=count * int(is_ordered))
+    is_enough = count >= (2 * FEW if len(distinct) == count else 5 * FEW)
+    is_counter = (is_ordered or is_enough) and 2 * repeats.max() >= len(distinct)
+    return summary._replace(counted=count if is_counter else 0, ordered=count if is_ordered else 0)
 
 
 def _is_even(steps: np.ndarray) -> bool:

@@ -10,10 +10,13 @@ import numpy as np
 
 from healmpi.datasets.classes import FEW_CLASSES, PREDICTS
 from healmpi.datasets.data import MOST_CLASSES
+from healmpi.datasets.tables.columns import Column
 from healmpi.datasets.tables.features import check_numbers
-from healmpi.datasets.tables.questions import Question, undecided
-from healmpi.datasets.tables.table import Column, Table, are_codes
+from healmpi.datasets.tables.questions import asking
+from healmpi.datasets.tables.table import Table, are_codes
 from healmpi.datasets.targets import FLAGS, NUMBERS
+
+_ANOTHER = "set data.label to another column"
 
 _JOINTS = "|;, "
 """Possible separators between labels in a cell. The first of them that occurs is used."""
@@ -37,44 +40,34 @@ class Targets(NamedTuple):
 def targets_of(table: Table, labels: Sequence[Column]) -> Targets:
     """The targets of all rows."""
     wanted = table.reading.wanted
+    require = table.settings.require
     for column in labels:
+        nested = column.declared.nested
         way = "with task.name = 'multi-label' they can be lists of labels"
-        table.settings.require(
-            not column.declared.nested, f"{column} has {column.declared.nested}; {way}"
-        )
-        table.settings.require(
-            column.summary.filled,
-            f"{column} has the labels, but is empty; set data.label to another column",
-        )
+        require(not nested, f"{column} has {nested}; {way}")
+        require(column.summary.filled, f"{column} has the labels, but is empty; {_ANOTHER}")
     if len(labels) == 1 and wanted not in (NUMBERS, FLAGS):
         return _classes(table, labels[0])
     if len(labels) == 1 and wanted == FLAGS and not _has_flags(labels[0]):
         return _listed(table, labels[0])
     for column in labels:
-        advice = "set data.label to another column, or set task.name = 'classification'"
+        problem = f"{column} should have the numbers to predict, but has texts"
         has_numbers = column.summary.has_numbers or not column.summary.words
-        table.settings.require(
-            has_numbers, f"{column} should have the numbers to predict, but has texts; {advice}"
-        )
+        require(has_numbers, f"{problem}; {_ANOTHER}, or set task.name = 'classification'")
         check_numbers(table, column, is_label=True)
-    targets = Targets(
-        np.column_stack([column.numbers() for column in labels]), [column.name for column in labels]
-    )
+    y = np.column_stack([column.numbers() for column in labels])
+    targets = Targets(y, [column.name for column in labels])
     if wanted == NUMBERS:
         return targets
-    y = targets.y
     is_wrong = table.peers.any("checks", ~(np.isin(y, (0, 1)) | np.isnan(y)).all(axis=0))
     if wanted == FLAGS:
         allowed = "with task.name = 'multi-label', each column of data.label must have only 0 and 1"
-        table.settings.require(
-            not is_wrong.any(), f"{labels[is_wrong.argmax()]} has other numbers; {allowed}"
-        )
+        require(not is_wrong.any(), f"{labels[is_wrong.argmax()]} has other numbers; {allowed}")
         return targets
     if is_wrong.any() or table.count(targets.are_known & (y.sum(axis=1) != 1)):
         allowed = "expected one column or one-hot columns, since a sample has one class"
-        raise table.settings.refusal(
-            "label", f"{allowed}; others need task.name = 'regression' or 'multi-label'"
-        )
+        others = "others need task.name = 'regression' or 'multi-label'"
+        raise table.settings.refusal("label", f"{allowed}; {others}")
     names = [name or str(number) for number, name in enumerate(targets.names)]
     return Targets(np.where(targets.are_known, y.argmax(axis=1), -1), names)
 
@@ -91,35 +84,11 @@ def _classes(table: Table, column: Column) -> Targets:
     is_numeric &= not (column.declared.classes or (is_kept and summary.texts))
     if is_numeric:
         check_numbers(table, column, is_label=True)
-    # Measurements must be refused before they are sent as classes.
-    if (summary.fractions and is_numeric) or summary.most_different > max(
-        FEW_CLASSES, summary.filled / 3
-    ):
-        problem = (
-            f"{column} has {summary.most_different} different values in {summary.filled} samples"
-        )
-        problem = (
-            f"{column} has numbers that are not whole"
-            if summary.fractions and is_numeric
-            else problem
-        )
-        table.settings.require(
-            is_numeric, f"{problem}, so they are no classes; set data.label to another column"
-        )
-        ways = f"{PREDICTS}, or set data.label to another column"
-        raise undecided(
-            Question(
-                f"{problem}, so they are no classes",
-                ways,
-                {"task": NUMBERS, "label": column.key},
-                "numbers to predict",
-            )
-        )
+    _refuse_measurements(table, column, is_numeric)  # before they are sent as classes
     if is_numeric:
         numbers = column.numbers()
-        known = table.peers.union(
-            "categories and classes", np.unique(numbers[~np.isnan(numbers)]).tolist()
-        )
+        own = np.unique(numbers[~np.isnan(numbers)]).tolist()
+        known = table.peers.union("categories and classes", own)
         y = np.where(np.isnan(numbers), -1, np.searchsorted(known, numbers))
         return Targets(y, [str(int(number)) for number in known])
     names, codes = table.categories(column)
@@ -127,11 +96,26 @@ def _classes(table: Table, column: Column) -> Targets:
     if not table.is_exact(column) and (has_both or ("NA" in names and not are_codes(names))):
         problem = f"the labels in {column} are " + ("numbers and texts" if has_both else "often NA")
         ways = "add it to data.keep if all are classes, or name the marks for gaps in data.missing"
-        raise undecided(Question(problem, ways, {"keep": (column.key,)}, "all are classes"))
-    order = [name for name in column.declared.classes if name in names]
+        raise asking(problem, ways, "all are classes", keep=(column.key,))
+    present = set(names)
+    order = [name for name in column.declared.classes if name in present]
     order = list(dict.fromkeys([*order, *names]))
     numbers_of = {name: number for number, name in enumerate(order)}
     return Targets(np.array([*map(numbers_of.get, names), -1])[codes], order)
+
+
+def _refuse_measurements(table: Table, column: Column, is_numeric: bool) -> None:
+    summary = column.summary
+    if summary.fractions and is_numeric:
+        has = "numbers that are not whole"
+    elif summary.most_different > max(FEW_CLASSES, summary.filled / 3):
+        has = f"{summary.most_different} different values in {summary.filled} samples"
+    else:
+        return
+    problem = f"{column} has {has}, so they are no classes"
+    table.settings.require(is_numeric, f"{problem}; {_ANOTHER}")
+    ways = f"{PREDICTS}, or {_ANOTHER}"
+    raise asking(problem, ways, "numbers to predict", task=NUMBERS, label=column.key)
 
 
 def with_used_classes(
@@ -141,17 +125,17 @@ def with_used_classes(
     is_present = table.sizes(np.where(is_used, targets.y, -1), len(targets.names)) > 0
     names = [name for name, is_there in zip(targets.names, is_present, strict=True) if is_there]
     has = f"all labels are {names[0]!r}" if len(names) == 1 else f"there are {len(names)}"
-    allowed = (
-        f"expected labels with at least two classes, and at most {MOST_CLASSES}; in {label} {has}"
-    )
-    table.settings.require(2 <= len(names) <= MOST_CLASSES, allowed)
+    allowed = f"expected labels with at least two classes, and at most {MOST_CLASSES}"
+    table.settings.require(2 <= len(names) <= MOST_CLASSES, f"{allowed}; in {label} {has}")
     return Targets(np.append(np.cumsum(is_present) - 1, -1)[targets.y], names)
 
 
 def _listed(table: Table, column: Column) -> Targets:
     """A column with lists of labels, such as `rain|wind`."""
-    is_numeric = column.summary.has_numbers and table.peers.is_local  # numbers are not sent
-    texts, codes = ([], np.zeros(0, int)) if is_numeric else table.categories(column)
+    texts = list[str]()
+    codes = np.zeros(0, int)
+    if not (table.peers.is_local and column.summary.has_numbers):  # numbers are not sent
+        texts, codes = table.categories(column)
     joint = next((mark for mark in _JOINTS if any(mark in text for text in texts)), "")
     if not joint:
         raise table.settings.refusal(
@@ -163,17 +147,14 @@ def _listed(table: Table, column: Column) -> Targets:
     lists = [{label.strip(" []'\"") for label in text.split(joint)} - {""} for text in texts]
     usual = {label.casefold(): label for label in sorted(set().union(*lists))}
     names = sorted(usual.values())
-    table.settings.require(
-        len(names) <= MOST_CLASSES, f"{column} has more than {MOST_CLASSES} different labels"
-    )
+    problem = f"{column} has more than {MOST_CLASSES} different labels"
+    table.settings.require(len(names) <= MOST_CLASSES, problem)
     numbers = {name.casefold(): number for number, name in enumerate(names)}
     flags = np.zeros((len(lists) + 1, len(names)), np.float32)
     flags[-1] = np.nan
     for row, labels in zip(flags, lists, strict=False):
         row[[numbers[label.casefold()] for label in labels]] = 1
     if joint == " " and len(np.unique(flags[:-1], axis=1).T) < len(names):
-        problem = (
-            f"{column} seems to separate labels with spaces, but some words always occur together"
-        )
+        problem = f"{column} has spaces between labels, but some words always occur together"
         raise table.settings.unusable(f"{problem}; write | between labels")
     return Targets(flags[codes], names)

@@ -15,9 +15,10 @@ from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.assembly import Part
 from healmpi.datasets.data import EXTRAS, MASK
 from healmpi.datasets.images import decoding
+from healmpi.datasets.tables.columns import Column
 from healmpi.datasets.tables.names import LABELS, folded
 from healmpi.datasets.tables.summary import without_marks
-from healmpi.datasets.tables.table import Column, Table
+from healmpi.datasets.tables.table import Table
 from healmpi.datasets.targets import IGNORED, TOKENS
 from healmpi.files.text_tables.dialect import TableError
 
@@ -28,19 +29,19 @@ _MOST_AXES = 30
 
 def name_in(piece: Piece, settings: Any) -> str:
     """The name of the column with whole samples; '' if there is none."""
+    if piece.lines or settings.text != "":
+        return ""
     others = {*map(folded, settings.drop), *map(folded, settings.columns("label") or LABELS)}
-    names = [
-        field.name
-        for number, field in enumerate(piece.table.schema if piece.lines is None else (), 1)
-        if others.isdisjoint([folded(field.name), str(number)])
-        and (has_images(field.type) or values.axes(field.type) > (field.name != TOKEN_IDS))
-    ]
-    if len(names) > 1 and settings.text == "":
-        advice = "add the others to data.drop"
-        raise TableError(
-            f"one column with images, tokens or arrays; there are {' and '.join(names)}; {advice}"
-        )
-    return names[0] if names and settings.text == "" else ""
+    names = []
+    for number, field in enumerate(piece.table.schema, 1):
+        fewest_axes = 1 if field.name == TOKEN_IDS else 2
+        has_samples = has_images(field.type) or values.axes(field.type) >= fewest_axes
+        if has_samples and others.isdisjoint([folded(field.name), str(number)]):
+            names.append(field.name)
+    if len(names) > 1:
+        allowed = f"one column with images, tokens or arrays; there are {' and '.join(names)}"
+        raise TableError(f"{allowed}; add the others to data.drop")
+    return names[0] if names else ""
 
 
 def has_images(kind: Any) -> bool:
@@ -56,18 +57,7 @@ def samples_of(table: Table, column: Column) -> tuple[Part, str]:
     extras = {}
     changes = ""
     if all(has_images(part.type) for part in cells):
-        sources = []
-        places = []
-        for index, images in zip(table.pieces, cells, strict=True):
-            path = table.files.files[index].path
-            sources += [
-                image["bytes"] or path.parent / (image["path"] or "")
-                for image in images.to_pylist()
-            ]
-            places += [f"row {row} of {path.name}" for row in range(1, len(images) + 1)]
-        x, changes = decoding.pixels(
-            sources, places.__getitem__, table.settings.image_size, table.reading.refused
-        )
+        x, changes = _pixels(table, cells)
     elif column.name == TOKEN_IDS:
         sizes = np.concatenate([*map(values.lengths, cells)])
         x = _padded(table, TOKEN_IDS, max(0, table.settings.pad_token))
@@ -83,6 +73,19 @@ def samples_of(table: Table, column: Column) -> tuple[Part, str]:
     return Part(x, x, extras=extras, x_name=column.name, y_name=column.name), changes
 
 
+def _pixels(table: Table, cells: Sequence[Any]) -> tuple[Any, str]:
+    """The images in the cells of each file, as `decoding.pixels` returns them."""
+    sources = []
+    places = []
+    for index, images in zip(table.pieces, cells, strict=True):
+        path = table.files.files[index].path
+        for row, image in enumerate(images.to_pylist(), 1):
+            sources.append(image["bytes"] or path.parent / (image["path"] or ""))
+            places.append(f"row {row} of {path.name}")
+    size = table.settings.image_size
+    return decoding.pixels(sources, places.__getitem__, size, table.reading.refused)
+
+
 def arrays_to_predict(table: Table, column: Column) -> np.ndarray:
     """The targets in a column of lists."""
     is_padded = table.reading.wanted == TOKENS
@@ -90,7 +93,10 @@ def arrays_to_predict(table: Table, column: Column) -> np.ndarray:
 
 
 def _cells(table: Table, name: str) -> list[Any]:
-    return [values.plain(piece.table[name]) for piece in table.pieces.values()]
+    tables = [piece.table for piece in table.pieces.values()]
+    if any(own.column_names.count(name) != 1 for own in tables):
+        raise TableError(f"one column called {name} in each file")
+    return [values.plain(own[name]) for own in tables]
 
 
 def _entries(name: str, array: Any) -> np.ndarray:
@@ -117,7 +123,7 @@ def _stacked(table: Table, column: Column) -> np.ndarray:
         raise TableError(f"lists of one shape in {column.name} of all files")
     stacked = np.concatenate(parts)
     counts: Counter[str] = Counter()
-    marked = without_marks(stacked, table.missing.get(column, set()) | table.missing[None], counts)
+    marked = without_marks(stacked, table.missing[column], counts)
     return marked if counts else stacked
 
 

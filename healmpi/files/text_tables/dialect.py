@@ -6,6 +6,7 @@ Windows-1252, plain or compressed (packed.py), and can be in ARFF (arff.py).
 `csv.Sniffer` does not find the separator: it misreads tables with units, decimal commas or spaces.
 """
 
+import codecs
 import contextlib
 import csv
 import io
@@ -36,9 +37,10 @@ _COMMENT = re.compile(r"[#%]+(\s|$)|%|```")
 _OTHER_FORMATS = {
     r"version https://git-lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
     r"(?i)\s*<(!doctype html|html|\?xml)": "a web page or XML; download the data file itself",
-    r"[+-]?[\d.]+( \d+:\S+){2}|[^\n]*[\0-\x08]": f"in another format; {packed.CONVERT}",
+    r"[+-]?[\d.]+( \d+:[^\s,;:]+){2}": f"in the format of libsvm; {packed.CONVERT}",
+    r"[^\n]*[\0-\x08]|(?s:.*)\0\0": f"in another format; {packed.CONVERT}",
 }
-"""How files begin that are no text tables. The last pattern is libsvm, or binary."""
+"""How files begin that are no text tables."""
 
 
 class TableError(ValueError):
@@ -98,30 +100,36 @@ def opened(path: Path, decimal: str = "", separator: str = "") -> Iterator[Table
         with packed.opened(path) as stream:
             encoding, most_lines = _survey(stream)
         with packed.opened(path) as stream, io.TextIOWrapper(stream, encoding, newline="") as file:
-            text = itertools.chain([file.readline().removeprefix("\ufeff")], file)
-            start = list(_start(text))
-            for pattern, what in _OTHER_FORMATS.items():
-                if re.match(pattern, "".join(start[:1])[:1000]):
-                    raise TableError(f"a text file with one line per sample; it is {what}")
-            if is_arff := arff.is_arff(start):
-                text = arff.as_csv(itertools.chain(start, text))
-                start = list(_start(text))
-            if is_arff or not (separator and separator in "".join(start).replace("\t", "\t ")):
-                separator = "," if is_arff else _separator(start)
-            head = _without_titles(_filled(start, separator))
-            if head and len(head[-1].cells) > MOST_COLUMNS:
-                raise too_wide(len(head[-1].cells))
-            first = head[0].number if head else 1
-            every = _split(itertools.chain(start, text), separator)
-            rows = (line for line in every if line.number >= first)
-            decimal = decimal or _decimal(head, separator)
-            yield Table(separator, decimal, head, rows, is_arff, encoding, most_lines)
+            yield _table(file, decimal, separator, most_lines)
     except UnicodeError as error:
-        raise TableError(f"text in one of UTF-8, UTF-16 and Windows-1252 ({error})") from error
+        allowed = f"text in one of UTF-8, UTF-16 and Windows-1252 ({error})"
+        raise TableError(f"{allowed}; if it is no text, {packed.CONVERT}") from error
     except (packed.ArchiveError, arff.ArffError) as error:
         raise TableError(str(error)) from error
     except OSError as error:
         raise TableError(f"a readable, complete file ({error})") from error
+
+
+def _table(file: io.TextIOWrapper, decimal: str, separator: str, most_lines: int) -> Table:
+    text: Iterator[str] = itertools.chain([file.readline().removeprefix("\ufeff")], file)
+    start = list(_start(text))
+    begin = "".join(line for line in start[:9] if not line.startswith("#"))[:1000]
+    for pattern, what in _OTHER_FORMATS.items():
+        if re.match(pattern, begin):
+            raise TableError(f"a text file with one line per sample; it is {what}")
+    if is_arff := arff.is_arff(start):
+        text = arff.as_csv(itertools.chain(start, text))
+        start = list(_start(text))
+        separator = ","
+    elif not separator or separator not in "".join(start).replace("\t", "\t "):
+        separator = _separator(start)
+    head = _without_titles(_filled(start, separator))
+    if head and len(head[-1].cells) > MOST_COLUMNS:
+        raise too_wide(len(head[-1].cells))
+    every = _split(itertools.chain(start, text), separator)
+    rows = itertools.dropwhile(lambda line: head and line.number < head[0].number, every)
+    decimal = decimal or _decimal(head, separator)
+    return Table(separator, decimal, head, rows, is_arff, file.encoding, most_lines)
 
 
 def too_wide(width: int) -> TableError:
@@ -131,7 +139,11 @@ def too_wide(width: int) -> TableError:
 
 
 def encoding_of(content: bytes, possible: Sequence[str]) -> str:
-    """Which of these encodings some bytes have; the first if they have none."""
+    """Which of these encodings some bytes have; the first if they fit it, or fit none."""
+    # The library takes valid UTF-8 with rare letters, such as emoji, for Windows-1252.
+    with contextlib.suppress(UnicodeError):
+        content.decode(possible[0])
+        return possible[0]
     from charset_normalizer import from_bytes
 
     match = from_bytes(content, cp_isolation=list(possible), threshold=1).best()
@@ -155,9 +167,11 @@ def _survey(stream: io.BufferedIOBase) -> tuple[str, int]:
     lines = 1
     while block := stream.read(_HEAD_CHARACTERS):
         rest = stream.readline(LONGEST_LINE)
-        if len(rest) == LONGEST_LINE and b"\r" not in rest:
+        if len(rest) >= LONGEST_LINE and b"\r" not in rest:
             raise TableError(f"lines of less than {LONGEST_LINE} characters")
-        block += rest + stream.read(1 if b"\0" in block[:4] else 0)  # a line end of UTF-16
+        block += rest
+        if block.startswith(codecs.BOM_UTF16_LE):  # its line ends have a second byte
+            block += stream.read(len(block) % 2)
         lines += sum(np.count_nonzero(np.frombuffer(block, np.uint8) == end) for end in b"\r\n")
         if not (encoding or block.isascii()):
             encoding = encoding_of(block, ("utf_8", "utf_16", "cp1252"))
@@ -223,8 +237,11 @@ def _merit(lines: Sequence[Line], separator: str) -> tuple[float, int]:
     """The share of cells that are numbers, less that of cells with another separator."""
     others = set(SEPARATORS) - {separator, " "}
     cells = [cell for line in lines for cell in line.cells[:50] if cell.strip()]
-    points = sum(1 if numbers.is_number(cell) else -(not others.isdisjoint(cell)) for cell in cells)
-    return round(points / max(1, len(cells)), 1) - (separator == " ") / 2, len(lines)
+    texts = [cell for cell in cells if not numbers.is_number(cell)]
+    unsplit = sum(not others.isdisjoint(text) for text in texts)
+    share = round((len(cells) - len(texts) - unsplit) / max(1, len(cells)), 1)
+    handicap = 0.5 if separator == " " else 0  # spaces also occur within cells
+    return share - handicap, len(lines)
 
 
 def _without_titles(head: list[Line]) -> list[Line]:

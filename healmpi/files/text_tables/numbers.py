@@ -17,6 +17,9 @@ NO_NUMBER = frozenset(
 
 TRUTHS = {"true": 1.0, "false": 0.0}
 
+_AS_ASCII = str.maketrans("−－＋．，", "--+.,")
+"""The minus sign, and the wide signs of East Asian texts. Python reads their digits anyway."""
+
 _SPACES = " \u00a0\u2009\u202f'’"
 _GROUPED = {
     mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}(?:[{other}{_SPACES}]\d{{3}})+(?:[{mark}]\d*)?")
@@ -42,7 +45,7 @@ _SURELY_POINTED = re.compile(r"-?[0-9]+\.(?:[0-9]{1,2}|[0-9]{4,})")
 
 def quantity(cell: str) -> tuple[str, str]:
     """Split a cell into digits and unit: ($3) gives ('-3', '$'). Other texts have the unit ''."""
-    text = cell.strip().replace("−", "-")
+    text = cell.strip().translate(_AS_ASCII)
     if bracketed := _NEGATIVE.fullmatch(text):
         text = "-" + "".join(bracketed.groups())
     if not (match := _QUANTITY.fullmatch(text)):
@@ -56,7 +59,7 @@ def number(cell: str, decimal: str) -> float:
 
     - decimal: the decimal mark; '': commas are not allowed
     """
-    text = cell.strip().replace("−", "-").casefold()
+    text = cell.strip().translate(_AS_ASCII).casefold()
     if text in MISSING or text in TRUTHS:
         return TRUTHS.get(text, math.nan)
     if decimal and _GROUPED[decimal].fullmatch(text):
