@@ -11,7 +11,7 @@ from healmpi.datasets.data import Data
 READERS = tuple(
     f"healmpi.datasets.{name}"
     for name in (
-        "arrays", "arrow", "assembly", "csv", "detection", "images", "leaf", "other_formats",
+        "arrays", "arrow", "assembly", "detection", "images", "leaf",
         "sentences.encoding", "sentences.tokenizer", "tables", "texts",
     )
 )  # fmt: skip

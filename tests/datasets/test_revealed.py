@@ -15,7 +15,7 @@ import healmpi
 from healmpi.datasets.data import Dataset
 from healmpi.datasets.formats.tables import Csv
 from healmpi.learning.tasks.regression import Regression
-from healmpi.settings import Misuse
+from healmpi.settings import Misuse, UsageError
 
 TOPICS = {
     *("columns", "numbers of samples", "categories and classes", "characters", "checks"),
@@ -96,11 +96,32 @@ def test_names_of_persons_are_refused_before_they_are_sent(tmp_path):
     assert not among(columns["name"], sent)
 
 
+@pytest.mark.parametrize(
+    ("bonn", "ulm"),
+    [
+        (["north", "south"] * 20, [f"Meier{at}x" for at in range(40)]),
+        ([1.5, 2.5] * 20, [*range(39), "Meier"]),
+        (["2024-01-05"] * 40, [*(f"2024-03-{1 + at % 28:02}" for at in range(39)), "Meier"]),
+        ([1.5, 2.5] * 20, [*range(39), 'Meier,"']),
+    ],
+    ids=["names", "a slip", "no date", "a broken line"],
+)
+def test_a_refusal_sends_no_cell_of_the_owner_that_causes_it(tmp_path, bonn, ulm):
+    (tmp_path / "all").mkdir()
+    for name, cells in ("Bonn", bonn), ("Ulm", ulm):
+        lines = [f"{at % 7}.5,{cell},{at % 2}" for at, cell in enumerate(cells)]
+        (tmp_path / "all" / f"{name}.csv").write_text("\n".join(["a,c,label", *lines]))
+    sent = []
+    found = Folder(Csv, tmp_path / "all").local([0, 1], sent=sent)
+    assert all(isinstance(error, UsageError) for error in found)
+    assert not among(["Meier"], sent)
+
+
 def test_an_error_on_one_rank_ends_the_others_wherever_they_wait():
     def work(rank, peers):
         with peers.together(is_idle=rank == 2):
             if rank == 1:
-                raise healmpi.settings.UsageError("no disk")
+                raise UsageError("no disk")
             if rank == 0:
                 with peers.together():
                     peers.total("checks", 1)

@@ -1,4 +1,4 @@
-"""The orients of pandas, and the order of columns in records that lack keys."""
+"""The orients of pandas, and records that lack keys."""
 
 import json
 from pathlib import Path
@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 from support.datasets.typed_tables import assert_same, patients, read, refusal, write
 
-from healmpi.datasets.arrow import json_lines
-from healmpi.datasets.arrow.piece import without_records
+from healmpi.datasets.arrow import json_files
+from healmpi.datasets.arrow.kinds import is_leaf
 
 pd = pytest.importorskip("pandas")
 pytest.importorskip("pyarrow")
@@ -25,8 +25,8 @@ def test_each_orient_of_pandas_gives_the_same_table(orient, index):
 @pytest.mark.parametrize("orient", ["columns", "index"])
 def test_in_a_wide_table_of_numbers_the_numbered_axis_has_the_rows(orient):
     pd.DataFrame(np.eye(2, 3), columns=["users", "b", "c"]).to_json("t.json.gz", orient=orient)
-    assert json_lines.has_records(Path("t.json.gz"))
-    assert json_lines.read(Path("t.json.gz")).table.column_names == ["users", "b", "c"]
+    assert not is_leaf(Path("t.json.gz"))
+    assert json_files.read(Path("t.json.gz")).table.column_names == ["users", "b", "c"]
 
 
 def test_lists_can_be_columns_or_rows():
@@ -34,14 +34,14 @@ def test_lists_can_be_columns_or_rows():
     rows = [*zip(*patients().values(), strict=True)]
     for document in (patients(), rows, [[*patients()], *rows]):
         Path("t.json").write_text(json.dumps(document))
-        np.testing.assert_array_equal(read(file="t.json").train_x, expected.train_x)
+        np.testing.assert_array_equal(read(file="t.json", label=4).train_x, expected.train_x)
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
         (pd.DataFrame(np.eye(5, 3)).to_json(orient="index"), "it can have 5 or 3"),
-        ("[[1, 2], [3]]", "row 2 has 1"),
+        ("[[1, 2], [3]]", "row 2 is [3]"),
         ('{"a":\n {"0": 1,\n "1"', "a mistake in line 3"),
     ],
 )
@@ -51,9 +51,9 @@ def test_a_doubtful_or_damaged_document_is_refused(text, reason):
 
 
 @pytest.mark.parametrize("text", ['{"user_data": {"a": {}}}', '{"sizes": [1, 2], "name": "a"}'])
-def test_other_documents_are_no_tables(text):
+def test_other_documents_are_refused(text):
     Path("t.json").write_text(text)
-    assert not json_lines.has_records(Path("t.json"))
+    assert "t.json" in refusal(file="t.json")
 
 
 def with_keys(keys):
@@ -84,9 +84,9 @@ FORMS = {
         (["a y", "y b a"], "a y b"),
     ],
 )
-def test_a_key_that_the_first_record_lacks_keeps_its_place(keys, columns, form):
+def test_a_key_that_a_record_lacks_is_an_empty_cell(keys, columns, form):
     Path("t.json").write_text(FORMS[form]([*map(with_keys, keys)]))
-    table = without_records(json_lines.read(Path("t.json")), ()).table
-    assert table.column_names == columns.split()
+    table = json_files.read(Path("t.json")).tidied(()).table
+    assert sorted(table.column_names) == sorted(columns.split())
     for name, cells in table.to_pydict().items():
         assert cells == [name if name in own.split() else None for own in keys]

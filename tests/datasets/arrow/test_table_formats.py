@@ -145,7 +145,8 @@ def features_of(column, **options):
     return np.concatenate([data.train_x, data.test_x]), data
 
 
-NUMBERS = [7 * at % 20 + 3 for at in range(20)]
+NUMBERS = [7 * at % 17 + 3 for at in range(20)]
+"""Some repeat, since they would otherwise look like shuffled row numbers."""
 
 
 @pytest.mark.parametrize(
@@ -192,7 +193,7 @@ def test_the_index_of_pandas_is_neither_label_nor_feature():
     frame.sample(frac=1, random_state=0).to_parquet("unnamed.parquet")
     frame.set_index("pulse").to_parquet("named.parquet")
     for file, first in (("unnamed.parquet", "dose"), ("named.parquet", "pulse")):
-        data = read(file=file)
+        data = read(file=file, label="state")
         assert data.labels == ("ill", "well") and len(data.features) == 5
         assert data.features[0] == first
 
@@ -234,9 +235,7 @@ def test_a_list_of_texts_has_the_labels_whatever_its_name():
 def test_one_refusal_names_all_nested_columns_and_its_advice_works():
     nested = {"meta": [[{"a": 1}]] * 60, "steps": [[1], [1, 2]] * 30, "odd": [[1], "x"] * 30}
     said = refusal(file=write("t.jsonl", nested | patients()))
-    assert (
-        "meta has lists of nested values" in said and "steps has lists of several lengths" in said
-    )
+    assert "(meta) has nested values" in said and "(steps) has lists of several lengths" in said
     advice = shlex.split(said.splitlines()[-1])[1::2]
     chosen = Config.load(None, ["data.file=t.jsonl", *advice]).resolve().chosen
     assert_same(preparation.load(chosen, 1), read(file=write("t.csv", patients())))
@@ -296,7 +295,7 @@ def test_texts_whose_comma_may_separate_thousands_need_a_decision():
 
 def test_a_sheet_needs_no_header():
     rows = [*zip(*patients().values(), strict=True)]
-    assert sum(read(file=workbook("t.xlsx", data=rows)).sizes) == 60
+    assert sum(read(file=workbook("t.xlsx", data=rows), label=4).sizes) == 60
 
 
 def test_one_of_several_sheets_must_be_named():
@@ -324,9 +323,8 @@ def test_a_formula_gives_its_saved_value_and_is_refused_without_one():
     assert_same(read(file="saved.xlsx"), read(file=plain))
 
 
-@pytest.mark.parametrize("module, ending", [("pyarrow", ".parquet"), ("python_calamine", ".xlsx")])
-def test_a_missing_library_is_named_with_the_way_to_install_it(module, ending, monkeypatch):
-    file = write(f"t{ending}", patients())
-    monkeypatch.setitem(sys.modules, module, None)
+def test_a_missing_library_is_named_with_the_way_to_install_it(monkeypatch):
+    file = write("t.xlsx", patients())
+    monkeypatch.setitem(sys.modules, "python_calamine", None)
     said = refusal(file=file)
-    assert f"the package {module.replace('_', '-')}" in said and "install" in said
+    assert "the package python-calamine" in said and "install" in said

@@ -14,12 +14,11 @@ import pytest
 from support.datasets.csv_variants import rows_of
 from support.datasets.data_files import csv
 
-from healmpi.datasets.csv import blocks
 from healmpi.datasets.formats.tables import Csv
 from healmpi.files.text_tables import dialect
 from healmpi.settings import UsageError
 
-TEXT = "a,b,c\n0.5,2,1\n1.5,-2,0\n-1,1e3,2\n"
+TEXT = "a,b,label\n0.5,2,1\n1.5,-2,0\n-1,1e3,2\n"
 ROWS = [(-1.0, 1e3, 2), (0.5, 2.0, 1), (1.5, -2.0, 0)]
 
 
@@ -46,10 +45,9 @@ def test_the_separator_can_be_named(tmp_path, name, letter):
     assert rows_of(csv(tmp_path, TEXT.replace(",", letter), separator=name).load(1)) == ROWS
 
 
-def test_a_named_separator_wins_and_an_unknown_one_is_asked_for(tmp_path):
-    for text, options in ((TEXT, {"separator": ";"}), (TEXT.replace(",", ":"), {})):
-        with pytest.raises(UsageError, match=r"has one column; .* data\.separator"):
-            csv(tmp_path, text, **options).load(1)
+def test_an_unknown_separator_is_asked_for(tmp_path):
+    with pytest.raises(UsageError, match=r"at least two columns .* data\.separator"):
+        csv(tmp_path, TEXT.replace(",", ":")).load(1)
 
 
 @pytest.mark.parametrize("name", ["::", '"', "\n"])
@@ -73,7 +71,7 @@ def test_spaces_and_commas_in_sentences_do_not_separate_columns(tmp_path, separa
 
 @pytest.mark.parametrize("dropped", ["code", 1])
 def test_a_dropped_column_does_not_decide_the_decimal_mark(tmp_path, dropped):
-    text = "code\ta\tb\tc\n7.0\t0,5\t2\t1\n8.0\t1,5\t-2\t0\n9.0\t-1,0\t1000\t2\n"
+    text = "code\ta\tb\tlabel\n7.0\t0,5\t2\t1\n8.0\t1,5\t-2\t0\n9.0\t-1,0\t1000\t2\n"
     assert rows_of(csv(tmp_path, text, drop=(dropped,)).load(1)) == ROWS
 
 
@@ -86,9 +84,7 @@ def test_comments_within_and_below_a_table_are_skipped_and_counted(tmp_path):
 
 
 @pytest.mark.parametrize("column", ["", "word"])
-def test_a_block_can_have_nothing_but_comments(tmp_path, monkeypatch, column):
-    for name in ("_CHARACTERS", "_MOST_CHARACTERS"):
-        monkeypatch.setattr(blocks, name, 20)
+def test_comments_can_follow_texts_and_units(tmp_path, column):
     table = "word,size,label\n" + "red,5 kg,0\nblue,7 kg,1\n" * 5 + "# the end\n" * 9
     (path := tmp_path / "set.csv").write_text(table)
     found = Csv(Csv.Settings(file=str(path), text=column)).load(1)
@@ -117,14 +113,14 @@ def test_a_compressed_table_is_read_unless_it_is_damaged(tmp_path, ending):
 @pytest.mark.parametrize("lines", [0, 300])
 def test_an_endless_line_is_not_unpacked_whole(tmp_path, monkeypatch, ending, lines):
     monkeypatch.setattr(dialect, "LONGEST_LINE", 1000)
-    monkeypatch.setattr("healmpi.datasets.csv.blocks._CHARACTERS", 1000)
+    monkeypatch.setattr(dialect, "_HEAD_CHARACTERS", 1000)
     content = PACKERS[ending](b"1,2,0\n" * lines + b"1" * 50_000)
     with pytest.raises(UsageError, match="lines of less than 1000 characters"):
         csv(tmp_path, content, "set.packed").load(1)
 
 
 def test_an_archive_needs_one_table_in_the_usual_compression(tmp_path):
-    with pytest.raises(UsageError, match=r"one table, not 2 files \(a.csv, b.csv\); .* unpack it"):
+    with pytest.raises(UsageError, match=r"one table, not 2 files \(a.csv, b.csv\); unpack it"):
         csv(tmp_path, zipped({"a.csv": b"1", "b.csv": b"2"}), "set.zip").load(1)
     with pytest.raises(UsageError, match=r"the usual compression .*; unpack it"):
         csv(tmp_path, zipped({"a.csv": b"1"}, zipfile.ZIP_BZIP2), "set.zip").load(1)

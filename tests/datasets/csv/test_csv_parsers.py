@@ -1,18 +1,16 @@
-"""The bits and the refusals of a csv file do not depend on which parser reads it."""
+"""The bits and the refusals of a csv file do not depend on whether Python tidies it first."""
 
 from __future__ import annotations
 
 import random
-from collections import Counter
 from dataclasses import fields
 
 import numpy as np
 import pytest
+from support.datasets.csv_variants import rows_of
 from support.datasets.data_files import csv
 
-from healmpi.datasets.csv import blocks, libraries
-from healmpi.datasets.tables.sources import text_table
-from healmpi.datasets.tables.table import Request
+from healmpi.datasets.arrow import text as text_files
 from healmpi.settings import UsageError
 
 ODD_CELLS = [
@@ -49,76 +47,43 @@ def odd_file(seed: int) -> tuple[str, dict]:
     if rng.random() < 0.7:
         lines.insert(0, separator.join([*"abcd"[: len(kinds)], "label"]))
     end = rng.choice(["\n", "\n", "\r\n", "\r"])
-    return end.join(lines) + end * rng.randint(0, 2), {"drop": (1,)} if seed % 5 == 0 else {}
+    options = {"label": len(kinds) + 1, "drop": (1,) if seed % 5 == 0 else ()}
+    return end.join(lines) + end * rng.randint(0, 2), options
 
 
 def outcome(data) -> object:
-    """All of a data set and the raw cells of its first column, or the refusal."""
+    """All of a data set, or the refusal."""
     try:
         found = data.load(1)
     except UsageError as error:
         return str(error)
-    table = text_table(data.files()[0], data.settings, "")
-    request = Request(len(table.head[-1].cells), False, [], [0])
-    try:
-        cells = [
-            (line, block.texts[0].names[code])
-            for block in table.blocks(request)
-            for line, code in zip(block.lines, block.texts[0].codes, strict=True)
-        ]
-    except ValueError as error:
-        cells = [str(error)]
     values = (getattr(found, item.name) for item in fields(found))
-    return cells, [one.tobytes() if isinstance(one, np.ndarray) else repr(one) for one in values]
+    return [one.tobytes() if isinstance(one, np.ndarray) else repr(one) for one in values]
 
 
-@pytest.fixture(params=["numpy", "arrow"])
-def parsed(request, monkeypatch) -> Counter:
-    """Makes blocks small, and gives them to one library. Counts those that it reads and declines."""
-    if request.param == "arrow":
-        pytest.importorskip("pyarrow")
-    monkeypatch.setattr(libraries, "_ARROW_CHARACTERS", 0)
-    monkeypatch.setattr(libraries, "_ARROW_ROWS", 0 if request.param == "arrow" else 10**9)
-    monkeypatch.setattr(libraries, "_CACHED_BYTES", 150)
-    monkeypatch.setattr(libraries, "_BYTES_PER_COLUMN", 0)
-    monkeypatch.setattr(blocks, "_MOST_CHARACTERS", 300)
-    monkeypatch.setattr(blocks, "_FEWEST_PARSED", 0)
-    counts, original = Counter(), libraries.parsed
-
-    def counted(*given):
-        found = original(*given)
-        counts["declined" if found is None else "read"] += 1
-        return found
-
-    monkeypatch.setattr(libraries, "parsed", counted)
-    return counts
-
-
-def test_odd_files_give_the_same_with_a_library_as_with_python(tmp_path, monkeypatch, parsed):
+def test_odd_files_give_the_same_with_pyarrow_alone_as_after_python(tmp_path, monkeypatch):
     refused = 0
     for seed in range(150):
         text, options = odd_file(seed)
         data = csv(tmp_path, text, **options)
         fast = outcome(data)
         with monkeypatch.context() as careful:
-            careful.setattr(blocks, "_FEWEST_PARSED", 10**9)
-            assert fast == outcome(data), f"seed {seed}"
+            careful.setattr(text_files, "_may_be_misread", lambda table: True)
+            tidied = outcome(data)
+        # Like a spreadsheet, pyarrow joins a quoted text and what follows it in its cell.
+        assert fast == tidied or "quotes around whole cells" in tidied, f"seed {seed}"
         refused += isinstance(fast, str)
     assert 15 < refused < 100
-    assert min(parsed["read"], parsed["declined"]) > 200
 
 
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
-def test_libraries_read_gaps_quotes_and_decimal_commas_with_pythons_rounding(
-    tmp_path, parsed, separator
-):
+def test_gaps_quotes_and_decimal_commas_are_read_with_pythons_rounding(tmp_path, separator):
     numbers = np.random.default_rng(0).normal(size=200).tolist()
-    cells = ["" if n % 4 == 1 else repr(one) for n, one in enumerate(numbers)]
     mark = "," if separator == ";" else "."
-    text = "".join(f'"a,;b"{separator}{cell.replace(".", mark)}\r\n' for cell in cells)
-    (path := tmp_path / "set.csv").write_bytes(text.encode())
-    found = list(blocks.table_of(path, mark, separator).blocks(Request(2, False, [1], [0])))
-    wanted = [float(cell or "nan") for cell in cells]
-    np.testing.assert_array_equal(np.concatenate([one.numbers[:, 0] for one in found]), wanted)
-    assert [line for one in found for line in one.lines] == [*range(1, 201)]
-    assert parsed["read"] > 10 and parsed["declined"] <= 1
+    lines = [f"x{separator}label"]
+    for at, number in enumerate(numbers):
+        cell = "" if at % 5 == 1 else repr(number).replace(".", mark)
+        lines.append(f'{cell}{separator}"a,;{at % 2}"')
+    found = csv(tmp_path, "\r\n".join(lines)).load(1)
+    wanted = [(np.float32(number), at % 2) for at, number in enumerate(numbers) if at % 5 != 1]
+    assert rows_of(found) == sorted(wanted) and found.labels == ("a,;0", "a,;1")

@@ -50,6 +50,7 @@ def read(folder, cells, name="day", **options):
         ("Mar 2024", "2024-03-01"),
         ("14:30", "1970-01-01 14:30"),
         ("20240315", "2024-03-15"),
+        ("45366.6041666667", "2024-03-15 14:30"),
         ("1710513000", "2024-03-15 14:30"),
         ("1710513000500", "2024-03-15 14:30:00.5"),
     ],
@@ -115,7 +116,7 @@ def test_the_whole_column_decides_the_order_of_day_and_month(tmp_path):
         text = table("day,label", [one.strftime(form) for one in cells], "xy", rows=len(cells))
         return csv(tmp_path, text, **options).load(1).train_x.tobytes()
 
-    with pytest.raises(UsageError, match=r"can be 2024-\d\d-\d\d or 2024-.*data\.date_order"):
+    with pytest.raises(UsageError, match=r"fits several orders .*data\.date_order"):
         written("%m/%d/%Y", days)
     for form, order in (("%m/%d/%Y", "mdy"), ("%d/%m/%Y", "dmy")):
         assert written(form, days, date_order=order) == written("%F", days)
@@ -126,19 +127,23 @@ def test_the_whole_column_decides_the_order_of_day_and_month(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("name", "cells", "before"),
-    [
-        ("day", [f"2024-01-0{n}" for n in range(1, 6)], 6),
-        ("day", [f"{one:%b %d, %Y}" for one in TIMES], 1),
-        ("index", [f"{one:%F}" for one in TIMES], 1),
-        ("date", [f"{one:%Y%m%d}" for one in TIMES], 2),
-    ],
+    ("cells", "width"),
+    [([f"2024-01-0{n}" for n in range(1, 6)], 6), ([f"{one:%Y%m%d}" for one in TIMES[:9]], 2)],
 )
-def test_dates_that_earlier_versions_read_otherwise_wait_for_the_option(
-    tmp_path, name, cells, before
-):
-    found = read(tmp_path, cells, name)
-    assert found.input_shape == (before,)
-    assert [note for note in found.notes if "set data.dates = [2]" in note]
-    asked = read(tmp_path, cells, name, dates=(2,))
-    assert f"{name}:weekday:sin" in asked.features and not asked.notes
+def test_few_dates_and_digits_are_times_only_with_the_option(tmp_path, cells, width):
+    assert read(tmp_path, cells).input_shape == (width,)
+    assert "day:weekday:sin" in read(tmp_path, cells, dates=(2,)).features
+
+
+@pytest.mark.parametrize(("name", "form"), [("day", "%b %d, %Y %H:%M"), ("index", "%F %T")])
+def test_dates_are_times_under_any_name(tmp_path, name, form):
+    found = read(tmp_path, [time.strftime(form) for time in TIMES], name)
+    assert found.train_x.tobytes() == read(tmp_path, TIMES).train_x.tobytes()
+
+
+def test_the_day_numbers_of_a_spreadsheet_get_a_note_and_can_be_times(tmp_path):
+    serials = [(time - datetime(1899, 12, 30)) / timedelta(1) for time in TIMES]
+    (note,) = read(tmp_path, serials).notes
+    assert note.startswith("column 2 (day) is read as numbers") and "data.dates" in note
+    times = read(tmp_path, serials, dates=("day",))
+    assert times.train_x.tobytes() == read(tmp_path, TIMES).train_x.tobytes()

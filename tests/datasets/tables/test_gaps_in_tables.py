@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 from support.datasets.data_files import csv, load, table
 
-from healmpi.datasets import corrections
 from healmpi.datasets.formats.tables import Csv
 from healmpi.settings import UsageError
 
@@ -50,11 +49,10 @@ def test_a_loss_of_many_samples_or_of_a_class_names_the_option(tmp_path):
     assert notes(["", *range(4)]) == (
         "empty cells remove 12 of 60 samples; set data.gaps = 'fill' to keep them",
     )
-    (note,) = notes(["", 1, 2])
-    assert "the whole class 'x'" in note and "data.gaps = 'fill'" in note
     assert not notes(["", *range(2, 30)])
-    with pytest.raises(UsageError, match=r"(?s)all of one class; column 2.*--set data\.gaps=fill$"):
-        csv(tmp_path, table("a,b,label", [1.5, 2.5], ["", 1, 2], "xyy")).load(1)
+    lost = r"(?s)20 of the 20 samples of the class 'x'; column 2.*--set data\.gaps=fill$"
+    with pytest.raises(UsageError, match=lost):
+        notes(["", 1, 2, "", 2, 1])
 
 
 def test_further_marks_are_read_like_empty_cells(tmp_path):
@@ -133,7 +131,7 @@ def test_a_named_column_assigns_the_parts(tmp_path, name, cells, split):
     [
         (
             "era",
-            "has 'new', 'old'; name the value of the test part, as in --set data.split=era=old",
+            "has 'new', 'old'; name the value of the test part, as in era=old",
         ),
         ("era=now", "expected a column with both parts"),
         ("age", "expected a column name"),
@@ -196,14 +194,8 @@ def test_row_numbers_are_left_out_also_beside_other_rows(tmp_path, rows, name):
     assert csv(tmp_path, text).load(1).features == ("height",)
 
 
-def test_row_numbers_beside_other_rows_are_recorded_as_a_correction(tmp_path):
-    data = csv(tmp_path, "\n".join(["plant;height;label", *ROWS, ";5.5;"]))
-    with corrections.recording() as made:
-        assert data.load(1).features == ("height",)
-    assert made == {corrections.ROW_NUMBERS}
-
-
-def test_a_sorted_measurement_is_no_row_number(tmp_path):
+def test_a_column_that_only_rises_can_be_kept(tmp_path):
     rows = [f"{n + n // 3};{n % 7}.5;{'xy'[n % 2]}" for n in range(60)]
     text = "\n".join(["days;height;label", *rows, ";5.5;"])
-    assert csv(tmp_path, text).load(1).features == ("days", "height")
+    assert csv(tmp_path, text).load(1).features == ("height",)
+    assert csv(tmp_path, text, keep=("days",)).load(1).features == ("days", "height")

@@ -101,6 +101,9 @@ def test_random_tables_on_random_ranks_equal_the_shared_ones(tmp_path, seed):
         ({}, {"label": ["flu"]}, {}, {"labels": ("cold", "flu")}),
         ({"label": [1, 2, 2]}, {"label": [1.0, 2.0, 1.0]}, {}, {"labels": ("1", "2")}),
         ({"c": ["x"]}, {"c": ["y", "z"]}, {}, {"input_shape": (5,)}),
+        ({"c": [1, 2, 3]}, {"c": ["lo", "hi"]}, {}, {"input_shape": (7,)}),
+        ({"c": range(40)}, {"c": range(40)}, {}, {"input_shape": (2,)}),
+        ({}, {"label": ["Flu", "Cold", "flu", "cold"]}, {}, {"labels": ("cold", "flu")}),
         ({"c": [5]}, {"c": [1, 7, 3]}, {}, {"input_shape": (3,)}),
         ({"c": [""]}, {"c": ["y", "z"]}, {"gaps": "fill"}, {"input_shape": (5,)}),
         ({"c": [""]}, {"c": [2, 7]}, {"gaps": "fill"}, {"input_shape": (3,)}),
@@ -115,17 +118,9 @@ def test_what_only_one_owner_has_is_read_as_in_a_shared_run(tmp_path, bonn, ulm,
 @pytest.mark.parametrize(
     ("bonn", "ulm", "said", "option"),
     [
-        (
-            {"c": [1, 2, 3]},
-            {"c": ["lo", "hi"]},
-            "numbers in Bonn.csv, and texts in Ulm.csv",
-            "categories",
-        ),
-        ({"c": range(40)}, {"c": [f"{n} kg" for n in range(40)]}, "in kg in Ulm.csv", "drop"),
-        ({"c": range(40)}, {"c": range(40)}, "could be ids or a feature", "drop"),
-        ({"id": ["a", "b"]}, {"id": [f"x{n}" for n in range(40)]}, "only in Ulm.csv", "drop"),
-        ({"c": ["a", "b"]}, {"c": [f"Ann{n}" for n in range(40)]}, "texts in Ulm.csv", "drop"),
-        ({"c": ["2024-01-05", "2024-02-01"]}, {"c": ["2024-03-09"]}, "has dates in", "dates"),
+        ({"c": [3, 5, 9]}, {"c": ["3 kg", "4 kg"]}, "several units: none and kg", "drop"),
+        ({"id": ["a", "b"]}, {"id": [f"x{n}" for n in range(40)]}, "may name owners", "drop"),
+        ({"c": ["a", "b"]}, {"c": [f"Ann{n}" for n in range(40)]}, "too many different", "drop"),
     ],
 )
 def test_a_guess_that_needs_all_samples_is_refused_with_its_cure(tmp_path, bonn, ulm, said, option):
@@ -140,11 +135,10 @@ def test_a_guess_that_needs_all_samples_is_refused_with_its_cure(tmp_path, bonn,
     ("ulm", "said"),
     [
         ({"pulse": [60, 70]}, "only one of Bonn.csv and Ulm.csv has pulse"),
-        ({"label": ["Flu", "Cold"]}, "of Ulm.csv"),
         ({"label": ["f", "c"]}, "the samples of Ulm have 'c', 'f'"),
-        ({"label": [0, 1]}, "of Bonn.csv"),
-        ({"age": [""]}, "no training sample is left of Ulm"),
-        ({"age": [*range(20, 59), "old"]}, "line 41 of Ulm.csv"),
+        ({"label": [0, 1]}, "are numbers and texts"),
+        ({"age": [""]}, "empty cells would remove"),
+        ({"age": [*range(20, 50), *range(20, 29), "old"]}, "line 41 of Ulm.csv"),
     ],
 )
 @pytest.mark.parametrize("rank_of", [(0, 1), (2, 0)])
@@ -153,12 +147,12 @@ def test_an_owner_that_does_not_fit_is_named_on_all_ranks(tmp_path, ulm, said, r
 
 
 def test_files_without_headers_are_read_and_one_that_alone_has_none_is_named(tmp_path):
-    folder = hospitals(tmp_path)
+    folder = hospitals(tmp_path, label=3)
     for name in ("Ulm", "Bonn"):
         path = folder.path / f"{name}.csv"
         path.write_text(path.read_text().partition("\n")[2])
         if name == "Ulm":
-            assert "Bonn.csv has names, but Ulm.csv seems to have none" in folder.refusal([0, 1])
+            assert "only one of Bonn.csv and Ulm.csv has names" in folder.refusal([0, 1])
     assert folder.assert_agrees([0, 1]).sizes == (72, 8)
 
 

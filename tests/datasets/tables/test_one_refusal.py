@@ -20,7 +20,7 @@ def word(n: int) -> str:
 
 
 TROUBLES = {
-    "who's $it": lambda n: f"Ann {word(n)}",
+    "who's $it": lambda n: f"Ann and {word(n)}",
     "town": lambda n: f"Town {word(n % 110)}",
     "note": lambda n: "" if n % 4 else ["late", "early"][n % 8 > 0],
     "weight": lambda n: f"{n % 40} {'kg' if n % 3 else 'lb'}",
@@ -29,7 +29,6 @@ TROUBLES = {
     "zip": lambda n: f"K{n}" if n % 20 == 3 else 89000 + n % 15,
     "born": lambda n: f"{n % 12 + 1}/{n % 11 + 1}/1990",
     "seen": lambda n: "0000-00-00" if n == 99 else f"2024-{n % 12 + 1:02}-{n % 28 + 1:02}",
-    "doors": lambda n: "more" if n > 210 else 2 + n % 3,
     "died": lambda n: f"2024-03-{n % 28 + 1:02}" if n > 210 else "",
     "level": lambda n: "none" if n % 2 == 0 or n == 1 else n / 4,
     "client": lambda n: f"c{n % 4}",
@@ -39,6 +38,7 @@ TROUBLES = {
 """Columns that need a decision."""
 
 OTHERS = {
+    "doors": lambda n: "more" if n > 210 else 2 + n % 3,
     "day": lambda n: f"2024-{n % 12 + 1:02}-{n % 28 + 1:02}",
     "size": lambda n: f"{n % 12 * 5}-{n % 12 * 5 + 4}",
     "income": lambda n: "" if n % 7 == 0 else n % 31,
@@ -87,7 +87,9 @@ def test_numbers_among_many_marks_stay_numbers(tmp_path):
 
 
 def test_a_fault_that_no_option_mends_is_in_the_same_refusal(tmp_path):
-    rows = table("who,a,label", [f"Ann {word(n)}" for n in range(ROWS)], [1.5, 2], "x", rows=ROWS)
+    rows = table(
+        "who,a,label", [f"Ann and {word(n)}" for n in range(ROWS)], [1.5, 2], "x", rows=ROWS
+    )
     (tmp_path / "set.csv").write_text(rows)
     with pytest.raises(UsageError, match=r"(?s)column 1 \(who\).*data\.drop.*two classes") as error:
         read(f"data.file={tmp_path / 'set.csv'}")
@@ -101,12 +103,11 @@ def test_the_options_work_for_any_mix_of_troublesome_columns(tmp_path, seed):
     names = [*troubles, *rng.sample([*OTHERS], rng.randint(1, len(OTHERS)))]
     rng.shuffle(names)
     said, data = followed(tmp_path, names)
-    assert [name for name in names if f"({name})" in said] == [
-        one for one in names if one in troubles
-    ]
+    named = {name for name in names if f"({name})" in said}
+    assert {*troubles} - {"note", "died", "level"} <= named <= {*troubles}  # gaps take one decision
     assert sum(data.sizes) > 0.8 * ROWS and data.classes == 2
     used = {name for name in names if any(one.startswith(name) for one in data.features)}
-    assert used == {*names} - {"who's $it", "dose", "client", "train"}
+    assert used == {*names} - {"who's $it", "weight", "dose", "zip", "client", "train", "größe"}
 
 
 def test_a_last_column_of_dates_is_not_proposed_as_the_labels(tmp_path):

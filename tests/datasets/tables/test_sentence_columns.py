@@ -12,7 +12,6 @@ import pytest
 from support.runs import simulate
 
 from healmpi.config.configuration import Config
-from healmpi.config.effects.notes import notes_on
 from healmpi.datasets.data import Dataset
 from healmpi.runs.preparation import load, preview
 from healmpi.settings import UsageError
@@ -65,13 +64,13 @@ def test_the_default_model_learns_from_texts():
     assert run.accuracy()[-1] >= 0.95
 
 
-def test_numbers_beside_sentences_stay_the_features_unless_the_texts_are_named():
-    write(length=[90, 95, 120] * 20, text=reviews(60), label=[0, 1] * 30)
-    found = read()
-    assert found.features == ("length",) and any("data.text" in one for one in found.notes)
-    named = read("data.text=text")
+def test_numbers_beside_sentences_need_a_decision():
+    write(length=[90, 95, 120] * 20, opinion=reviews(60), label=[0, 1] * 30)
+    with pytest.raises(UsageError, match=r"\(opinion\) has sentences; .*data\.drop.*data\.text"):
+        read()
+    named = read("data.text=opinion")
     assert named.input_shape == (2048,)
-    assert any("column 1 (length)" in one and "left out" in one for one in named.notes)
+    assert any("left out: column 1 (length)" in one for one in named.notes)
 
 
 def test_a_long_column_called_text_is_preferred_to_other_columns():
@@ -80,7 +79,7 @@ def test_a_long_column_called_text_is_preferred_to_other_columns():
 
 
 def test_many_sentences_in_the_last_column_are_not_taken_for_labels():
-    write(length=[90, 95, 120] * 50, mood=["sad", "glad"] * 75, opinion=reviews(150))
+    write(length=[90.5, 95, 120] * 50, mood=["sad", "glad"] * 75, review=reviews(150))
     found = read("data.context=3")
     assert found.labels == ("glad", "sad") and found.train_x.sum(axis=1).max() > 3
     assert "data.context has no effect, since this model gets all words" in found.notes
@@ -88,7 +87,7 @@ def test_many_sentences_in_the_last_column_are_not_taken_for_labels():
 
 def test_sentences_beside_nothing_but_addresses_have_no_labels():
     write(text=reviews(60), url=[f"page/{at}x" for at in range(60)])
-    with pytest.raises(UsageError, match=r"labels come from column 2 \(url\); set data\.label"):
+    with pytest.raises(UsageError, match=r"no column could be the label; set data\.label"):
         read()
 
 
@@ -99,7 +98,7 @@ def test_a_few_sentences_that_repeat_are_categories():
 
 def test_two_columns_of_sentences_need_a_decision_and_can_be_a_pair():
     write(premise=reviews(60), claim=reviews(60)[::-1], label=[0, 1] * 30)
-    with pytest.raises(UsageError, match=r'data\.text = \["premise", "claim"\]'):
+    with pytest.raises(UsageError, match=r'data\.text=\["premise", "claim"\]'):
         read()
     x = read('data.text=["premise", "claim"]').train_x
     assert x.shape[1] == 4096 and x[:, :2048].any(axis=1).all() and x[:, 2048:].any(axis=1).all()
@@ -174,15 +173,12 @@ def test_options_that_do_not_fit_are_refused(options, reason):
         read(*options)
 
 
-def test_a_pretrained_model_is_chosen_only_for_texts_and_a_note_says_if_it_is_not():
+def test_a_pretrained_model_is_chosen_and_a_table_without_texts_is_refused():
     def resolved(*options: str) -> Config:
         return Config.load(None, ["data.file=set.csv", "model.pretrained=a/b", *options]).resolve()
 
     write(length=[90, 95, 120] * 20, text=reviews(60), label=[0, 1] * 30)
     assert resolved("data.text=text").model.name == "huggingface"
     assert resolved('data.drop=["length"]').model.name == "huggingface"
-    numbers = resolved('data.drop=["text"]')
-    assert "60 samples of 1 feature" in preview(numbers)[0]
-    assert numbers.model.name == "mlp" and notes_on([numbers]) == [
-        "model.pretrained has no effect: it applies only to runs with model.name = 'huggingface'"
-    ]
+    with pytest.raises(UsageError, match=r"model\.pretrained needs texts"):
+        preview(resolved('data.drop=["text"]'))

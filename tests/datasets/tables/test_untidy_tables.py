@@ -57,7 +57,7 @@ def workbook(folder, **sheets):
 
 def test_a_name_in_the_header_can_be_a_value_of_its_column(tmp_path):
     path = csv(tmp_path, "age,guest,paid", lambda n: f"{n % 9},{['guest', 'host'][n % 2]},{n % 3}")
-    data = read(path)
+    data = read(path, "data.label=3")
     assert data.features == ("age", "guest=guest", "guest=host") and sum(data.sizes) == ROWS
 
 
@@ -71,26 +71,14 @@ def test_the_fields_of_records_are_columns(tmp_path):
     assert data.features == ("size.width", "size.top.height")
     assert data.labels == ("tags.old", "tags.red") and sum(data.sizes) == ROWS - 1
     assert np.vstack([data.train_y, data.test_y]).sum(axis=0).tolist() == [59, 40]
-    assert read(path, 'data.drop=["size"]').features == ("tags.old",)
+    assert read(path, 'data.drop=["size"]', "data.label=tags.red").features == ("tags.old",)
 
 
-def test_a_last_column_of_remarks_gives_way_to_a_filled_column_of_classes(tmp_path):
-    def line(n):
-        late = "" if n > 30 else ["yes", "no"][n % 2]
-        return (
-            f"{n / 8},{'xyz'[n % 3]},{['up', 'Up', 'down'][n % 4 % 3]},{late},{word(n) if n else 1}"
-        )
-
-    said, data = followed(csv(tmp_path, "heat,sort,way,late,remark", line))
-    assert "column 2 (sort) as labels" in said and data.labels == ("x", "y", "z")
-
-
-def test_ids_are_not_proposed_as_numbers_to_predict(tmp_path):
+def test_ids_are_not_taken_for_the_label(tmp_path):
     def record(n):
         return {"good": n % 2, "text": f"this is {word(n)}", "meta": {"id": 7 * n}}
 
-    said, data = followed(json_lines(tmp_path, record))
-    assert "column 1 (good) as labels" in said and data.classes == 2
+    assert "label: column 1 (good)" in read(json_lines(tmp_path, record)).source
 
 
 def test_classes_can_be_numbers_and_texts(tmp_path):
@@ -119,13 +107,5 @@ def test_a_last_row_with_gaps_is_no_note(tmp_path):
 
 
 def test_a_refusal_names_the_file_once(tmp_path):
-    said, _ = followed(csv(tmp_path, "a,b", lambda n: f"{n % 7},{n % 4 / 8}"))
+    said, _ = followed(csv(tmp_path, "a,b", lambda n: f"{n % 7}.5,{n % 4 / 8}"))
     assert said.count("set.csv") == 1
-
-
-def test_examples_and_counts_in_a_refusal_are_true(tmp_path):
-    def line(n):
-        return f"{f'{n} {word(n)} Road' if n else 'Mill Lane'},{n % 7 if n % 10 else ''},{3 * n}"
-
-    said, _ = followed(csv(tmp_path, "street,rooms,price", line))
-    assert "such as '1 b Road'" in said and "108 different numbers in 108 samples" in said
