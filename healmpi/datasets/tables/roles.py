@@ -53,8 +53,8 @@ def roles_of(table: Table, whole: Sequence[Column] = ()) -> Roles:
     free = [column for column in free if column is not split]
     labels = given["label"]
     if not labels and table.reading.wanted != TOKENS:
-        is_beside_samples = bool(whole or given["text"])
-        labels = _entries_of_label(free) or [_label(table, free, is_beside_samples)]
+        is_beside = bool(whole or given["text"])
+        labels = _entries_of_label(free) or [_label(table, free, is_beside_samples=is_beside)]
     no_features = {*whole, *labels, split, owner}
     others = [column for column in table.columns if column not in no_features]
     texts = given["text"]

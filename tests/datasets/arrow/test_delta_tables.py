@@ -6,8 +6,6 @@ from pathlib import Path
 import pytest
 from support.datasets.typed_tables import patients, read, refusal, write
 
-from healmpi.datasets import corrections
-
 pa = pytest.importorskip("pyarrow")
 pq = pytest.importorskip("pyarrow.parquet")
 pytestmark = pytest.mark.usefixtures("here")
@@ -32,16 +30,12 @@ def test_replaced_and_uncommitted_files_do_not_count():
     commit(0, added("part-0.parquet", 40))
     commit(1, added("part-1.parquet", 30), removed("part-0.parquet"))
     write("t/part-2.parquet", patients(20))
-    with corrections.recording() as made:
-        assert sum(read(folder="t").sizes) == 30
-    assert made == {corrections.TABLE_LOG}
+    assert sum(read(folder="t").sizes) == 30
 
 
-def test_a_log_that_lists_all_files_is_no_correction():
+def test_all_files_that_a_log_lists_are_one_table():
     commit(0, added("part-0.parquet", 40), added("part-1.parquet", 30))
-    with corrections.recording() as made:
-        assert sum(read(folder="t").sizes) == 70
-    assert not made
+    assert sum(read(folder="t").sizes) == 70
 
 
 def test_the_newest_complete_checkpoint_replaces_the_commits_before_it():

@@ -46,17 +46,18 @@ def test_classes_keep_their_names_and_order():
     assert len(data.train_y) == 32 and "8 samples without a label" in data.source
 
 
-def test_splits_that_number_their_classes_differently_are_refused():
+def test_splits_that_number_their_classes_differently_are_matched_by_name():
     columns = {"topic": [0, 1, 2, 3], "x": [0.1, 0.2, 0.3, 0.4]}
     test = rows(columns, topic=datasets.ClassLabel(names=NAMES[::-1]))
     folder = save(train=topics([0, 1, 2, 3] * 8), test=test)
-    assert "the same classes in the same order in topic" in refusal(folder=folder)
+    data = read(folder=folder)
+    assert data.labels == tuple(NAMES) and data.test_y.tolist() == [3, 2, 1, 0]
 
 
 def test_other_class_columns_are_categories_and_must_not_be_taken_for_the_labels():
     table = topics([0, 1] * 20).add_column("size", [0, 0, 1, 1] * 10)
     save(train=table.cast_column("size", datasets.ClassLabel(names=["small", "big"])))
-    assert "'topic' and 'size' could each be the label" in refusal(folder="saved")
+    assert "(topic), column 3 (size) could each be the label" in refusal(folder="saved")
     assert read(folder="saved", label="topic").features == ("x", "size=big", "size=small")
 
 
@@ -91,7 +92,7 @@ def test_a_column_of_images_is_read_like_their_pixels_in_an_npz_file():
     np.savez("t.npz", x=pixels, y=y, writer=writers)
     data = read(folder="saved", owner="writer")
     assert_same(data, read(file="t.npz", owner="writer"))
-    assert "left out: column 4 (note)" in data.source
+    assert "column 4 (note)" in data.source.partition("left out")[2]
     assert read(folder="saved", image_size=[4]).input_shape == (3, 4, 4)
 
 
