@@ -65,7 +65,14 @@ def test_the_analysis_package_has_the_version_and_packages_of_healmpi_without_to
     )
     project = whole["project"]
     wanted = {*project["dependencies"], *project["optional-dependencies"]["analysis"]}
-    only_for_runs = ("torch", "pyzmq", "cryptography", "threadpoolctl")
+    only_for_runs = (
+        "torch",
+        "pyzmq",
+        "cryptography",
+        "threadpoolctl",
+        "pyarrow",
+        "charset-normalizer",
+    )
     assert set(alone["project"]["dependencies"]) == {
         one for one in wanted if split(one)[0] not in only_for_runs
     }

@@ -34,6 +34,8 @@ requirements:
     - matplotlib-base >=3.10.5
     - networkx >=3.5
     - threadpoolctl >=3.5
+    - pyarrow >=25
+    - charset-normalizer >=3.5
     - mpi4py >=4.1.1
 
 tests:

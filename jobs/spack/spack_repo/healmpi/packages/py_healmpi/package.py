@@ -38,6 +38,8 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-cryptography@46:", type=("build", "run"))
     depends_on("py-pyzmq@27.3:", type=("build", "run"))
     depends_on("py-threadpoolctl@3.5:", type=("build", "run"))
+    depends_on("py-pyarrow@25:", type=("build", "run"))
+    depends_on("py-charset-normalizer@3.5:", type=("build", "run"))
     depends_on("py-networkx@3.5:", type=("build", "run"))
 
     # On Linux py-torch defaults to +cuda, which cannot be built without a cuda_arch.
