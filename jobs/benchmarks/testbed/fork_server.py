@@ -73,11 +73,12 @@ def server(listener: int) -> None:
     # Importing mpi4py.MPI would initialize MPI, and the benchmarks look at the cores of the process.
     # The forked processes import these modules themselves.
     sys.modules["mpi4py.MPI"] = None
+    sys.modules["pyarrow"] = None  # it starts a thread
     for module in pkgutil.walk_packages(healmpi.__path__, "healmpi."):
         if module.name == "healmpi.ledger.anchor":
             continue  # its packages change the recursion limit
         if module.name == "healmpi.api.interval_table":
-            continue  # pandas imports pyarrow, which starts a thread
+            continue  # pandas would take pyarrow to be absent
         if module.name in (
             "healmpi.peer.integrations.lightning",
             "healmpi.peer.integrations.transformers",
@@ -86,7 +87,7 @@ def server(listener: int) -> None:
         if not module.name.startswith(("healmpi.__main__", "healmpi.bench")):
             with contextlib.suppress(ImportError):
                 importlib.import_module(module.name)
-    for name in [name for name in sys.modules if name.partition(".")[0] == "mpi4py"]:
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("mpi4py", "pyarrow")]:
         del sys.modules[name]
     _prepare()
     assert len(os.listdir("/proc/self/task")) == 1, "only a process with one thread can be forked"
