@@ -9,7 +9,7 @@ import numpy as np
 from healmpi.datasets import lazy_rows, mismatches
 from healmpi.datasets.census import Sites
 from healmpi.datasets.data import Dataset, Owned, dataset, split
-from healmpi.datasets.lazy_rows import selected
+from healmpi.datasets.lazy_rows import joined, selected
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.summaries import first_of
 
@@ -30,6 +30,20 @@ class Part(NamedTuple):
     is_test: np.ndarray | None = None
     x_name: str = "x"
     y_name: str = "y"
+
+    @staticmethod
+    def joined(parts: Sequence[Part]) -> Part:
+        """The samples of parts with the same arrays, one after another."""
+        first = parts[0]
+        if len(parts) == 1:
+            return first
+        owners = [part.owners for part in parts if part.owners is not None]
+        return first._replace(
+            x=joined([part.x for part in parts]),
+            y=joined([part.y for part in parts]),
+            owners=np.concatenate(owners) if owners else None,
+            extras={name: joined([part.extras[name] for part in parts]) for name in first.extras},
+        )
 
     def only(self, is_chosen: np.ndarray) -> Part:
         """Some of the samples. is_chosen: bool [samples]."""

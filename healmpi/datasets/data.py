@@ -362,7 +362,7 @@ class Dataset:
                 letters=self.letters,
                 sites=self.sites,
                 measures=False,
-                is_benchmark=self.is_benchmark,
+                is_benchmark=self.is_benchmark or self.is_running_text,
             )
             if self.train_gaps is not None:
                 divided = divided.with_gaps_filled()
@@ -539,12 +539,10 @@ def split(
         train, test, note = _drawn(name, as_written(x, letters), owners, test_fraction, order)
 
     if is_test is None and not (note or is_benchmark) and lazy_rows.can_be_held(x):
-        drawn = np.concatenate([test, train])
         if keys is None:
             train, test = copies.regrouped(x, copies.keys_of(x, y), owners, train, test)
         else:
             train, test = copies.regrouped(None, keys, owners, train, test)
-        corrections.record(corrections.COPIES, (drawn != np.concatenate([test, train])).any())
     data = dataset(
         name,
         train_x=selected(x, train),

@@ -8,7 +8,7 @@ import functools
 import math
 import mmap
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -25,7 +25,6 @@ MOST_HELD_VALUES = 2**26
 _CACHED_VALUES = 2**17
 """Number of values that fit into the processor's cache, where several steps on them are fastest."""
 
-
 LEAST_MAPPED_BYTES = 2**24
 """Smaller data are read into memory, where learners are faster."""
 
@@ -40,12 +39,15 @@ class LazyRows:
     - source: returns a new array with the samples that have these indices, int64 [samples]
     - indices: int64 [samples] or a range, the index of each row in the source
     - sample_shape, dtype: of the samples that the source returns
+    - hashes: like `source`, but returns a few uint32 for each sample, which only its copies share;
+      None if that would take as long
     """
 
     source: Callable[[np.ndarray], np.ndarray]
     indices: np.ndarray | range
     sample_shape: tuple[int, ...]
     dtype: np.dtype[Any]
+    hashes: Callable[[np.ndarray], np.ndarray] | None = field(default=None, kw_only=True)
 
     def __len__(self) -> int:
         return len(self.indices)
@@ -91,6 +93,8 @@ class LazyRows:
         """Some samples, as a new array. seed: of the global generators, 0 to 2^63 - 1."""
         if not len(indices := self.in_source(rows)):
             return np.empty((0, *self.sample_shape), self.dtype)
+        if isinstance(self, FixedRows):
+            return self.source(indices)
         with global_generators.isolated():
             global_generators.seed_all(seed)
             return self.source(indices)
@@ -103,15 +107,17 @@ class LazyRows:
 
     def mapped(self, change: Callable[[np.ndarray], np.ndarray]) -> LazyRows:
         """The samples after a change, which takes and returns an array of any number of them."""
-        source = self.source
         like = change(np.zeros((1, *self.sample_shape), self.dtype))
-        shape = like.shape[1:]
-        return type(self)(lambda rows: change(source(rows)), self.indices, shape, like.dtype)
+
+        def source(rows: np.ndarray) -> np.ndarray:
+            return change(self.source(rows))
+
+        return type(self)(source, self.indices, like.shape[1:], like.dtype, hashes=self.hashes)
 
     def part(self, rows: slice | np.ndarray) -> LazyRows:
         """Some of the samples, without reading them."""
         indices = self.indices[rows] if isinstance(rows, slice) else self.in_source(rows)
-        return type(self)(self.source, indices, self.sample_shape, self.dtype)
+        return type(self)(self.source, indices, self.sample_shape, self.dtype, hashes=self.hashes)
 
 
 @dataclass(frozen=True, eq=False)
@@ -124,12 +130,6 @@ class FixedRows(LazyRows, NDArrayOperatorsMixin):
     """
 
     known: np.ndarray | None = None
-
-    def read(self, rows: slice | np.ndarray, seed: int) -> np.ndarray:
-        indices = self.in_source(rows)
-        return (
-            self.source(indices) if len(indices) else np.empty((0, *self.sample_shape), self.dtype)
-        )
 
     def __getitem__(self, key: Any) -> np.ndarray:
         rows, *rest = key if isinstance(key, tuple) else (key,)

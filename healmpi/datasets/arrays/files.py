@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.datasets import lazy_rows
-from healmpi.datasets.arrays import loading, names, npy_files, storage
+from healmpi.datasets.arrays import loading, names, npy_files, storage, targets
 from healmpi.datasets.arrays.names import OWNER, X, Y
 from healmpi.datasets.arrays.storage import Stored
 from healmpi.datasets.assembly import Meaning, Part
 from healmpi.datasets.data import EXTRAS, Dataset
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import TOKENS
-from healmpi.datasets.user_files import UserFile, UserFiles, in_order
+from healmpi.datasets.user_files import UserFile, UserFiles, numbered
 from healmpi.files.text_tables.packed import CONVERT
 from healmpi.settings import UsageError
 from healmpi.state import record
@@ -62,36 +62,36 @@ def load(reading: Reading, files: UserFiles, opener: Opener, may_map: bool, seed
         allowed = "the folder already has one file per owner; leave this option empty"
         raise reading.settings.refusal("owner", allowed)
     mapped = _large(reading, files) if may_map else set()
-    pieces: dict[bool, list[dict[str, Any]]] = {}
+    pieces: dict[bool, list[Part]] = {}
     layouts = {}
     numbers = files.owner_numbers
     for index, file in files.here.items():
         with _opened(reading, file, opener) as (stored, chosen):
-            parts = _read(reading, stored, chosen, index in mapped)
-        reading.require(
-            file.is_test is None or len(parts) == 1,
-            f"expected training or test samples in {file.path.name}, not both",
-        )
+            own = _parts(reading, file, _read(reading, stored, chosen, index in mapped), chosen)
         used = {name for titles in chosen for name in titles.values()}
-        layouts[index] = _Layout({}, [name for name in stored if name not in used])
-        for is_test, arrays in zip((bool(file.is_test), True), parts, strict=False):
-            if files.owners:
-                arrays[OWNER] = np.full(arrays[X].shape[:1], numbers[index])
-            pieces.setdefault(is_test, []).append(arrays)
-            layouts[index].types[is_test] = {name: _type(array) for name, array in arrays.items()}
+        types = {is_test: _types(part) for is_test, part in own.items()}
+        layouts[index] = _Layout(types, [name for name in stored if name not in used])
+        for is_test, part in own.items():
+            owners = np.full(len(part.x), numbers[index]) if files.owners else part.owners
+            pieces.setdefault(is_test, []).append(part._replace(owners=owners))
     layouts = reading.peers.merged("columns", layouts)
     _check_layouts(reading, files, layouts)
+    parts = [Part.joined(pieces[is_test]) for is_test in sorted(pieces)]
     if not files.is_single or reading.settings.folder:
-        chosen = [{X: X, Y: Y}, {X: "x (test)", Y: "y (test)"}]
-    joined = [_joined(pieces[is_test], chosen[is_test]) for is_test in sorted(pieces)]
+        # Each file may have other names for its arrays.
+        parts = [
+            part._replace(x_name=X + suffix, y_name=Y + suffix)
+            for part, suffix in zip(parts, ("", " (test)"), strict=False)
+        ]
     meaning = Meaning(notes=files.notes)
     if files.owners:
         meaning = replace(meaning, owners=files.owners, file_order=files.file_order(reading))
-    elif joined[0].owners is not None:
-        joined, owners = _with_numbered_owners(reading, joined, files.files[-1].is_public)
-        meaning = replace(meaning, owners=owners)
-    left = dict.fromkeys([*files.left, *(name for own in layouts.values() for name in own.left)])
-    return loading.load(reading, joined, meaning, seed, reading.settings.channels, list(left))
+    elif parts[0].owners is not None:
+        parts, owner_names = _with_numbered_owners(parts, files.files[-1].is_public)
+        meaning = replace(meaning, owners=owner_names)
+    unused = (name for layout in layouts.values() for name in layout.left)
+    left = [*dict.fromkeys([*files.left, *unused])]
+    return loading.load(reading, parts, meaning, seed, reading.settings.channels, left)
 
 
 def count_labels(reading: Reading, files: UserFiles, opener: Opener) -> int:
@@ -123,37 +123,59 @@ def _opened(
     try:
         with reading.peers.privately(file.path.name):
             stored = opener(file.path)
-        yield (
-            stored,
-            names.chosen(reading, [*stored], lambda name: len(stored[name].shape), file.is_public),
-        )
+        yield stored, names.chosen(reading, stored, file.is_public)
     except UsageError:
         raise
     except _UNREADABLE as error:
-        raise reading.refused(f"expected a readable, complete file ({error})") from error
+        allowed = f"expected a readable, complete file ({error}), unlike {file.path.name}"
+        with reading.peers.privately(file.path.name):  # numpy quotes what it cannot read
+            raise reading.refused(allowed) from error
 
 
 def _read(
     reading: Reading, stored: Mapping[str, Any], chosen: Sequence[dict[str, str]], is_mapped: bool
-) -> list[dict[str, Any]]:
-    """The arrays of each part. is_mapped: whether samples, and tokens to predict, stay on disk."""
+) -> dict[str, Any]:
+    """The chosen arrays by name. is_mapped: whether samples, and tokens to predict, stay on disk."""
     large = {X, *EXTRAS, Y} if reading.wanted == TOKENS else {X, *EXTRAS}
     copies = 2 if len(chosen) == 1 else 1  # splitting the samples copies them
+    roles = {name: role for titles in chosen for role, name in titles.items()}
     arrays = {}
-    for role, name in (pair for titles in chosen for pair in titles.items()):
+    for name, role in roles.items():
         array = stored[name]
-        if isinstance(array, Stored) and name not in arrays:
+        if isinstance(array, Stored):
             may_map = is_mapped and role in large and len(array.shape) > 1
             array = array.read(name, may_map, copies)
             array = lazy_rows.fixed(array) if may_map and not array.flags.writeable else array
-        kind = arrays.setdefault(name, array).dtype
-        reading.require(kind.kind in "buifUS", f"expected numbers; {name} is {kind}")
-    return [{role: arrays[name] for role, name in titles.items()} for titles in chosen]
+        reading.require(array.dtype.kind in "buifUS", f"expected numbers; {name} is {array.dtype}")
+        arrays[name] = array
+    return arrays
 
 
-def _type(array: np.ndarray) -> object:
-    """Type and shape of an array's entries. Strings of any length count as one type."""
-    return array.dtype.kind if array.dtype.kind in "US" else array.dtype, array.shape[1:]
+def _parts(
+    reading: Reading, file: UserFile, arrays: Mapping[str, Any], chosen: Sequence[dict[str, str]]
+) -> dict[bool, Part]:
+    """The parts of a file, by whether they are the test part."""
+    allowed = f"expected training or test samples in {file.path.name}, not both"
+    reading.require(file.is_test is None or len(chosen) == 1, allowed)
+    parts = {}
+    for is_test, titles in zip((bool(file.is_test), True), chosen, strict=False):
+        own = {role: arrays[name] for role, name in titles.items()}
+        extras = {name: own[name] for name in EXTRAS if name in own}
+        part = Part(own[X], own[Y], own.get(OWNER), extras, x_name=titles[X], y_name=titles[Y])
+        loading.check_shape(reading, part, f" in {file.path.name}" if file.owner else "")
+        if part.owners is not None and part.owners.shape != part.x.shape[:1]:
+            allowed = f"expected an owner for each sample of {part.x_name}"
+            raise reading.refused(f"{allowed}, not the shape {part.owners.shape}")
+        parts[is_test] = part
+    return parts
+
+
+def _types(part: Part) -> dict[str, object]:
+    """Type and shape of the entries of each array. Strings of any length count as one type."""
+    return {
+        role: (array.dtype.kind if array.dtype.kind in "US" else array.dtype, array.shape[1:])
+        for role, array in {X: part.x, Y: part.y, **part.extras}.items()
+    }
 
 
 def _check_layouts(reading: Reading, files: UserFiles, layouts: Mapping[int, _Layout]) -> None:
@@ -173,27 +195,12 @@ def _check_layouts(reading: Reading, files: UserFiles, layouts: Mapping[int, _La
         raise reading.refused(f"expected a test part of each owner or none; {lacking} has none")
 
 
-def _joined(pieces: Sequence[Mapping[str, Any]], titles: Mapping[str, str]) -> Part:
-    """The arrays of several files, one after another."""
-    arrays = {role: lazy_rows.joined([piece[role] for piece in pieces]) for role in pieces[0]}
-    extras = {name: arrays[name] for name in EXTRAS if name in arrays}
-    return Part(arrays[X], arrays[Y], arrays.get(OWNER), extras, None, titles[X], titles[Y])
-
-
-def _with_numbered_owners(
-    reading: Reading, parts: Sequence[Part], is_public: bool
-) -> tuple[list[Part], list[str]]:
+def _with_numbered_owners(parts: list[Part], is_public: bool) -> tuple[list[Part], list[str]]:
     """The parts with numbers in place of the owners that an array names, and these names."""
-    cells = [None if part.owners is None else part.owners.astype(str) for part in parts]
-    distinct = np.unique(np.concatenate([own.ravel() for own in cells if own is not None]))
-    owners = sorted(distinct.tolist(), key=in_order)
-    numbers = np.argsort(owners)
-    numbered = []
-    for part, own in zip(parts, cells, strict=True):
-        if own is None:
-            numbered.append(part._replace(owners=np.full(len(part.y), -1) if is_public else None))
-            continue
-        allowed = f"expected an owner for each sample of {part.x_name}, not the shape {own.shape}"
-        reading.require(own.shape == part.x.shape[:1], allowed)
-        numbered.append(part._replace(owners=numbers[np.searchsorted(distinct, own)]))
-    return numbered, owners
+    cells = [targets.as_text(part.owners) for part in parts if part.owners is not None]
+    distinct, places = np.unique(np.concatenate(cells), return_inverse=True)
+    owners, numbers = numbered(distinct.tolist())
+    of_parts: list[Any] = np.split(numbers[places], [len(parts[0].x)])
+    if parts[-1].owners is None:
+        of_parts[1] = np.full(len(parts[-1].x), -1) if is_public else None
+    return [part._replace(owners=own) for part, own in zip(parts, of_parts, strict=False)], owners

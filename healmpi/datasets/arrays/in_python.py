@@ -21,6 +21,7 @@ from healmpi.datasets.assembly import Meaning, Part
 from healmpi.datasets.data import Data, Dataset
 from healmpi.datasets.lazy_rows import LazyRows
 from healmpi.datasets.reading import Reading
+from healmpi.datasets.splits import copies
 from healmpi.datasets.targets import TOKENS
 from healmpi.settings import UsageError
 
@@ -57,13 +58,10 @@ class Parts(NamedTuple):
         if test is None and any(shard.is_random for shard in train_shards):
             problem = "held-out samples would have its random transforms"
             raise train_shards[0].refusal(f"{problem}; pass test too, a Dataset without them")
-        if same := {shard.digest for shard in train_shards} & {
-            shard.digest for shard in test_shards
-        }:
-            repeated = next(shard for shard in test_shards if shard.digest in same)
-            raise repeated.refusal(
-                "the test samples are the training samples; give others, or none"
-            )
+        trained = {shard.digest for shard in train_shards}
+        for shard in test_shards:
+            if shard.digest in trained:
+                raise shard.refusal(copies.SAME_PARTS)
         return cls(*class_numbers.aligned(train_shards, test_shards), is_list, has_own_tests)
 
     @classmethod
@@ -108,7 +106,7 @@ def load(reading: Reading, given: Parts, seed: int) -> Dataset:
         notes=notes,
     )
     data = loading.load(reading, parts, meaning, seed, reading.settings.channels or "first")
-    if data.is_lazy and not (reading.unscaled or data.has_tokens):
+    if lazy_rows.may_vary(data.train_x) and not (reading.unscaled or data.has_tokens):
         data = data.with_scaling()
     corrections.record(corrections.CLASS_NUMBERS, given.classes)
     if given.classes and data.has_classes:
@@ -134,16 +132,17 @@ def _joined(
     )
 
 
+def _is_read_alike(part: Part, held: Part) -> bool:
+    """Whether another seed gives the same samples."""
+    return not isinstance(part.x, LazyRows) or np.array_equal(part.x.read(slice(None), 1), held.x)
+
+
 def _with_tokens_in_memory(reading: Reading, parts: list[Part]) -> list[Part]:
     """Tokens are read now if possible, since padding is found by looking at all of them."""
     needs_all = reading.wanted == TOKENS or reading.settings.pad_token >= 0
     if needs_all or lazy_rows.can_be_held(*(part.x for part in parts)):
         held = [part._replace(x=part.x[:]) for part in parts]
-        if all(
-            np.array_equal(part.x.read(slice(None), seed=1), copy.x)
-            for part, copy in zip(parts, held, strict=True)
-            if isinstance(part.x, LazyRows)
-        ):
+        if all(map(_is_read_alike, parts, held)):
             return held
     purpose = "this task" if reading.wanted == TOKENS else "data.pad_token"
     reading.require(not needs_all, f"expected tokens without random transforms for {purpose}")

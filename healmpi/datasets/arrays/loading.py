@@ -41,7 +41,7 @@ def load(
     - left: what the caller has left out
     """
     for part in parts:
-        _check_shape(reading, part)
+        check_shape(reading, part)
     has_channels_last = _has_channels_last(reading, parts[0], channels)
     if has_channels_last:
         parts = [part._replace(x=lazy_rows.changed(part.x, _channels_first)) for part in parts]
@@ -54,12 +54,8 @@ def load(
         why = "since the padding of tokens is found by looking at the samples of all owners"
         raise UsageError("data.local", True, f"expected false with arrays of tokens, {why}")
     samples = " and ".join(part.x_name for part in parts)
-    notes = [*meaning.notes]
     if has_tokens:
         samples += f", with {', '.join(parts[0].extras)}" if parts[0].extras else ""
-        notes.append(
-            tokens.unused_note([name for name in left if name not in reading.settings.drop])
-        )
         parts = tokens.with_extras(reading, parts)
     elif reading.settings.pad_token >= 0:
         raise reading.settings.refusal("pad_token", "expected -1, since the samples are not tokens")
@@ -78,7 +74,6 @@ def load(
         classes=classes,
         labels=meaning.labels or labels,
         source=(*(meaning.source or [heading]), turned, left_out(left)),
-        notes=notes,
         further={**meaning.further, "origin": origin},
     )
     return assemble(reading, parts, meaning, seed)
@@ -90,15 +85,16 @@ def are_tokens(reading: Reading, parts: Sequence[Part]) -> bool:
     return are_meant and all(part.x.ndim == 2 and part.x.dtype.kind in "iu" for part in parts)
 
 
-def _check_shape(reading: Reading, part: Part) -> None:
+def check_shape(reading: Reading, part: Part, where: str = "") -> None:
+    """Refuse arrays that cannot be samples and their targets. where: the end of each message."""
     x = part.x
     reading.require(x.dtype.kind not in "US", f"expected numbers; {part.x_name} is {x.dtype}")
-    actual = f"{part.x_name} has the shape {x.shape}"
+    actual = f"{part.x_name} has the shape {x.shape}{where}"
     reading.require(x.ndim in (2, 3, 4), f"expected samples with one to three axes each; {actual}")
     reading.require(x.size, f"expected at least one sample with at least one feature; {actual}")
-    first_axes = part.y.shape[:2] or (len(x),)
-    count = max(first_axes) if 1 in first_axes else first_axes[0]
-    counts = f"{part.x_name} has {len(x)} but {part.y_name} has {count}"
+    is_one_row = part.y.shape[:1] == (1,) and len(x) > 1
+    count = part.y.size if is_one_row or not part.y.ndim else len(part.y)
+    counts = f"{part.x_name} has {len(x)} but {part.y_name} has {count}{where}"
     reading.require(count == len(x), f"expected as many labels as samples; {counts}")
 
 
@@ -123,16 +119,16 @@ def _typed(
 ) -> tuple[list[Part], np.ndarray | float]:
     """The parts with samples in the types of a Dataset, and `Dataset.origin`."""
     x = parts[0].x
-    are_bytes = all(part.x.ndim > 2 and part.x.dtype == np.uint8 for part in parts)
-    dtype = np.uint8 if are_bytes else np.int64 if has_tokens else np.float32
+    dtype: type = np.int64 if has_tokens else np.float32
+    if all(part.x.ndim > 2 and part.x.dtype == np.uint8 for part in parts):
+        dtype = np.uint8
     origin: np.ndarray | float = 0.0
     for part in parts:
         targets.check_finite(reading, part.x_name, part.x)
     is_precise = x.dtype != np.float32 and x.dtype.itemsize >= 4
     if dtype == np.float32 and x.ndim == 2 and is_precise and not reading.unscaled:
-        origin = origins(
-            _extremes(x) if isinstance(x, LazyRows) else x.astype(float), reading.peers
-        )
+        rows = _extremes(x) if isinstance(x, LazyRows) else x.astype(float)
+        origin = origins(rows, reading.peers)
     convert = functools.partial(_converted, dtype, origin)
     return [part._replace(x=lazy_rows.changed(part.x, convert)) for part in parts], origin
 

@@ -8,7 +8,8 @@ Token ids are called tokens or input_ids; the EXTRAS can come with them. Letter 
 """
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from healmpi.datasets.data import EXTRAS
 from healmpi.datasets.reading import Reading
@@ -40,16 +41,14 @@ def by_part(names: Sequence[str], words: Sequence[str]) -> dict[str, list[str]]:
     return parts
 
 
-def chosen(
-    reading: Reading, names: Sequence[str], axes_of: Callable[[str], int], is_public: bool
-) -> list[dict[str, str]]:
+def chosen(reading: Reading, arrays: Mapping[str, Any], is_public: bool) -> list[dict[str, str]]:
     """For each part of a file, the names of X and Y, and of OWNER and EXTRAS. Raises UsageError.
 
     - is_public: whether this is `data.test_file`, whose samples need no owners
     """
-    names = [name for name in names if name not in map(str, reading.settings.drop)]
+    names = [name for name in arrays if name not in map(str, reading.settings.drop)]
     if sorted(names) == ["arr_0", "arr_1"]:
-        labels, samples = sorted(["arr_1", "arr_0"], key=axes_of)
+        labels, samples = sorted(["arr_1", "arr_0"], key=lambda name: len(arrays[name].shape))
         parts = [{X: samples, Y: labels}]
     else:
         parts = _samples_and_labels(reading, names, is_public)

@@ -41,25 +41,30 @@ class Stored(NamedTuple):
             size = math.prod(shape) * dtype.itemsize
             if dtype.hasobject:
                 raise ValueError(f"{name} needs pickle; save texts with array.astype(str)")
-            member = self.member
-            is_plain = member is None or (member.compress_type, member.file_size) == (
-                0,
-                start + size,
-            )
-            if not (may_map and is_plain and size and dtype.kind in "buif"):
+            can_map = size > 0 and dtype.kind in "buif" and self._is_stored_whole(start + size)
+            if not (may_map and can_map):
                 memory.require(copies * size, f"the array {name}")
                 file.seek(0)
                 return npy.read_array(file, allow_pickle=False)
-            while member and file.read(2**20):  # zipfile compares the checksum at the end
+            while self.member and file.read(2**20):  # zipfile compares the checksum at the end
                 pass
-        if member:
-            with self.path.open("rb") as raw:
-                raw.seek(member.header_offset)
-                lengths = _BEFORE_NAME.unpack(raw.read(_BEFORE_NAME.size))
-                start += raw.tell() + sum(lengths)
-        return np.asarray(
-            np.memmap(self.path, dtype, "r", start, shape, "F" if is_fortran else "C")
-        )
+        order: Any = "F" if is_fortran else "C"
+        return np.asarray(np.memmap(self.path, dtype, "r", self._offset() + start, shape, order))
+
+    def _is_stored_whole(self, size: int) -> bool:
+        """False for a member that is compressed, or has not so many bytes."""
+        if self.member is None:
+            return True
+        return self.member.compress_type == zipfile.ZIP_STORED and self.member.file_size == size
+
+    def _offset(self) -> int:
+        """Where the npy file begins in the file on disk."""
+        if self.member is None:
+            return 0
+        with self.path.open("rb") as raw:
+            raw.seek(self.member.header_offset)
+            lengths = _BEFORE_NAME.unpack(raw.read(_BEFORE_NAME.size))
+            return int(raw.tell() + sum(lengths))
 
     @contextlib.contextmanager
     def _opened(self) -> Iterator[IO[bytes]]:

@@ -27,9 +27,14 @@ def typed(reading: Reading, parts: Sequence[Part], has_tokens: bool) -> Typed:
         return [part._replace(y=_numbers(reading, part)) for part in parts], 0, ()
     if reading.wanted == TOKENS:
         return _next_tokens(reading, [tokens.with_next_tokens(reading, part) for part in parts])
-    return _classes(
-        reading, [part._replace(y=_labels(reading, part)) for part in parts], has_tokens
-    )
+    labelled = [part._replace(y=_labels(reading, part)) for part in parts]
+    return _classes(reading, labelled, has_tokens)
+
+
+def as_text(array: np.ndarray) -> np.ndarray:
+    """An array of strings, also from bytes."""
+    is_encoded = array.dtype.kind == "S"
+    return np.char.decode(array, "utf-8", "replace") if is_encoded else array.astype(str)
 
 
 def check_finite(reading: Reading, name: str, numbers: Samples) -> None:
@@ -41,20 +46,17 @@ def check_finite(reading: Reading, name: str, numbers: Samples) -> None:
         if (place := first_unusable(block)) is not None:
             entry = f"{name}{[first_row + place[0], *place[1:]]}"
             value = reading.peers.quoted(block[place].item())
-            raise reading.refused(
-                f"expected numbers that are finite in float32; {entry} is {value}"
-            )
+            allowed = "expected numbers that are finite in float32"
+            raise reading.refused(f"{allowed}; {entry} is {value}")
         first_row += len(block)
 
 
 def first_unusable(array: np.ndarray) -> tuple[int, ...] | None:
     """The place of the first number that is not finite in float32; None if there is none."""
+    if array.dtype.kind != "f" or not array.size:
+        return None
     largest = np.finfo(np.float32).max
-    if (
-        array.dtype.kind != "f"
-        or not array.size
-        or -largest <= array.min() <= array.max() <= largest
-    ):
+    if -largest <= array.min() and array.max() <= largest:
         return None
     return tuple(map(int, np.argwhere(~(np.abs(array) <= largest))[0]))
 
@@ -83,7 +85,7 @@ def _numbers(reading: Reading, part: Part) -> np.ndarray:
 
 def _labels(reading: Reading, part: Part) -> np.ndarray:
     y = part.y
-    if y.ndim == 2 and 1 in y.shape:
+    if y.ndim == 2 and y.size == len(part.x):
         y = y.reshape(-1)
     elif y.ndim == 2 and np.isin(y, (0, 1)).all() and (y.sum(axis=1) == 1).all():
         y = y.argmax(axis=1)
@@ -93,7 +95,7 @@ def _labels(reading: Reading, part: Part) -> np.ndarray:
         f"has the shape {part.y.shape}; for several targets per sample, "
         "set task.name = 'multi-label' or 'regression'",
     )
-    return np.char.decode(y, "utf-8", "replace") if y.dtype.kind == "S" else y
+    return as_text(y) if y.dtype.kind == "S" else y
 
 
 def _classes(reading: Reading, parts: list[Part], has_tokens: bool) -> Typed:
@@ -125,20 +127,20 @@ def _marks_no_class(reading: Reading, labels: np.ndarray, has_tokens: bool) -> b
     allowed = f"expected no label {IGNORED} with data.local; remove these samples"
     reading.require(not reading.peers.is_local, allowed)
     others = np.setdiff1d(labels, [IGNORED])
-    return has_tokens or bool(
-        len(others) > 1 and others[0] in (0, 1) and (np.diff(others) == 1).all()
-    )
+    are_counted = len(others) > 1 and others[0] in (0, 1) and (np.diff(others) == 1).all()
+    return has_tokens or bool(are_counted)
 
 
 def _next_tokens(reading: Reading, parts: list[Part]) -> Typed:
-    shapes = {part.x.shape[1] for part in parts}
-    reading.require(len(shapes) == 1, "expected training and test samples of equal length")
+    lengths = {part.x.shape[1] for part in parts}
+    reading.require(len(lengths) == 1, "expected training and test samples of equal length")
     if any(part.y.min(initial=0) == IGNORED for part in parts):
         counts = [
             lazy_rows.gathered(lambda y: (y != IGNORED).any(axis=1), part.y) for part in parts
         ]
         parts = _remaining(reading, parts, counts)
-    return parts, 1 + max(int(array.max()) for part in parts for array in (part.x, part.y)), ()
+    largest = max(int(array.max()) for part in parts for array in (part.x, part.y))
+    return parts, largest + 1, ()
 
 
 def _remaining(reading: Reading, parts: list[Part], have_targets: list[np.ndarray]) -> list[Part]:

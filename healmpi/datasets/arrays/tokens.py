@@ -1,6 +1,5 @@
 """Arrays of tokens: checks what a tokenizer adds to them, and derives next tokens."""
 
-import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,10 +11,6 @@ from healmpi.datasets.data import EXTRAS, MASK
 from healmpi.datasets.lazy_rows import FixedRows, by_blocks, rowwise
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.targets import IGNORED
-
-_FOR_MODELS = re.compile(
-    r"(?!special_tokens|.*(val|dev))(.*mask|.*(segment|type|position|input)_?ids|bbox)"
-)
 
 
 def with_extras(reading: Reading, parts: Sequence[Part]) -> list[Part]:
@@ -49,20 +44,10 @@ def _extra(reading: Reading, part: Part, name: str) -> np.ndarray:
     def wrong_in(values: np.ndarray) -> np.ndarray:
         return values[~((values >= 0) & (values <= largest) & (values == np.floor(values)))]
 
-    for wrong in filter(len, by_blocks(wrong_in, array) if array.dtype != bool else ()):
-        raise reading.refused(f"{allowed}; it contains {wrong[0]}")
+    if array.dtype != bool:
+        for wrong in filter(len, by_blocks(wrong_in, array)):
+            raise reading.refused(f"{allowed}; it contains {wrong[0]}")
     return rowwise(lambda values: values.astype(bool if name == MASK else np.int32), array)
-
-
-def unused_note(names: Sequence[str]) -> str:
-    """A sentence about unused arrays whose names suggest that a model needs them; else ''."""
-    needed = [name for name in names if _FOR_MODELS.match(name.lower())]
-    if not needed:
-        return ""
-    return (
-        f"{' and '.join(needed)} {'is' if len(needed) == 1 else 'are'} not used: a model gets only "
-        f"the tokens and {', '.join(EXTRAS)}, and labels of {IGNORED} mark what is not scored"
-    )
 
 
 def with_next_tokens(reading: Reading, part: Part) -> Part:

@@ -76,7 +76,8 @@ class ImageFolder(ImageData):
 
     def samples(self) -> int:
         """The number of images; 0 if the folder cannot be used."""
-        return len(self.files()) if path_of(self.settings.folder).is_dir() else 0
+        exists = self.settings.folder and path_of(self.settings.folder).is_dir()
+        return len(self.files()) if exists else 0
 
 
 class Cifar(ImageData):

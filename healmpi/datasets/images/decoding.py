@@ -6,6 +6,7 @@ cut to the right proportions around its centre, and then resized.
 
 import contextlib
 import functools
+import hashlib
 import io
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -91,7 +92,10 @@ def pixels(
             images[at] = image
         return images
 
-    lazy = FixedRows(source, np.arange(len(sources)), shape, dtype)
+    def hashes(indices: np.ndarray) -> np.ndarray:
+        return np.array([*each(indices.tolist(), lambda index: _hash(sources[index]))])
+
+    lazy = FixedRows(source, np.arange(len(sources)), shape, dtype, hashes=hashes)
     is_held = lazy.size <= lazy_rows.MOST_HELD_VALUES
     return lazy[:] if is_held else lazy, _changes(headers, rows, columns)
 
@@ -115,6 +119,11 @@ def _each(
             yield contents
     if broken:
         raise refused(f"expected readable images; replace or remove {first_of(broken)}")
+
+
+def _hash(source: Source) -> np.ndarray:
+    content = source if isinstance(source, bytes) else source.read_bytes()
+    return np.frombuffer(hashlib.sha256(content).digest(), np.uint32)
 
 
 def _common_size(headers: Sequence[_Header], wanted: Sequence[int]) -> tuple[int, int]:

@@ -8,38 +8,53 @@ import math
 
 import numpy as np
 
+from healmpi.datasets import corrections
 from healmpi.datasets.census import rows_by_owner
-from healmpi.datasets.lazy_rows import Samples, gathered, selected
+from healmpi.datasets.lazy_rows import LazyRows, Samples, gathered, selected
 from healmpi.datasets.splits.overlap import are_among
 
-FEWEST_DIFFERENT = 20
+SAME_PARTS = "the test samples are the training samples; give others, or none"
+
+_FEWEST_DIFFERENT = 20
 """With fewer different samples, all repeats count as chance."""
 
 _EXPECTED_EQUALS = 0.1
 """Repeats are copies if independent features would give a sample fewer equals than this."""
 
 _COUNTED_VALUES = 2**21
-"""So many values show how frequent each is."""
+_FEWEST_COUNTED = 100
+"""So many values, of at least so many samples, show how frequent each is."""
 
 
 def keys_of(x: Samples, y: Samples) -> np.ndarray:
     """A hash of each sample with its target: uint64 [samples]."""
+    if not len(y):
+        return np.zeros(0, np.uint64)
+    if isinstance(x, LazyRows) and x.hashes is not None:
+        x = x.hashes(x.in_source(slice(None)))
     width = math.prod(x.shape[1:]) + math.prod(y.shape[1:])
     factors = np.random.default_rng(0).integers(2**63, size=width, dtype=np.uint64) * 2 + 1
 
-    def of_block(*arrays: np.ndarray) -> np.ndarray:
-        return np.hstack([*map(_bits, arrays)], dtype=np.uint64) @ factors
+    def of_block(samples: np.ndarray, targets: np.ndarray) -> np.ndarray:
+        rows = np.ascontiguousarray(samples).reshape(len(samples), -1)
+        if rows.dtype == np.uint8 and rows.shape[1] % 4 == 0:
+            rows = rows.view(np.uint32)  # four pixels in one step
+        words = np.hstack([_bits(rows), _bits(targets)], dtype=np.uint64)
+        return words @ factors[: words.shape[1]]
 
-    return gathered(of_block, x, y) if len(y) else np.zeros(0, np.uint64)
+    return gathered(of_block, x, y)
 
 
-def without_chance(x: Samples, keys: np.ndarray) -> np.ndarray:
-    """For each sample, the index of its first copy: its own unless it is one of an earlier one."""
+def first_copies(x: Samples | None, keys: np.ndarray) -> np.ndarray:
+    """For each sample, the index of its first copy: its own unless it is one of an earlier one.
+
+    - x: the samples; None if their values do not show how likely they are, as for texts
+    """
     _, firsts, groups, sizes = np.unique(
         keys, return_index=True, return_inverse=True, return_counts=True
     )
-    is_copied = (sizes > 1) & (len(firsts) >= FEWEST_DIFFERENT)
-    if is_copied.any():
+    is_copied = (sizes > 1) & (len(firsts) >= _FEWEST_DIFFERENT)
+    if x is not None and is_copied.any():
         chances = _chances(x, firsts[is_copied])
         is_copied[is_copied] = len(keys) * chances < _EXPECTED_EQUALS
     return np.where(is_copied[groups], firsts[groups], np.arange(len(keys)))
@@ -54,7 +69,7 @@ def regrouped(
 ) -> tuple[np.ndarray, np.ndarray]:
     """A drawn split, changed for each owner that has copies of a sample in both parts.
 
-    - x: the samples; None if all equal keys are copies
+    - x, keys: as for `first_copies`
     - train, test: indices, in the order in which they were drawn
     """
     drawn = np.concatenate([test, train])
@@ -65,31 +80,44 @@ def regrouped(
         count = is_test[places].sum()
         if not (count and are_among(keys[rows[count:]], keys[rows[:count]]).any()):
             continue
-        if x is None:
-            _, firsts, groups = np.unique(keys[rows], return_index=True, return_inverse=True)
-            groups = firsts[groups]
-        else:
-            groups = without_chance(selected(x, rows), keys[rows])
-        # Samples follow their first copy, and the test part ends with a whole group.
-        order = np.argsort(groups, kind="stable")
-        count = np.searchsorted(groups[order], min(groups[order[count - 1]] + 1, groups.max()))
-        if count:
-            drawn[places] = rows[order]
-            is_test[places] = np.arange(len(rows)) < count
+        leaders = _leaders(x, keys, rows)
+        if np.array_equal(leaders < count, is_test[places]):
+            continue
+        corrections.record(corrections.COPIES)
+        order = np.argsort(leaders, kind="stable")
+        borders = np.flatnonzero(np.diff(leaders[order])) + 1
+        drawn[places] = rows[order]
+        is_test[places] = np.arange(len(rows)) < borders[np.abs(borders - count).argmin()]
     return drawn[~is_test], drawn[is_test]
+
+
+def _leaders(x: Samples | None, keys: np.ndarray, rows: np.ndarray) -> np.ndarray:
+    """For each of the drawn rows, the place among them of its copy with the lowest index.
+
+    Not the copy that was drawn first: a class with ten copies of each sample would then be ten
+    times as likely to be tested.
+    """
+    by_index = np.argsort(rows)
+    ascending = rows[by_index]
+    firsts = first_copies(None if x is None else selected(x, ascending), keys[ascending])
+    leaders = np.empty_like(by_index)
+    leaders[by_index] = by_index[firsts]
+    return leaders
 
 
 def _chances(x: Samples, rows: np.ndarray) -> np.ndarray:
     """How likely some of the samples are, if all features are independent."""
     width = math.prod(x.shape[1:])
-    counted = np.unique(np.linspace(0, len(x) - 1, max(100, _COUNTED_VALUES // width)).astype(int))
+    count = min(len(x), max(_FEWEST_COUNTED, _COUNTED_VALUES // width))
+    counted = np.arange(count) * len(x) // count
     features = np.arange(width, dtype=np.uint64) << np.uint64(32)
     values, counts = np.unique(_bits(x[counted]) + features, return_counts=True)
 
     def of_block(block: np.ndarray) -> np.ndarray:
         sought = _bits(block) + features
         places = np.searchsorted(values[:-1], sought)
-        return (np.where(values[places] == sought, counts[places], 1) / len(counted)).prod(axis=1)
+        frequencies = np.where(values[places] == sought, counts[places], 1)
+        return (frequencies / count).prod(axis=1)
 
     return gathered(of_block, selected(x, rows))
 

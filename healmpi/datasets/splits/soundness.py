@@ -1,5 +1,6 @@
 """Checks that the test part of a user's data can show what a model has learnt."""
 
+import functools
 from dataclasses import replace
 from typing import Any
 
@@ -8,7 +9,7 @@ import numpy as np
 from healmpi.datasets import corrections, lazy_rows
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Dataset, as_written
-from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, selected
+from healmpi.datasets.lazy_rows import FixedRows, LazyRows, Samples, fixed, selected
 from healmpi.datasets.splits import copies, labels, windows
 from healmpi.datasets.splits.overlap import are_among
 from healmpi.datasets.splits.windows import Parts
@@ -43,29 +44,43 @@ def _compared(data: Dataset, trained: Any, tested: Any) -> Parts:
     """Compare some of the training samples with some of the test samples."""
     train = selected(data.train_x, trained)
     test = selected(data.test_x, tested)
+    as_windows = _as_windows(data, train), _as_windows(data, test)
+
+    @functools.cache
+    def keys() -> tuple[np.ndarray, np.ndarray]:
+        train_keys = copies.keys_of(train, selected(data.train_y, trained))
+        return train_keys, copies.keys_of(test, selected(data.test_y, tested))
+
+    may_compare = not data.is_benchmark and lazy_rows.can_be_held(*as_windows)
     if not data.is_drawn:
-        parts = windows.check_parts(_as_windows(data, train), _as_windows(data, test))
+        if may_compare and len(train) == len(test) and np.array_equal(*np.sort(keys())):
+            raise ValueError(copies.SAME_PARTS)
+        parts = windows.check_parts(*as_windows)
         corrections.record(corrections.OVERLAPS, parts.train is not None)
         if parts.note:
             return parts
-    if data.is_running_text or data.is_benchmark or not lazy_rows.can_be_held(train, test):
-        return Parts()
-    train_keys = copies.keys_of(train, selected(data.train_y, trained))
-    test_keys = copies.keys_of(test, selected(data.test_y, tested))
-    if np.array_equal(np.sort(train_keys), np.sort(test_keys)) and not data.is_drawn:
-        raise ValueError("the test samples are the training samples; give others, or none")
+    return _without_copies(data, train, test, *keys()) if may_compare else Parts()
+
+
+def _without_copies(
+    data: Dataset, train: Samples, test: Samples, train_keys: np.ndarray, test_keys: np.ndarray
+) -> Parts:
+    """Leave out the training samples that are test samples too. Raises ValueError if most are."""
     negligible = _AMONG_OWNERS if data.is_drawn and data.sites else _NEGLIGIBLE
-    if are_among(test_keys, train_keys).mean() <= negligible:
+    shared = train_keys[are_among(train_keys, test_keys)]
+    if are_among(test_keys, shared).mean() <= negligible:
         return Parts()
-    both = lazy_rows.joined([train, test])
-    groups = copies.without_chance(both, np.concatenate([train_keys, test_keys]))
-    trained_groups, tested_groups = np.split(groups, [len(train)])
-    seen = np.count_nonzero(tested_groups < len(train))
+    both = lazy_rows.joined([x if isinstance(x, LazyRows) else fixed(x) for x in (train, test)])
+    firsts = copies.first_copies(both, np.concatenate([train_keys, test_keys]))
+    train_firsts, test_firsts = np.split(firsts, [len(train)])
+    seen = np.count_nonzero(test_firsts < len(train))
     if seen <= negligible * len(test):
         return Parts()
-    kept = np.flatnonzero(~np.isin(trained_groups, tested_groups))
+    kept = np.flatnonzero(~np.isin(train_firsts, test_firsts))
     what = f"{seen} of the {len(test)} test samples are training samples too"
     if 2 * len(kept) < len(train):
+        if data.is_running_text:
+            return Parts(note=f"{what}, since the text repeats itself")
         raise ValueError(f"{what}; give each sample once, or all as one part without owners")
     corrections.record(corrections.COPIES)
     lost = plural(len(train) - len(kept), "training sample")
