@@ -49,7 +49,7 @@ def dataset_of_texts(reading: Reading, part: Part, meaning: Meaning, seed: int) 
     texts = part.x
     numbers: dict[tuple[str, ...], int] = {}
     rows = np.array([numbers.setdefault(row, len(numbers)) for row in zip(*texts, strict=True)])
-    keys = copies.keys_of(rows, part.y)
+    keys = copies.keys_of(rows, part.y) if len(numbers) >= copies.FEWEST_DIFFERENT else None
     is_public = False if part.owners is None else part.owners < 0
 
     def split(x: np.ndarray, extras: Mapping[str, np.ndarray]) -> Dataset:

@@ -15,7 +15,7 @@ from healmpi.datasets.splits.overlap import are_among
 
 SAME_PARTS = "the test samples are the training samples; give others, or none"
 
-_FEWEST_DIFFERENT = 20
+FEWEST_DIFFERENT = 20
 """With fewer different samples, all repeats count as chance."""
 
 _EXPECTED_EQUALS = 0.1
@@ -53,7 +53,7 @@ def first_copies(x: Samples | None, keys: np.ndarray) -> np.ndarray:
     _, firsts, groups, sizes = np.unique(
         keys, return_index=True, return_inverse=True, return_counts=True
     )
-    is_copied = (sizes > 1) & (len(firsts) >= _FEWEST_DIFFERENT)
+    is_copied = (sizes > 1) & (len(firsts) >= FEWEST_DIFFERENT)
     if x is not None and is_copied.any():
         chances = _chances(x, firsts[is_copied])
         is_copied[is_copied] = len(keys) * chances < _EXPECTED_EQUALS
