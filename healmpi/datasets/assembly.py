@@ -92,8 +92,7 @@ def assemble(reading: Reading, parts: Sequence[Part], meaning: Meaning, seed: in
         # No image may fail to decode during the run. Scaling reads the others.
         for _ in lazy_rows.blocks(data.test_x, len(data.test_x)):
             pass
-    is_read = data.train_x.dtype != np.int64 and not lazy_rows.may_vary(data.train_x)
-    return data.with_scaling() if is_read else data
+    return data.with_scaling() if data.can_be_measured else data
 
 
 def divided(

@@ -4,7 +4,6 @@ Samples stay in the type in which they are stored; only `Dataset.scaled` creates
 also be read only when they are needed (lazy_rows.py), as may targets that are tokens.
 """
 
-import functools
 import math
 import os.path
 from collections.abc import Callable, Mapping, Sequence
@@ -221,7 +220,7 @@ class Dataset:
 
     def _check_samples(self, part: str, x: Samples) -> None:
         is_like_training = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
-        is_filled = x.size or self.census is not None
+        is_filled = x.size or self.census is not None or self.peers.is_local
         if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like_training and is_filled):
             raise ValueError(
                 f"{part}_x is {x.dtype} {x.shape}; it must be a non-empty uint8 or float32 array "
@@ -278,6 +277,11 @@ class Dataset:
     def may_vary(self) -> bool:
         """Whether the training or the test samples may differ from read to read."""
         return may_vary(self.train_x) or may_vary(self.test_x)
+
+    @property
+    def can_be_measured(self) -> bool:
+        """Whether the training samples are no tokens, and the same in each read."""
+        return self.train_x.dtype != np.int64 and not may_vary(self.train_x)
 
     @property
     def has_tokens(self) -> bool:
@@ -654,8 +658,7 @@ def dataset(
 
     Lazy samples that may vary are not read, so they are scaled only after `Dataset.with_scaling`.
     """
-    unscaled = functools.partial(
-        Dataset,
+    data = Dataset(
         name=name,
         train_x=train_x,
         train_y=train_y,
@@ -667,30 +670,29 @@ def dataset(
         std=np.ones((), np.float32),
         labels=tuple(labels),
         source=source,
+        sites=owned.sites if owned else None,
     )
-    if owned is None:
-        data = unscaled()
-    elif owned.sites is None or not owned.sites.peers.is_local:
-        data = unscaled(sites=owned.sites).owned_by(owned.names, owned.train, owned.test)
-    else:
-        test_owners = np.full(len(test_y), -1) if owned.test is None else owned.test
-        has_classes = train_y.ndim == 1 and train_y.dtype == np.int64
-        counts = census.take(
-            owned.sites.peers,
-            owned.names,
-            classes=classes if has_classes else 0,
-            train=(train_y, owned.train),
-            test=(test_y, test_owners),
-        )
-        data = unscaled(
-            owners=owned.train,
-            owner_names=tuple(owned.names),
-            test_owners=test_owners,
-            sites=owned.sites,
-            census=counts,
-        )
-    is_read = train_x.dtype != np.int64 and not may_vary(train_x)
-    return data.with_scaling() if is_read and measures else data
+    if owned and data.peers.is_local:
+        data = _with_census(data, owned)
+    elif owned:
+        data = data.owned_by(owned.names, owned.train, owned.test)
+    return data.with_scaling() if measures and data.can_be_measured else data
+
+
+def _with_census(data: Dataset, owned: Owned) -> Dataset:
+    """The samples of this rank with their owners, and with the numbers of those of all ranks."""
+    test_owners = np.full(len(data.test_y), -1) if owned.test is None else owned.test
+    counts = census.take(
+        data.peers,
+        owned.names,
+        classes=data.classes if data.has_classes else 0,
+        train=(data.train_y, owned.train),
+        test=(data.test_y, test_owners),
+    )
+    names = tuple(owned.names)
+    return replace(
+        data, owners=owned.train, owner_names=names, test_owners=test_owners, census=counts
+    )
 
 
 # Options that several data sets share.

@@ -139,6 +139,8 @@ def _arrays(samples: list[Any], labels: list[Any]) -> tuple[np.ndarray, np.ndarr
 
 def _array(key: str, values: list[Any]) -> np.ndarray:
     """Numbers as float32, texts as the codes of their characters: uint32 [texts, characters]."""
+    if None in values:
+        raise ValueError(f"sample {values.index(None) + 1} of {key} is null")
     array = np.array(values)
     if array.dtype.kind == "U":
         if array.ndim > 1 or len({*map(len, values)}) > 1:

@@ -11,7 +11,7 @@ import numpy as np
 
 from healmpi.datasets.census import rows_by_owner
 from healmpi.datasets.data import Dataset
-from healmpi.datasets.lazy_rows import may_vary
+from healmpi.datasets.lazy_rows import Samples, may_vary
 from healmpi.datasets.summaries import first_of
 
 _FEWEST_SAMPLES = 10
@@ -40,29 +40,44 @@ _FREQUENT = 0.2
 def notes(data: Dataset, categories: Mapping[str, slice]) -> list[str]:
     """Notes on the features and the numbers to predict, if each owner has files of its own."""
     differences = {}
-    for what, names, x, offsets in (
-        ("column", data.features, data.train_x, data.origin),
-        ("target", data.labels, data.train_y, 0.0),
-    ):
-        is_table = x.ndim == 2 and x.dtype == np.float32 and not may_vary(x)
-        if data.sites is None or not is_table or (x.shape[1] > _WIDEST_ARRAY and not names):
-            continue
-        own = {
-            owner: _moments(x[rows[:_MOST_SAMPLES]], offsets)
-            for owner, rows in rows_by_owner(np.asarray(data.owners))
-        }
-        moments = np.array([*data.peers.merged("sums of features", own).values()])
-        is_number = ~np.all(np.isclose(moments[:, 2] ** 2, moments[:, 1] * (1 - moments[:, 1])), 0)
-        for at in np.flatnonzero(is_number).tolist():
-            name = names[at] if names else at + 1
-            differences[f"the {what} {name}"] = _of_numbers(data.owner_names, *moments[..., at].T)
-        for name, span in categories.items() if what == "column" else ():
-            texts = [feature.removeprefix(f"{name}=") for feature in names[span]]
-            differences[f"the column {name}"] = _of_texts(
-                data.owner_names, texts, moments[..., span]
-            )
+    if (moments := _of_owners(data, data.train_x, data.features, data.origin)) is not None:
+        differences |= _of_columns(data.owner_names, "column", data.features, moments)
+        for name, span in categories.items():
+            texts = [feature.removeprefix(f"{name}=") for feature in data.features[span]]
+            how = _of_texts(data.owner_names, texts, moments[..., span])
+            differences[f"the column {name}"] = how
+    if (moments := _of_owners(data, data.train_y, data.labels, 0.0)) is not None:
+        differences |= _of_columns(data.owner_names, "target", data.labels, moments)
     found = [f"{title} differs between owners: {how}" for title, how in differences.items() if how]
     return found[:_MOST_NOTES]
+
+
+def _of_owners(
+    data: Dataset, x: Samples, names: Sequence[str], offsets: np.ndarray | float
+) -> np.ndarray | None:
+    """`_moments` of each owner: [owners, 3, columns]; None if x has no columns to compare."""
+    is_table = x.ndim == 2 and x.dtype == np.float32 and not may_vary(x)
+    if data.sites is None or not is_table or (x.shape[1] > _WIDEST_ARRAY and not names):
+        return None
+    assert data.owners is not None
+    own = {
+        owner: _moments(x[rows[:_MOST_SAMPLES]], offsets)
+        for owner, rows in rows_by_owner(data.owners)
+    }
+    return np.array([*data.peers.merged("sums of features", own).values()])
+
+
+def _of_columns(
+    owners: Sequence[str], what: str, names: Sequence[str], moments: np.ndarray
+) -> dict[str, str]:
+    """`_of_numbers` for each column that has other values than 0 and 1, by its title."""
+    counts, means, deviations = moments.transpose(1, 2, 0)
+    is_flag = np.isclose(deviations**2, means * (1 - means)).all(axis=1)
+    differences = {}
+    for at in np.flatnonzero(~is_flag).tolist():
+        title = f"the {what} {names[at] if names else at + 1}"
+        differences[title] = _of_numbers(owners, counts[at], means[at], deviations[at])
+    return differences
 
 
 def _moments(x: np.ndarray, offsets: np.ndarray | float) -> np.ndarray:

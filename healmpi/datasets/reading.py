@@ -8,6 +8,8 @@ from healmpi.datasets.data import Data
 from healmpi.datasets.ranks import Peers
 from healmpi.settings import UsageError
 
+_OF_THE_RUN = ("wanted", "unscaled", "keeps_tokens", "pretrained", "peers")
+
 
 @dataclass(frozen=True, slots=True)
 class Reading:
@@ -33,8 +35,8 @@ class Reading:
         cls, data: Data, name: str, settings: Any, refused: Callable[[str], UsageError]
     ) -> Reading:
         """The reading for the task and the model with which a data set was configured."""
-        model = data.wanted, data.unscaled, data.keeps_tokens, data.pretrained
-        return cls(name, settings, refused, *model, data.peers)
+        of_run = {field: getattr(data, field) for field in _OF_THE_RUN}
+        return cls(name, settings, refused, **of_run)
 
     def require(self, holds: object, allowed: str) -> None:
         """Raise `refused(allowed)` unless the condition holds."""

@@ -100,7 +100,7 @@ def count_labels(reading: Reading, files: UserFiles, opener: Opener) -> int:
     for file in (file for file in files.here.values() if not file.is_test):
         with _opened(reading, file, opener) as (stored, chosen):
             shape = stored[chosen[0][Y]].shape or (0,)
-        count += max(shape[:2]) if 1 in shape[:2] else shape[0]  # labels can be one long row
+        count += max(shape[:2]) if shape[0] == 1 else shape[0]  # labels can be one long row
     return count
 
 
@@ -172,9 +172,11 @@ def _parts(
 
 def _types(part: Part) -> dict[str, object]:
     """Type and shape of the entries of each array. Strings of any length count as one type."""
+    arrays = {X: part.x, Y: part.y, OWNER: part.owners, **part.extras}
     return {
         role: (array.dtype.kind if array.dtype.kind in "US" else array.dtype, array.shape[1:])
-        for role, array in {X: part.x, Y: part.y, **part.extras}.items()
+        for role, array in arrays.items()
+        if array is not None
     }
 
 

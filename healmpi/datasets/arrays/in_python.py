@@ -142,7 +142,7 @@ def _with_tokens_in_memory(reading: Reading, parts: list[Part]) -> list[Part]:
     needs_all = reading.wanted == TOKENS or reading.settings.pad_token >= 0
     if needs_all or lazy_rows.can_be_held(*(part.x for part in parts)):
         held = [part._replace(x=part.x[:]) for part in parts]
-        if all(map(_is_read_alike, parts, held)):
+        if all(map(_is_read_alike, parts, held, strict=True)):
             return held
     purpose = "this task" if reading.wanted == TOKENS else "data.pad_token"
     reading.require(not needs_all, f"expected tokens without random transforms for {purpose}")

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import functools
 import importlib.resources
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import ClassVar
 
@@ -18,6 +17,10 @@ from healmpi.plugins.finding import path_of
 from healmpi.settings import Section, option
 
 _DIGITS = 10
+_NO_FOLDER = (
+    "expected an existing folder with the four idx files; Debian's package dataset-fashion-mnist "
+    "has those of 'fashion-mnist', and 'mnist10k' needs none"
+)
 
 
 class Mnist10k(Data):
@@ -46,7 +49,7 @@ class Mnist10k(Data):
         return 9_000
 
 
-@functools.cache
+@cache
 def _embedded_digits() -> tuple[np.ndarray, np.ndarray]:
     """Images and labels, 8 MB. They are kept, since unpacking them is much of a short run."""
     stored = importlib.resources.files("healmpi").joinpath("data", "mnist10k.npz")
@@ -60,7 +63,6 @@ class _IdxFolder(Data):
     """A data set in four idx files, plain or gzipped. It has a test set, so the seed is unused.
 
     - debian_folder: folder of Debian's package
-    - advice: what the user can do if that folder does not exist
     - torchvision_folder: name of the folder that torchvision creates
     """
 
@@ -81,7 +83,6 @@ class _IdxFolder(Data):
     images: ClassVar[bool] = True
     model: ClassVar[str] = "lenet5"
     debian_folder: ClassVar[str]
-    advice: ClassVar[str]
     torchvision_folder: ClassVar[str]
     settings: Settings
 
@@ -96,20 +97,15 @@ class _IdxFolder(Data):
         """The four files."""
         from healmpi.datasets.images import idx
 
-        find = partial(idx.find, self.settings, self._folder(), self.torchvision_folder)
+        folder = path_of(self.settings.folder or self.debian_folder)
+        if not folder.is_dir():
+            raise self.settings.refusal("folder", _NO_FOLDER)
+        find = partial(idx.find, self.settings, folder, self.torchvision_folder)
         return tuple(map(find, idx.IDX_NAMES))
 
     def samples(self) -> int:
         """The number of training samples; both data sets have 60,000."""
         return self.settings.train_samples or 60_000
-
-    def _folder(self) -> Path:
-        folder = path_of(self.settings.folder or self.debian_folder)
-        if not folder.is_dir():
-            allowed = "expected an existing folder with the four idx files"
-            lacking = f"the default folder {folder} does not exist; {self.advice}"
-            raise self.settings.refusal("folder", allowed if self.settings.folder else lacking)
-        return folder
 
 
 class Mnist(_IdxFolder):
@@ -118,10 +114,6 @@ class Mnist(_IdxFolder):
     name: ClassVar[str] = "mnist"
     debian_folder: ClassVar[str] = "/usr/share/datasets/mnist"
     torchvision_folder: ClassVar[str] = "MNIST"
-    advice: ClassVar[str] = (
-        "set data.folder to the folder with the four idx files of MNIST, or use the built-in 'mnist10k' "
-        "or 'fashion-mnist' (from Debian's package dataset-fashion-mnist)"
-    )
 
 
 class FashionMnist(_IdxFolder):
@@ -130,6 +122,3 @@ class FashionMnist(_IdxFolder):
     name: ClassVar[str] = "fashion-mnist"
     debian_folder: ClassVar[str] = "/usr/share/datasets/fashion-mnist"
     torchvision_folder: ClassVar[str] = "FashionMNIST"
-    advice: ClassVar[str] = (
-        "install Debian's package dataset-fashion-mnist, or set data.folder to the folder with the four idx files"
-    )

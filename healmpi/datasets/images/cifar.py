@@ -55,9 +55,8 @@ def files_in(reading: Reading, folder: Path) -> tuple[_Version, list[Path], Path
             f"https://www.cs.toronto.edu/~kriz/{title.lower()}-binary.tar.gz and unpack it here"
         )
     reading.require(versions, f"expected {_TEN.train} and {_TEN.test}, or train.bin and test.bin")
-    reading.require(
-        len(versions) == 1, f"expected one data set; name {' or '.join(map(str, versions))}"
-    )
+    places = " or ".join(map(str, versions))
+    reading.require(len(versions) == 1, f"expected one data set; name {places}")
     ((place, version),) = versions.items()
     if reading.settings.cifar_labels == "coarse":
         if version == _TEN:
@@ -92,20 +91,19 @@ def _places(folder: Path) -> list[Path]:
 def _binary(folder: Path) -> dict[Path, _Version]:
     versions = {}
     for place in _places(folder):
-        # Files of tokens have the same names, but hardly ever both a whole number of records.
-        sizes = [
-            path.stat().st_size for name in (_FINE.train, _FINE.test) for path in place.glob(name)
-        ]
-        have_records = len(sizes) == 2 and all(
-            size and not size % (2 + _IMAGE_BYTES) for size in sizes
-        )
         if any(place.glob(_TEN.train)):
             versions[place] = _TEN
-        elif have_records or (
-            (place / _FINE.train).is_file() and any(place.glob("*_label_names.txt"))
-        ):
+        elif (place / _FINE.train).is_file() and _has_hundred(place):
             versions[place] = _FINE
     return versions
+
+
+def _has_hundred(place: Path) -> bool:
+    """Files of tokens have the same names, but hardly ever both a whole number of records."""
+    paths = place / _FINE.train, place / _FINE.test
+    sizes = [path.stat().st_size if path.is_file() else 0 for path in paths]
+    have_records = all(size and not size % (_FINE.label_bytes + _IMAGE_BYTES) for size in sizes)
+    return have_records or any(place.glob("*_label_names.txt"))
 
 
 def _pickled(folder: Path) -> str:
@@ -127,9 +125,7 @@ def _part(reading: Reading, version: _Version, paths: Sequence[Path]) -> Part:
         try:
             records = np.asarray(np.memmap(path, np.uint8, "r")).reshape(-1, record_bytes)
         except (OSError, ValueError) as error:
-            allowed = (
-                f"expected records of {record_bytes} bytes in {path.name}, which may be incomplete"
-            )
+            allowed = f"expected whole records of {record_bytes} bytes in {path.name}"
             raise reading.refused(f"{allowed} ({error})") from error
         y = records[:, version.label].astype(np.int64)
         largest = f"record {y.argmax() + 1} has {y.max()}"

@@ -80,10 +80,9 @@ def pixels(
     channels = 3 if any(header.has_colour for header in headers) else 1
     shape = channels, rows, columns
     dtype = np.dtype(np.float32 if any(header.is_deep for header in headers) else np.uint8)
-    with_deep_colour = {index for index, header in enumerate(headers) if header.has_deep_colour}
 
     def decoded(index: int) -> np.ndarray:
-        decode = _decoded_deep_colour if index in with_deep_colour else _decoded
+        decode = _decoded_deep_colour if headers[index].has_deep_colour else _decoded
         return decode(sources[index], shape)
 
     def source(indices: np.ndarray) -> np.ndarray:
@@ -137,9 +136,8 @@ def _common_size(headers: Sequence[_Header], wanted: Sequence[int]) -> tuple[int
 def _changes(headers: Sequence[_Header], rows: int, columns: int) -> str:
     changes = []
     if resized := sum(header.size != (rows, columns) for header in headers):
-        changes.append(
-            f"{plural(resized, 'image')} resized to {rows} x {columns} (data.image_size)"
-        )
+        size = f"{rows} x {columns} (data.image_size)"
+        changes.append(f"{plural(resized, 'image')} resized to {size}")
     if animated := sum(header.has_frames for header in headers):
         changes.append(f"only the first frame of {plural(animated, 'image')}")
     return "; ".join(changes)
@@ -151,13 +149,12 @@ def _opened(source: Source) -> Iterator[Any]:
 
     Image.init()
     formats = [name for name in _FORMATS if name in Image.OPEN]
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # of odd metadata, and of sizes that are refused below
-        file = io.BytesIO(source) if isinstance(source, bytes) else source
-        with Image.open(file, formats=formats) as image:
-            if image.width * image.height > MOST_PIXELS:
-                raise Image.DecompressionBombError
-            yield image
+    file = io.BytesIO(source) if isinstance(source, bytes) else source
+    # Pillow warns of odd metadata, and of sizes that are refused here.
+    with warnings.catch_warnings(action="ignore"), Image.open(file, formats=formats) as image:
+        if image.width * image.height > MOST_PIXELS:
+            raise Image.DecompressionBombError
+        yield image
 
 
 def _reason(error: Exception) -> str:

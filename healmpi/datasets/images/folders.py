@@ -1,6 +1,7 @@
 """Reads a folder of images, whose subfolders are the classes (layout.py)."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -38,10 +39,9 @@ def load(reading: Reading, root: Path, seed: int) -> Dataset:
         reading.settings.image_size,
         reading.refused,
     )
-    part = Part(
-        pixels, y, owners if any(names) else None, is_test=is_test if is_test.any() else None
-    )
-    meaning = Meaning(
-        len(labels), labels, [*filter(None, names)], source=(changes, left_out(left, 3))
-    )
+    part = Part(pixels, y, is_test=is_test if is_test.any() else None)
+    meaning = Meaning(len(labels), labels, source=(changes, left_out(left, 3)))
+    if any(names):
+        part = part._replace(owners=owners)
+        meaning = replace(meaning, owners=names)
     return assemble(reading, [part], meaning, seed)

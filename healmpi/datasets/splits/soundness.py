@@ -76,11 +76,11 @@ def _without_copies(
     seen = np.count_nonzero(test_firsts < len(train))
     if seen <= negligible * len(test):
         return Parts()
-    kept = np.flatnonzero(~np.isin(train_firsts, test_firsts))
     what = f"{seen} of the {len(test)} test samples are training samples too"
+    if data.is_running_text:  # most repeated passages are cut at other places, and would stay
+        return Parts(note=f"{what}, since the text repeats itself")
+    kept = np.flatnonzero(~np.isin(train_firsts, test_firsts))
     if 2 * len(kept) < len(train):
-        if data.is_running_text:
-            return Parts(note=f"{what}, since the text repeats itself")
         raise ValueError(f"{what}; give each sample once, or all as one part without owners")
     corrections.record(corrections.COPIES)
     lost = plural(len(train) - len(kept), "training sample")
@@ -97,12 +97,14 @@ def _as_windows(data: Dataset, x: Samples) -> Samples:
 def _compare_own_parts(data: Dataset) -> list[str]:
     """Notes on each owner's training and test samples. Raises ValueError if they overlap."""
     assert data.owners is not None and data.test_owners is not None
+    public = np.flatnonzero(data.test_owners < 0)
+    own_tests = dict(rows_by_owner(data.test_owners))
     notes = {}
     for owner, rows in rows_by_owner(data.owners):
         name = data.owner_names[owner]
-        is_tested = np.isin(data.test_owners, (owner, -1))
+        tested = own_tests.get(owner, public)
         try:
-            parts = _compared(data, rows, is_tested) if is_tested.any() else Parts()
+            parts = _compared(data, rows, tested) if len(tested) else Parts()
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from error
         if parts.train is not None:

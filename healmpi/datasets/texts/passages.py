@@ -34,8 +34,10 @@ def load(
     for index, text in texts.items():
         samples = max(0, len(text) - 1) // context
         is_test = files.files[index].is_test
-        held_out = tested(samples, reading.settings.test_fraction)
-        border = (samples - held_out if is_test is None else 0 if is_test else samples) * context
+        if is_test is None:
+            border = (samples - tested(samples, reading.settings.test_fraction)) * context
+        else:
+            border = 0 if is_test else samples * context
         if border:
             train.append((text[: border + 1], owners[index]))
         if border < samples * context:
@@ -46,12 +48,12 @@ def load(
             "the texts are too short for one training sample and one test sample: the longest has "
             f"{max(lengths.values())} tokens; use a smaller number or longer texts",
         )
-    too_short = [index for index, length in lengths.items() if length <= context]
+    too_short = {index: files.name(index) for index in lengths if lengths[index] <= context}
     why = f"a sample needs more than data.context = {context} tokens"
-    of_owners = [files.name(index) for index in too_short if files.files[index].owner]
+    of_owners = [name for index, name in too_short.items() if files.files[index].owner]
     meaning = replace(
         meaning,
-        source=(*meaning.source, left_out([*files.left, *map(files.name, too_short)])),
+        source=(*meaning.source, left_out([*files.left, *too_short.values()])),
         notes=files.noting(dict.fromkeys(of_owners, why)).notes,
         further={**meaning.further, "is_running_text": True},
     )
@@ -65,15 +67,16 @@ def _part(
     """The samples of passages, each with its owner."""
     sizes = [(len(tokens) - 1) // context for tokens, _ in passages]
     owners = np.array([owner for _, owner in passages], np.int64).repeat(sizes)
-    # x and y of a single text share its memory.
-    texts = [
-        tokens if stays_on_disk else np.require(tokens, np.int64, "W") for tokens, _ in passages
-    ]
-    arrays = []
-    for shifted in (slice(-1), slice(1, None)):
-        views = [
-            tokens[shifted].reshape(-1, context) for tokens in texts or [np.zeros(1, np.int64)]
-        ]
-        rows = lazy_rows.joined([*map(lazy_rows.fixed, views)] if stays_on_disk else views)
-        arrays.append(lazy_rows.changed(rows, lambda block: block.astype(np.int64, copy=False)))
-    return Part(arrays[0], arrays[1], owners if has_owners else None)
+    texts = [tokens for tokens, _ in passages] or [np.zeros(1, np.int64)]
+    if not stays_on_disk:
+        texts = [np.require(tokens, np.int64, "W") for tokens in texts]
+
+    def samples(shifted: slice) -> lazy_rows.Samples:
+        """x and y of a single text share its memory."""
+        views = [tokens[shifted].reshape(-1, context) for tokens in texts]
+        if not stays_on_disk:
+            return lazy_rows.joined(views)
+        rows = lazy_rows.joined([*map(lazy_rows.fixed, views)])
+        return lazy_rows.changed(rows, lambda block: block.astype(np.int64, copy=False))
+
+    return Part(samples(slice(-1)), samples(slice(1, None)), owners if has_owners else None)

@@ -20,6 +20,7 @@ from healmpi.plugins.finding import path_of
 from healmpi.settings import UsageError, error_text, installing
 
 _TOKENIZER = "tokenizer.json"
+_CERTAIN_ENCODINGS = ("utf_8", "utf_16", "utf_32")
 _PART = re.compile(r"(?s).{100000,}?(?<=\S\n)(?=\S)|.+")
 """What a tokenizer gets at once, since it needs 200 bytes for each character. A line ends it."""
 
@@ -50,9 +51,7 @@ def tokenizer_file(settings: Any) -> Path | None:
     if not settings.tokenizer or is_name:
         return None
     if not file.is_file():
-        allowed = (
-            f"expected an existing file, a folder with {_TOKENIZER}, or a name on huggingface.co"
-        )
+        allowed = f"expected a file, a folder with {_TOKENIZER}, or a name on huggingface.co"
         raise settings.refusal("tokenizer", allowed)
     return file
 
@@ -90,9 +89,7 @@ def _tokenizer(settings: Any) -> Any:
         needed = "a tokenizer needs Hugging Face's package tokenizers, below version 1"
         raise settings.refusal("tokenizer", f"{needed}; {installing('language')}") from error
     except Exception as error:  # the package raises many kinds
-        allowed = (
-            f"expected a Hugging Face tokenizer that can be {'read' if file else 'downloaded'}"
-        )
+        allowed = f"expected a tokenizer that can be {'read' if file else 'downloaded'}"
         raise settings.refusal("tokenizer", f"{allowed} ({error_text(error)})") from error
     return tokenizer
 
@@ -111,9 +108,7 @@ def _text(reading: Reading, path: Path) -> str:
         try:
             with packed.opened(path) as stream:
                 content = stream.read()
-            encoding = encoding or dialect.encoding_of(
-                content[:1024], ("utf_8", "utf_16", "utf_32")
-            )
+            encoding = encoding or dialect.encoding_of(content[:1024], _CERTAIN_ENCODINGS)
             text = content.decode(encoding)
             if "\0" in text:
                 raise UnicodeError("it contains NUL bytes")

@@ -63,10 +63,8 @@ def load(reading: Reading, files: UserFiles) -> Dataset:
             raise reading.refused(f"expected tokens from 0; {file.path.name} contains {least}")
         largest = max(largest, int(text.max()))
         if 0 < stated <= largest:
-            allowed = (
-                f"expected at least {largest + 1}, since {file.path.name} has the token {largest}"
-            )
-            raise reading.settings.refusal("vocabulary", allowed)
+            why = f"since {file.path.name} has the token {largest}"
+            raise reading.settings.refusal("vocabulary", f"expected at least {largest + 1}, {why}")
     tests = [file.path.name for file in files.files if file.is_test]
     types = " and ".join(sorted({text.dtype.name for text in texts}))
     has_owners = len(files.owners) > 1
@@ -90,11 +88,7 @@ def _mapped(reading: Reading, path: Path) -> np.ndarray:
         return row
     stated = reading.settings.token_type
     size = path.stat().st_size
-    # CIFAR's records are an image behind one or two labels.
-    is_cifar = size > 2**14 and any(
-        not size % step and max(begin[::step]) < 20 for step in (3073, 3074)
-    )
-    if not stated and (_OTHER_FORMATS.match(begin) or (is_cifar and max(begin[3::2]) > 127)):
+    if not stated and (_OTHER_FORMATS.match(begin) or _is_cifar(begin, size)):
         allowed = f"expected tokens, as nanoGPT writes them; {path.name} has another format"
         raise reading.refused(f"{allowed}; if it has tokens, set data.token_type")
     magic, version, count = np.frombuffer(begin[:12].ljust(12, b"\0"), "<i4").tolist()
@@ -112,6 +106,12 @@ def _mapped(reading: Reading, path: Path) -> np.ndarray:
         "bytes; if it is whole, set data.token_type",
     )
     return np.asarray(np.memmap(path, dtype, "r", start))
+
+
+def _is_cifar(begin: bytes, size: int) -> bool:
+    """Whether a file has records of a small label and an image, whose bytes are no small tokens."""
+    steps = [step for step in (3073, 3074) if size > 2**14 and not size % step]
+    return any(max(begin[::step]) < 20 for step in steps) and max(begin[3::2]) > 127
 
 
 def _type_of(begin: bytes) -> str:
