@@ -61,15 +61,14 @@ BAD = {
     "expected only numbers; x[0, 1] is 'a'": ((pd.DataFrame({"n": [1, 2], "t": ["a", "b"]}), Y),),
     "x[1] has (1,), but x[0] has (2,)": (([[1, 2], [3], [4, 5]], [0, 1, 0]),),
     "x has the shape (90, 5), but y has (89,)": ((X, Y[1:]),),
-    "pass x.reshape(-1, 1)": ([(X[:, 0], Y), (X[:, 1], Y)],),
     "train[1] = 'Subset' is not allowed: expected at least one": ([TENSORS, Subset(TENSORS, [])],),
     "train[0] = '(x, y)' is not allowed: expected at least one": ([(X[:0], Y[:0]), (X, Y)],),
     "at least two samples": ((X[:1], Y[:1]),),
     "its length is 0": ([],),
     "its length is 4": ((X, Y, X, Y),),
-    "the targets are missing": (X,),
-    "the option data.file": ("data.npz",),
-    "pass an instance of Plain": (Plain,),
+    "'ndarray' is not allowed: expected a torch Dataset": (X,),
+    "'str' is not allowed: expected a torch Dataset": ("data.npz",),
+    "'type' is not allowed: expected a torch Dataset": (Plain,),
     "it has (4,), but train has (5,)": (TENSORS, (X[:, :4], Y)),
     "it has uint8, but train has": ((X, Y), (np.ones((90, 5), np.uint8), Y)),
     "it has texts, but train has numbers": ((X, Y), (X, Y.astype(str))),
@@ -103,6 +102,14 @@ def test_an_item_that_goes_bad_during_the_run_ends_it(item, text):
     with (
         given(lazy, table(20, 1), {"run.cycles": 14}) as options,
         pytest.raises(RunFailed, match=text),
+    ):
+        simulate(*options)
+
+
+def test_inputs_without_an_axis_of_features_are_refused():
+    with (
+        given([(X[:, 0], Y), (X[:, 1], Y)]) as options,
+        pytest.raises(Refused, match=r"one to three axes each; x_train has the shape \(180,\)"),
     ):
         simulate(*options)
 

@@ -12,6 +12,7 @@ from healmpi.datasets.formats.in_python import data_of
 from healmpi.settings import UsageError
 
 ANIMALS = ["cat", "dog", "fox", "owl"]
+NOISE = np.random.default_rng(0)
 
 
 class Folder(Dataset):
@@ -22,7 +23,7 @@ class Folder(Dataset):
         self.targets = [item % len(classes) for item in range(24)]
         self.target_transform = target_transform
         animals = [ANIMALS.index(classes[target]) for target in self.targets]
-        noise = np.random.default_rng(animals).normal(0, 0.1, (24, 4))
+        noise = NOISE.normal(0, 0.1, (24, 4))
         self.x = 3 * np.eye(4)[animals] + noise
 
     def __len__(self):
@@ -82,9 +83,9 @@ def test_each_sample_gets_the_label_of_its_class(form, place):
     whole = Folder("cat", "dog", "fox")
     other = FORMS[form]()
     arguments = {
-        "owner": ([whole, other], whole),
+        "owner": ([whole, other], Folder("cat", "dog", "fox")),
         "test": (whole, other),
-        "own test": ([whole, whole], [whole, other]),
+        "own test": ([whole, whole], [Folder("cat", "dog", "fox"), other]),
         "part": (whole + other, None),
     }
     data = loaded(*arguments[place])

@@ -20,6 +20,7 @@ from healmpi.datasets import lazy_rows
 from healmpi.datasets.formats.in_python import data_of
 from healmpi.job.ranks import Refused
 from healmpi.runs.preparation import load
+from healmpi.settings import UsageError
 
 X, Y = table()
 FACTORIES = Path(__file__).parents[1] / "support" / "extensions" / "torch_data.py"
@@ -153,10 +154,19 @@ def test_tokens_with_random_transforms_stay_lazy():
         return nn.Sequential(nn.EmbeddingBag(20, classes))
 
     tokens = np.random.default_rng(0).integers(1, 20, (90, 7))
-    with given(Masked(tokens, Y), model=model) as options:
+    with given(Masked(tokens[:80], Y[:80]), Plain(tokens[80:], Y[80:]), model=model) as options:
         data = simulate(*options).learner.dataset
     assert data.is_lazy and data.has_tokens
-    assert "held-out samples have the random transforms" in data.notes[0]
+
+
+def test_no_samples_with_random_transforms_are_held_out():
+    with pytest.raises(UsageError, match="held-out samples would have its random transforms"):
+        data_of(Noisy(X, Y))
+    with (
+        given(Noisy(X, Y), table(20, 1), {"data.validation_fraction": 0.2}) as options,
+        pytest.raises(Refused, match=r"validation_fraction = 0\.2 .* random transforms of train"),
+    ):
+        simulate(*options)
 
 
 def test_windows_that_are_too_many_to_be_split_are_refused(monkeypatch):
@@ -172,13 +182,14 @@ def test_windows_that_are_too_many_to_be_split_are_refused(monkeypatch):
 @pytest.mark.parametrize("has_test", [False, True])
 def test_very_long_samples_are_not_searched_for_overlaps(has_test):
     long = Plain(np.zeros((9, 20_000), np.float32), np.arange(9) % 2)
-    with given(long, long if has_test else None) as options:
+    with given(long, Subset(long, range(4)) if has_test else None) as options:
         data = load(Config.load(None, options).resolve(1).chosen, 1)
     assert "not checked for overlaps" in " ".join(data.notes)
 
 
 def test_a_factory_may_be_a_dataset_or_return_one():
-    assert are_same(bits(of_factory("Jittered")), bits(of_factory("Loads")))
+    assert simulate(*of_factory("Points")).learner.dataset.sizes == (108, 12)
+    assert are_same(bits(of_factory("jittered")), bits(of_factory("Loads")))
     data = simulate(*of_factory("two_parts")).learner.dataset
     assert data.is_lazy and (len(data.train_y), len(data.test_y)) == (35, 15)
     torch.rand(1)
@@ -188,7 +199,7 @@ def test_a_factory_may_be_a_dataset_or_return_one():
 
 
 def test_a_run_does_not_resume_with_other_samples(tmp_path, monkeypatch):
-    options = of_factory("Jittered", **{"data.scaling": "none"})
+    options = of_factory("jittered", **{"data.scaling": "none"})
     until(options, tmp_path / "run.h5", 1)
     monkeypatch.setenv("SHIFT", "0.001")
     with pytest.raises(Refused, match="the data set has changed since the run started"):
@@ -201,8 +212,8 @@ def on_two_ranks(options, folder):
 
 @pytest.mark.mpi
 def test_random_transforms_give_the_same_bits_on_two_ranks(tmp_path):
-    assert on_two_ranks(of_factory("Jittered"), tmp_path).code == 0
-    execute(of_factory("Jittered"), tmp_path / "one.h5")
+    assert on_two_ranks(of_factory("jittered"), tmp_path).code == 0
+    execute(of_factory("jittered"), tmp_path / "one.h5")
     with h5py.File(tmp_path / "one.h5") as one, h5py.File(tmp_path / "two.h5") as two:
         for name in ("cycles/model_crc32", "cycles/loss"):
             np.testing.assert_array_equal(one[name][:], two[name][:])
@@ -218,7 +229,7 @@ def test_ranks_with_different_inputs_are_refused(tmp_path):
 
 @pytest.mark.mpi
 def test_an_error_in_an_item_ends_the_run_on_all_ranks(tmp_path):
-    done = on_two_ranks(of_factory("Breaks", **{"run.cycles": 30}), tmp_path)
+    done = on_two_ranks(of_factory("breaks", **{"run.cycles": 30}), tmp_path)
     said = " ".join((done.out + done.err).split())
     assert done.code == 1 and "reading item 40 failed (OSError: the disk is gone)" in said
     assert "Traceback" not in said

@@ -82,6 +82,6 @@ def test_characters_of_shakespeare_are_predicted_at_each_position_or_at_the_end(
 )
 def test_other_json_files_are_rejected_with_the_reason(tmp_path, content, reason):
     (tmp_path / "a.json").write_text(content)
-    config = Config.load(None, [f"data.file={tmp_path / 'a.json'}"]).resolve()
+    config = Config.load(None, ["data.dataset=leaf", f"data.file={tmp_path / 'a.json'}"]).resolve()
     with pytest.raises(UsageError, match=rf"data\.file = .*{reason}"):
         preview(config)

@@ -25,16 +25,18 @@ def read(file: Path, users: dict[str, tuple[list, list]], *options: str) -> Data
 @pytest.mark.parametrize(
     ("x", "y", "reason"),
     [
-        ([None, 1], 1, "x contains null"),
-        (None, 1, "x contains null"),
-        ([1, 2], None, "y contains null"),
-        ([1, float("nan")], 1, "x contains nan"),
-        ([1, 1e39], 1, "x contains inf"),
+        ([None, 1], 1, "x has None"),
+        (None, 1, "x is null"),
+        ([1, 2], None, "y is null"),
+        ([1, float("nan")], 1, "x has nan"),
+        ([1, 1e39], 1, "x has 1e\\+39"),
     ],
 )
 def test_a_gap_is_reported_with_its_user_and_sample(tmp_path, x, y, reason):
     good = [[1, 2], [3, 4]], [0, 1]
-    with pytest.raises(UsageError, match=rf"^data\.file[^(]*\(a.json, user bo, sample 3: {reason}"):
+    with pytest.raises(
+        UsageError, match=rf"^data\.file[^(]*\(a.json, user bo: .*sample 3 of {reason}"
+    ):
         read(tmp_path / "a.json", {"ann": good, "bo": ([*good[0], x], [*good[1], y])})
 
 
@@ -66,8 +68,7 @@ def test_the_images_of_celeba_are_read_from_where_the_refusal_says(tmp_path):
     assert read(file, users, "data.image_size=[4]").input_shape == (3, 4, 4)
 
 
-@pytest.mark.parametrize(("x", "model"), [([1, 2], "mlp"), ("so glad", "huggingface")])
-def test_a_pretrained_model_is_chosen_only_for_sentences(tmp_path, x, model):
-    read(file := tmp_path / "a.json", {"ann": ([x] * 4, [0, 1] * 2)})
+def test_a_pretrained_model_is_chosen_for_sentences(tmp_path):
+    read(file := tmp_path / "a.json", {"ann": (["so glad"] * 4, [0, 1] * 2)})
     config = Config.load(None, [f"data.file={file}", "model.pretrained=a/b"])
-    assert config.resolve().model.name == model
+    assert config.resolve().model.name == "huggingface"

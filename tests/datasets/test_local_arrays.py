@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import zipfile
+
 import numpy as np
 import pytest
 from support.datasets.fake_ranks import Folder
@@ -122,3 +124,20 @@ def test_the_npy_files_of_an_owner_are_one_node_and_all_have_a_digest(tmp_path):
     assert (config.run.nodes, len(config.chosen.local.digests)) == (3, 6)
     data = preparation.load(config.chosen, 0)
     assert (data.owner_names, data.sizes) == (NAMES, (54, 6))
+
+
+@pytest.mark.parametrize("flaw", ["feature", "label", "no array"])
+def test_no_refusal_quotes_a_cell(tmp_path, flaw):
+    (tmp_path / "all").mkdir()
+    x = np.random.default_rng(0).normal(size=(30, 2))
+    y = np.arange(30) % 2.0
+    np.savez(tmp_path / "all" / "Bonn.npz", x=x, y=y)
+    x[3, 1] = 4711e50 if flaw == "feature" else 0
+    y[3] = 0.4711 if flaw == "label" else 0
+    np.savez(tmp_path / "all" / "Ulm.npz", x=x, y=y)
+    if flaw == "no array":
+        with zipfile.ZipFile(tmp_path / "all" / "Ulm.npz", "w") as archive:
+            archive.writestr("x.npy", "4711,4711,4711")
+            archive.writestr("y.npy", "4711,4711,4711")
+    message = Folder(Npz, tmp_path / "all").refusal([0, 1])
+    assert "711" not in message.replace(str(tmp_path), "")

@@ -31,7 +31,7 @@ def test_the_ranks_agree_on_the_characters_of_their_texts(tmp_path, validation, 
     assert {*whole.labels} == {*"".join(LETTERS.values()), *"?!" * is_public}
 
 
-def test_a_column_of_sentences_is_used_once_it_is_named(tmp_path):
+def test_a_column_of_sentences_is_used_with_or_without_its_name(tmp_path):
     rng, words = (
         np.random.default_rng(0),
         ["the", "film", "was", "good", "bad", "long", "dull", "very", "not", "quite"],
@@ -40,5 +40,13 @@ def test_a_column_of_sentences_is_used_once_it_is_named(tmp_path):
     for name in ("Bonn", "Ulm"):
         lines = (f"{' '.join(rng.choice(words, 6))},{at % 2}\n" for at in range(30))
         (tmp_path / "all" / f"{name}.csv").write_text("review,label\n" + "".join(lines))
-    assert "set data.text = 'review'" in Folder(Csv, tmp_path / "all").refusal([0, 1])
+    assert Folder(Csv, tmp_path / "all").assert_agrees([0, 1]).input_shape == (2048,)
     assert Folder(Csv, tmp_path / "all", text=("review",)).assert_agrees([1, 0]).sizes == (54, 6)
+
+
+def test_no_refusal_quotes_a_byte_of_a_text(tmp_path):
+    (tmp_path / "all").mkdir()
+    (tmp_path / "all" / "Bonn.txt").write_bytes(b"abc " * 99)
+    (tmp_path / "all" / "Ulm.txt").write_bytes(b"ab\xe9 " * 99)
+    message = Folder(Text, tmp_path / "all", NextToken(NoSettings())).refusal([0, 1])
+    assert "Ulm.txt is refused" in message and "0xe9" not in message

@@ -85,8 +85,8 @@ def test_mapped_arrays_give_the_bits_of_held_ones(case, map_all):
 def test_a_pretrained_model_finds_the_padding_of_mapped_tokens(kind, map_all, tmp_path):
     tiny_models.make("gpt2", kind, tmp_path / "model")
     options = tiny_models.options_for(tmp_path / "model", kind, padded=True)
-    arrays = dict(np.load("texts.npz"))
-    np.savez("texts.npz", **{name: one for name, one in arrays.items() if "mask" not in name})
+    tokens, classes = tiny_models.texts(True)
+    np.savez("texts.npz", tokens=tokens, **({} if kind == tiny_models.CAUSAL else {"y": classes}))
     held = bits(options)
     map_all()
     assert data_of(*options).is_lazy
@@ -177,7 +177,7 @@ def test_npy_files_can_have_owners_and_are_all_part_of_the_identity(map_all, tmp
 
 def test_an_npy_file_without_labels_is_refused_with_their_name(map_all, tmp_path):
     save(tmp_path, rows=TOKENS)
-    with pytest.raises(UsageError, match=r"x\.npy with y\.npy beside it"):
+    with pytest.raises(UsageError, match=r"npy files named \(x, y\), .*; the file has x"):
         data_of("data.file=rows.npy")
     assert data_of("data.file=rows.npy", *GPT).train_y.shape == (108, 8)
 

@@ -163,16 +163,16 @@ def with_value(array: np.ndarray, place, value) -> np.ndarray:
 
 PARTS = {"x_train": ones(20, 2), "y_train": LABELS, "x_test": ones(20, 2), "y_test": LABELS}
 BAD_NPZ = {
-    "no arrays": ({}, r"arrays named \(x, y\), \(images, labels\), .*; the file has none"),
+    "no arrays": ({}, r"npy files named \(x, y\), \(images, labels\), .*; the file has none"),
     "other arrays": ({"a": LABELS, "b": LABELS}, r"\(images, labels\), .*; the file has a, b"),
     "half a pair": ({"x": ones(20, 2), "y_test": LABELS}, "the file has x, y_test"),
     "pickled samples": (
         {"x": np.array([[1], ["a", 2]] * 10, object), "y": LABELS},
-        "x cannot be read without pickle",
+        "x needs pickle",
     ),
     "pickled labels": (
         {"x": ones(20, 2), "y": np.array([None] * 20)},
-        "y cannot be read without pickle",
+        "y needs pickle",
     ),
     "texts": ({"x": np.array([["a"]] * 20), "y": LABELS}, "numbers; x is <U1"),
     "one axis": (
@@ -193,7 +193,7 @@ BAD_NPZ = {
     ),
     "one label": (
         {"x": ones(20, 2), "y": np.array(3)},
-        r"one label per sample, .*; y has the shape \(\)",
+        "x has 20 but y has 1",
     ),
     "fewer labels": (
         {"x": ones(20, 2), "y": LABELS[1:]},
@@ -201,15 +201,15 @@ BAD_NPZ = {
     ),
     "samples last": (
         {"x": ones(2, 3, 20), "y": LABELS},
-        r"x has 2 but y has 20; .*numpy\.moveaxis\(x, -1, 0\)",
+        r"x has 2 but y has 20",
     ),
     "half a label": (
         {"x": ones(20, 2), "y": with_value(LABELS * 1.0, 4, 0.5)},
-        r"text or whole numbers, but y\[4\] is 0\.5",
+        r"text or whole numbers, not 0\.5",
     ),
     "a label that is not a number": (
         {"x": ones(20, 2), "y": with_value(LABELS * 1.0, 4, np.nan)},
-        r"y\[4\] is nan",
+        "text or whole numbers, not nan",
     ),
     "a measurement": (
         {"x": ones(90, 2), "y": np.arange(90) // 2},
@@ -255,16 +255,23 @@ def test_other_files_than_npz_are_rejected(tmp_path):
     (tmp_path / "one.npy").rename(tmp_path / "one.npz")
     (tmp_path / "text.npz").write_text("x, y")
     (tmp_path / "pointer.npz").write_text("version https://git-lfs.github.com/spec/v1\n")
-    for name, what in (
-        ("one.npz", "a single array"),
-        ("text.npz", "in a different format"),
-        ("pointer.npz", "a Git LFS pointer"),
-    ):
-        with pytest.raises(
-            UsageError,
-            match=rf"data\.file = '.*{name}' .*an npz file written by numpy\.savez; this is {what}",
-        ):
+    for name in ("one.npz", "text.npz", "pointer.npz"):
+        with pytest.raises(UsageError, match=rf"data\.file = '.*{name}' .*an npz file from numpy"):
             load(Npz, 1, file=str(tmp_path / name))
+
+
+def test_a_part_can_be_one_sample_with_several_targets(tmp_path):
+    one_hot = np.eye(3)[LABELS % 3]
+    x = np.random.default_rng(0).normal(size=(21, 2))
+    data = npz(tmp_path, x_train=x[:20], y_train=one_hot, x_test=x[20:], y_test=[[0, 1, 0]]).load(1)
+    assert data.test_y.tolist() == [1]
+
+
+def test_labels_that_are_missing_in_one_file_are_not_made_up_by_another(tmp_path):
+    np.savez(tmp_path / "Bonn.npz", x=ones(20, 2), y=LABELS[1:])
+    np.savez(tmp_path / "Ulm.npz", x=ones(19, 2), y=LABELS)
+    with pytest.raises(UsageError, match=r"x has 20 but y has 19 in Bonn\.npz"):
+        load(Npz, 1, folder=str(tmp_path))
 
 
 def test_a_damaged_npz_file_is_rejected(tmp_path):

@@ -47,8 +47,12 @@ def with_mask(texts, pad: int, side: str = "right") -> dict[str, np.ndarray]:
 
 
 def twice(arrays):
-    """The same samples for training and test."""
-    return {f"{name}_{part}": one for name, one in arrays.items() for part in ("train", "test")}
+    """The samples for training, and twice for the test, which then has their mean loss.
+
+    They are too few for their repeats to count as copies.
+    """
+    train = {f"{name}_train": one for name, one in arrays.items()}
+    return train | {f"{name}_test": np.concatenate([one, one]) for name, one in arrays.items()}
 
 
 def config_of(folder, arrays, *options: str) -> Config:
@@ -115,7 +119,7 @@ def test_a_prompt_is_read_but_not_scored_and_texts_without_a_target_are_left_out
     learner = learner_of(tmp_path, _RIGHT | {"labels": labels}, *GPT)
     loss, _ = next_token_means(plain_gpt(learner), TEXTS, first=4)
     assert evaluated(learner).loss == pytest.approx(loss.item(), rel=1e-6)
-    assert "left out: 8 samples without a target" in learner.dataset.summary()
+    assert "left out: 12 samples without a target" in learner.dataset.summary()
 
 
 def test_the_mean_is_over_the_tokens_of_all_batches(tmp_path):
@@ -293,10 +297,10 @@ def test_a_model_that_lacks_an_argument_runs_with_a_note(tmp_path):
     assert loss == pytest.approx(bag_loss(learner, _LEFT["input_ids"].tolist()))
 
 
-def test_arrays_that_look_like_inputs_are_left_out_with_a_note(tmp_path):
+def test_arrays_that_look_like_inputs_are_named_as_left_out(tmp_path):
     arrays = _RIGHT | {"completion_mask": _RIGHT["attention_mask"], "length": np.ones(16)}
-    notes = load(config_of(tmp_path, arrays, *GPT).chosen, 1).notes
-    assert len(notes) == 1 and notes[0].startswith("completion_mask is not used")
+    summary = load(config_of(tmp_path, arrays, *GPT).chosen, 1).summary()
+    assert "left out: completion_mask, length" in summary
 
 
 @pytest.mark.parametrize("kind", ["serial", "vmap"])
@@ -326,7 +330,7 @@ def test_augment_gets_the_tokens_and_the_mask_follows_them(tmp_path):
 def test_the_trigger_of_a_backdoor_is_not_masked(tmp_path):
     learner = learner_of(tmp_path, _RIGHT | {"y": CLASSES}, f"model.factory={__file__}:MaskedBag")
     x, _ = poisoning.backdoor_test_set(learner.dataset)
-    assert np.array_equal(x[:, 0, :-1], _RIGHT["input_ids"][:, :-1])
+    assert np.array_equal(x[:, 0, :-1], twice(_RIGHT)["input_ids_test"][:, :-1])
     assert (x[:, :, -1] == [_RIGHT["input_ids"][:, -1].max(), 1]).all()
 
 

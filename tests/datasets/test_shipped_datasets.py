@@ -162,18 +162,12 @@ def test_a_folder_of_fashion_mnist_is_not_mistaken_for_mnist(tmp_path):
     folder.mkdir(parents=True)
     write_folder(folder, True)
     assert len(load(FashionMnist, 1, folder=str(tmp_path)).train_y) == 40
-    with pytest.raises(UsageError, match=r"MNIST/raw; it contains FashionMNIST/"):
+    with pytest.raises(UsageError, match=r"directly or in MNIST/raw"):
         load(Mnist, 1, folder=str(tmp_path))
 
 
-def test_a_folder_without_the_idx_files_is_rejected_with_its_content(tmp_path):
-    with pytest.raises(UsageError, match="it is empty"):
-        load(Mnist, 1, folder=str(tmp_path))
-    for number in range(12):
-        (tmp_path / f"picture{number:02}.png").touch()
-    with pytest.raises(
-        UsageError, match=r"it contains picture00\.png, .*picture07\.png and 4 more"
-    ):
+def test_a_folder_without_the_idx_files_is_rejected(tmp_path):
+    with pytest.raises(UsageError, match="a folder that contains train-images-idx3-ubyte"):
         load(Mnist, 1, folder=str(tmp_path))
 
 
@@ -258,7 +252,9 @@ def test_a_damaged_gzip_file_is_rejected_by_name(tmp_path, damage):
     digits = write_folder(tmp_path, True)
     path = tmp_path / f"{IDX_NAMES[0]}.gz"
     path.write_bytes(damage(path.read_bytes()))
-    with pytest.raises(UsageError, match=rf"{IDX_NAMES[0]}\.gz.*a readable, complete file"):
+    with pytest.raises(
+        UsageError, match=rf"{IDX_NAMES[0]}\.gz.*(a readable, complete|an idx) file"
+    ):
         digits.load(1)
 
 

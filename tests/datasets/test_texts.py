@@ -110,14 +110,14 @@ def test_a_test_part_of_its_own_is_taken_as_it_is(tmp_path, names):
         (
             b"ab\nc\xe9" * 99,
             {},
-            "line 2 has the byte 0xe9; set data.encoding to the file's encoding",
+            "byte 0xe9 in position 4.*; set data.encoding to the file's encoding",
         ),
-        (b"PK\x03\x04\xff" * 99, {}, "a text file; it is an incomplete zip archive"),
-        (b"x" * 99, {"tokenizer": "./no/folder"}, "an existing file or folder, or the name of a"),
+        (b"PK\x03\x04\xff" * 99, {}, "a readable, complete file"),
+        (b"x" * 99, {"tokenizer": "./no/folder"}, "a file, a folder with .*, or a name"),
         (
             b"x" * 99,
             {"tokenizer": str(Path(__file__).parent)},
-            "a folder with the file tokenizer.json",
+            "a folder with tokenizer.json",
         ),
     ],
 )

@@ -110,11 +110,11 @@ def test_what_is_no_file_of_tokens_is_refused(tmp_path):
     np.save("minus.npy", TEXT - 1)
     TEXT[:12].astype("uint16").tofile("short.bin")
     for name, text in {
-        "model.bin": "is a zip file",
+        "model.bin": "has another format",
         "odd.bin": "has 1605 bytes",
         "empty.bin": "has 0 bytes",
-        "words.bin": "is a text",
-        "batch.bin": "a file of CIFAR",
+        "words.bin": "has another format",
+        "batch.bin": "has another format",
         "cut.bin": "the 900 tokens that the header names; cut.bin has 803",
         "minus.npy": "contains -1",
         "short.bin": "too short",

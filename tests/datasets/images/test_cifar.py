@@ -54,7 +54,7 @@ def test_files_of_tokens_with_the_same_names_are_not_cifar(tmp_path):
 @pytest.mark.parametrize(
     ("name", "content", "reason"),
     [
-        ("data_batch_2.bin", bytes(3000), r"3073 bytes in data_batch_2\.bin; it has 3000"),
+        ("data_batch_2.bin", bytes(3000), r"3073 bytes in data_batch_2\.bin .*size 3000"),
         ("test_batch.bin", b"\x0a" * 3073, r"classes below 10 in test_batch\.bin; record 1 has 10"),
         ("test_batch.bin", None, r"expected test_batch\.bin beside"),
         ("batches.meta.txt", b"a\nb\n", "the names of 10 classes .*; it has 2"),

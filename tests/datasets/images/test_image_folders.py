@@ -11,7 +11,7 @@ import pytest
 from support.datasets.image_files import configured, loaded, plain_images, save, striped_folder
 from support.runs.simulate import bits
 
-from healmpi.datasets import corrections, lazy_rows
+from healmpi.datasets import lazy_rows
 from healmpi.datasets.images.decoding import pixels
 from healmpi.runs.preparation import preview
 from healmpi.settings import UsageError
@@ -70,13 +70,11 @@ def test_owners_can_be_named_like_parts(tmp_path):
     assert loaded(f"data.folder={tmp_path}", "data.layout=owner/class").owner_names == owners
 
 
-def test_classes_that_are_named_like_parts_are_recorded_as_a_correction(tmp_path):
+def test_classes_that_are_named_like_parts_do_not_hide_the_owners_above_them(tmp_path):
     classes = ("bullet_train", "cat", "test_tube")
     plain_images(tmp_path, *(f"{owner}/{label}" for owner in ("Bonn", "Ulm") for label in classes))
-    refused = pytest.raises(UsageError, match=r"set data\.layout = 'owner/class'")
-    with corrections.recording() as made, refused:
+    with pytest.raises(UsageError, match=r"set data\.layout = 'owner/class'"):
         loaded(f"data.folder={tmp_path}")
-    assert made == {corrections.IMAGE_FOLDERS}
 
 
 @pytest.mark.parametrize(
@@ -136,7 +134,7 @@ def test_stray_files_are_named_and_hidden_ones_are_not(tmp_path):
     data = loaded(f"data.folder={tmp_path}")
     assert data.summary() == (
         "images: 8 samples of 1 x 8 x 8 values, 2 classes: 0 = cat (4), 1 = dog (4); "
-        "left out: README.txt, cat/Thumbs.db, labels.csv and 1 other file"
+        "left out: README.txt, cat/Thumbs.db, labels.csv and 1 more"
     )
 
 
@@ -146,7 +144,7 @@ def test_stray_files_are_named_and_hidden_ones_are_not(tmp_path):
 def test_figures_do_not_hide_the_data_beside_them(tmp_path, file, reader):
     plain_images(tmp_path, "raw/a", "raw/b", "a", "b")
     (tmp_path / file).parent.mkdir(exist_ok=True)
-    (tmp_path / file).touch()
+    (tmp_path / file).write_text('{"user_data": {}}')
     assert configured(f"data.folder={tmp_path}").data.dataset == reader
 
 

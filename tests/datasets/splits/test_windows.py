@@ -152,8 +152,12 @@ WITHOUT_OVERLAP = {
 
 @pytest.mark.parametrize("name", WITHOUT_OVERLAP)
 def test_data_without_overlap_keep_their_random_split(name):
+    """The keys say that no sample is a copy."""
     x = WITHOUT_OVERLAP[name]()
-    order, found = streams.generator(4, "split").permutation(len(x)), parts(x, 4)
+    order, found = (
+        streams.generator(4, "split").permutation(len(x)),
+        parts(x, 4, keys=np.arange(len(x), dtype=np.uint64)),
+    )
     assert np.array_equal(np.concatenate([found.test_x, found.train_x]), x[order])
     assert not found.notes
 

@@ -10,16 +10,23 @@ from torch.utils.data import Dataset, TensorDataset, random_split
 from healmpi.datasets.data import Data
 
 
-class Jittered(Dataset):
-    """Points with noise from all global generators. SHIFT in the environment moves one point."""
+class Points(Dataset):
+    """Random points. SHIFT in the environment moves one of them."""
 
-    def __init__(self):
-        self.x = np.random.default_rng(0).normal(size=(120, 4))
+    def __init__(self, seed=0):
+        self.x = np.random.default_rng(seed).normal(size=(120, 4))
         self.y = self.x[:, :2].argmax(axis=1)
         self.x[77, 3] += float(os.environ.get("SHIFT", "0"))
 
     def __len__(self):
         return len(self.y)
+
+    def __getitem__(self, index):
+        return self.x[index], self.y[index]
+
+
+class Jittered(Points):
+    """Points with noise from all global generators."""
 
     def __getitem__(self, index):
         noise = torch.rand(4).numpy() + np.random.random(4) + random.random()
@@ -38,10 +45,18 @@ class Breaks(Jittered):
         return super().__getitem__(index)
 
 
+def jittered():
+    return Jittered(), Points(seed=1)
+
+
+def breaks():
+    return Breaks(), Points(seed=1)
+
+
 def of_this_rank():
     found = Jittered()
     found.x[77, 3] += int(os.environ["PMI_RANK"])
-    return found
+    return found, Points(seed=1)
 
 
 def two_parts():
@@ -55,4 +70,4 @@ def fails():
 
 class Loads(Data):
     def load(self, seed):
-        return Jittered()
+        return jittered()
