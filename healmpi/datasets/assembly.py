@@ -135,5 +135,5 @@ def divided(
         data = replace(data, train_extras=train.extras, test_extras=test.extras)
     remaining = set(data.owner_names)
     lost = first_of([name for name in meaning.owners if name not in remaining])
-    lost = lost and f"owners without a training sample get no node: {lost}"
-    return replace(data, **meaning.further).noting(*meaning.notes, lost)
+    note = f"owners without a training sample get no node: {lost}" if lost else ""
+    return replace(data, **meaning.further).noting(*meaning.notes, note)

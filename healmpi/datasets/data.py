@@ -241,7 +241,7 @@ class Dataset:
         if isinstance(y, FixedRows) and y.known is not None:
             return  # a share of targets that were checked
         if y.ndim == 2 and y.min() == IGNORED:
-            y = _counting_extremes(y)
+            y = lazy_rows.gathered(_counting_extremes, y)
             if not len(y):
                 raise ValueError(f"{part}_y must have a target that is not {IGNORED}")
         if y.min() < 0 or y.max() >= self.classes:
@@ -487,13 +487,9 @@ def _selected_extras(extras: Mapping[str, np.ndarray], rows: np.ndarray) -> dict
 
 
 def _counting_extremes(y: np.ndarray) -> np.ndarray:
-    """Some of the targets other than IGNORED, among them the least and the largest."""
-
-    def of_block(block: np.ndarray) -> np.ndarray:
-        counting = block[block != IGNORED]
-        return np.array([counting.min(), counting.max()]) if len(counting) else counting
-
-    return lazy_rows.gathered(of_block, y)
+    """The least and the largest of the targets other than IGNORED; empty if there are none."""
+    counting = y[y != IGNORED]
+    return np.array([counting.min(), counting.max()]) if len(counting) else counting
 
 
 def split(

@@ -130,12 +130,9 @@ class Folder:
 
     def _can_be_downloaded(self) -> bool:
         try:
-            from huggingface_hub.errors import HFValidationError
             from huggingface_hub.utils import validate_repo_id
-        except ImportError:
-            return False  # loading reports what is missing
-        try:
+
             validate_repo_id(self.place)
-        except HFValidationError:
+        except ImportError, ValueError:  # loading reports a missing package
             return False
         return True

@@ -139,9 +139,8 @@ class Listing(NamedTuple):
         if not (settings.train_split or settings.test_split):
             return self
         splits = list(dict.fromkeys(name for name, _ in self.named))
-        allowed = (
-            f"expected a split of its own: {', '.join(filter(None, splits)) or 'there are none'}"
-        )
+        known = ", ".join(filter(None, splits)) or "there are none"
+        allowed = f"expected a split of its own: {known}"
         parts = {settings.train_split or "train": "train"}
         if parts.keys().isdisjoint(splits):
             raise settings.refusal("train_split", allowed)
@@ -149,9 +148,8 @@ class Listing(NamedTuple):
             if settings.test_split not in splits or settings.test_split in parts:
                 raise settings.refusal("test_split", allowed)
             parts[settings.test_split] = "test"
-        return self._replace(
-            named=[(parts[name], path) for name, path in self.named if name in parts]
-        )
+        named = [(parts[name], path) for name, path in self.named if name in parts]
+        return self._replace(named=named)
 
     def assigned(self) -> UserFiles:
         """The owner and part of each file, by the names of their tables."""

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.datasets.arrays.python_items import reads_like, rows_of
+from healmpi.datasets.arrays.python_items import reads_like, rows_of, targets_of
 from healmpi.datasets.arrays.python_shards import Shard, is_dataset
 from healmpi.datasets.arrays.python_values import as_array
 from healmpi.datasets.splits.labels import plain
@@ -162,12 +162,11 @@ def _has_columns(y: np.ndarray) -> bool:
 # What a Dataset states.
 
 
-def _groups_of(shard: Shard) -> Iterator[_Group]:
+def _groups_of(shard: Shard) -> list[_Group]:
     rows = np.arange(len(shard.y))
     whole = _Group(shard, shard.name, rows, {}, False)
-    if shard.dataset is None or shard.y.dtype.kind in "US":
-        return iter([whole])
-    return _groups(whole, shard.dataset, rows, _MOST_WRAPPERS)
+    has_numbers = shard.dataset is not None and shard.y.dtype.kind not in "US"
+    return [*_groups(whole, shard.dataset, rows, _MOST_WRAPPERS)] if has_numbers else [whole]
 
 
 def _groups(group: _Group, dataset: Any, items: np.ndarray, wrappers: int) -> Iterator[_Group]:
@@ -176,12 +175,9 @@ def _groups(group: _Group, dataset: Any, items: np.ndarray, wrappers: int) -> It
     - items: the index of each sample of the group in `dataset`
     - wrappers: how many further custom Datasets to look into
     """
-    if reads_like(dataset, "Subset"):
-        indices = rows_of(dataset, len(dataset.dataset))
-        if indices is not None:
-            inner_items = indices[items] % len(dataset.dataset)
-            yield from _groups(group, dataset.dataset, inner_items, wrappers)
-            return
+    if (indices := rows_of(dataset)) is not None:
+        yield from _groups(group, dataset.dataset, indices[items], wrappers)
+        return
     if reads_like(dataset, "ConcatDataset"):
         starts = np.array([0, *dataset.cumulative_sizes])
         places = np.searchsorted(starts, items, side="right") - 1
@@ -237,10 +233,7 @@ def _has_own_targets(dataset: Any, items: np.ndarray, y: np.ndarray) -> bool:
     """False if items differ from `targets`, as in a subclass of ImageFolder that merges classes."""
     if getattr(dataset, "target_transform", None) is not None or _has_columns(y):
         return True
-    try:
-        targets = as_array(getattr(dataset, "targets", None), "targets")
-    except ValueError:
-        return True
+    targets = targets_of(dataset)
     return targets.shape != (len(dataset),) or np.array_equal(targets[items], y.reshape(-1))
 
 

@@ -162,13 +162,11 @@ class Items:
                 raise self._refusal(f"expected items of equal shape; {has}; resize or pad them")
         are_floats = x.dtype.kind == self._dtype.kind == "f"
         if not (are_floats or np.can_cast(x.dtype, self._dtype)):
-            raise self._other_type(f"x of item {index}", x.dtype, self._dtype)
+            has = f"x of item {index} is {x.dtype}, but that of item 0 is {self._dtype}"
+            raise self._refusal(f"expected items of one type; {has}")
         if (y.dtype.kind in "US") != (first.dtype.kind in "US"):
-            raise self._other_type(f"y of item {index}", y.dtype, first.dtype)
-
-    def _other_type(self, name: str, own: np.dtype[Any], first: np.dtype[Any]) -> UsageError:
-        has = f"{name} is {own}, but that of item 0 is {first}"
-        return self._refusal(f"expected items of one type; {has}")
+            has = f"y of item {index} is {y.dtype}, but that of item 0 is {first.dtype}"
+            raise self._refusal(f"expected items of one type; {has}")
 
 
 def reads_like(dataset: Any, name: str) -> bool:
@@ -177,11 +175,15 @@ def reads_like(dataset: Any, name: str) -> bool:
     return kind is not None and type(dataset).__getitem__ is kind.__getitem__
 
 
-def rows_of(subset: Any, count: int) -> np.ndarray | None:
-    """The indices of a Subset of `count` items; None unless all of them are valid."""
+def rows_of(subset: Any) -> np.ndarray | None:
+    """The indices of a Subset, from 0; None for other data sets, or unless all are valid."""
+    if not reads_like(subset, "Subset") or not hasattr(subset.dataset, "__len__"):
+        return None
     rows = np.asarray(subset.indices)
+    count = len(subset.dataset)
     is_valid = rows.dtype.kind in "iu" and rows.shape == (len(subset),) and rows.size
-    return rows if is_valid and -count <= rows.min() and rows.max() < count else None
+    is_inside = is_valid and -count <= rows.min() and rows.max() < count
+    return rows.astype(np.int64) % count if is_inside else None
 
 
 def _tensors_of(dataset: Any) -> _Tensors | None:
@@ -189,9 +191,8 @@ def _tensors_of(dataset: Any) -> _Tensors | None:
 
     With them a batch takes one call instead of one for each item.
     """
-    if reads_like(dataset, "Subset") and (inner := _tensors_of(dataset.dataset)):
-        rows = rows_of(dataset, len(inner.rows))
-        return None if rows is None else inner._replace(rows=inner.rows[rows])
+    if (rows := rows_of(dataset)) is not None and (inner := _tensors_of(dataset.dataset)):
+        return inner._replace(rows=inner.rows[rows])
     if not reads_like(dataset, "TensorDataset"):
         return None
     try:
@@ -206,20 +207,23 @@ def _stated_targets(dataset: Any) -> np.ndarray | None:
 
     Any other `targets` may differ from what `__getitem__` returns.
     """
-    if reads_like(dataset, "Subset") and (inner := _stated_targets(dataset.dataset)) is not None:
-        rows = rows_of(dataset, len(inner))
-        return None if rows is None else inner[rows]
+    if (rows := rows_of(dataset)) is not None:
+        inner = _stated_targets(dataset.dataset)
+        return inner[rows] if inner is not None and rows.max() < len(inner) else None
     if reads_like(dataset, "ConcatDataset"):
         parts = [part for part in map(_stated_targets, dataset.datasets) if part is not None]
         return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
     home = getattr(type(dataset).__getitem__, "__module__", None) or ""
-    if (
-        not home.startswith("torchvision.datasets.")
-        or getattr(dataset, "target_transform", None) is not None
-    ):
+    is_transformed = getattr(dataset, "target_transform", None) is not None
+    if is_transformed or not home.startswith("torchvision.datasets."):
         return None
-    try:
-        targets = as_array(getattr(dataset, "targets", None), "targets")
-    except ValueError:
-        return None
+    targets = targets_of(dataset)
     return targets.copy() if targets.ndim == 1 and targets.dtype.kind in "iu" else None
+
+
+def targets_of(dataset: Any) -> np.ndarray:
+    """The numbers in the attribute `targets` of a data set; an empty array of floats if none."""
+    try:
+        return as_array(getattr(dataset, "targets", None), "targets")
+    except ValueError:
+        return np.zeros(0)

@@ -20,6 +20,10 @@ from healmpi.settings import UsageError
 _FORMS = (
     "expected a torch Dataset, a pair of arrays (x, y), or a list with one of these for each node"
 )
+_REFUSED = {
+    "DataLoader": "pass its `.dataset`; healmpi makes the batches, see learner.batch_size",
+    "IterableDataset": "nodes read samples by index, which an IterableDataset does not allow",
+}
 
 
 class Shard(NamedTuple):
@@ -54,9 +58,8 @@ def is_dataset(value: Any) -> bool:
         return True
     is_other = isinstance(value, list | tuple | range | str | bytes | Mapping | type)
     is_array = hasattr(value, "__array__") or hasattr(value, "toarray")
-    return (
-        hasattr(value, "__len__") and hasattr(value, "__getitem__") and not (is_other or is_array)
-    )
+    has_items = hasattr(value, "__len__") and hasattr(value, "__getitem__")
+    return has_items and not (is_other or is_array)
 
 
 def is_per_node(value: Any) -> bool:
@@ -75,32 +78,26 @@ def shards_of(value: Any, name: str) -> list[Shard]:
 
 def check_alike(first: Shard, other: Shard) -> None:
     """Raise UsageError unless two shards can be parts of one data set."""
-
-    def values(x: Samples) -> str:
-        # Bytes beside floats are most likely images of which only some were scaled.
-        return "uint8" if x.dtype == np.uint8 else "other numbers"
-
-    def labels(y: np.ndarray) -> str:
-        return "texts" if y.dtype.kind in "US" else "numbers"
-
-    def target(y: np.ndarray) -> tuple[int, ...]:
-        return () if y.shape[1:] == (1,) else y.shape[1:]
-
-    for what, expected, actual in (
-        ("samples of equal shape", first.x.shape[1:], other.x.shape[1:]),
-        ("samples of one type", values(first.x), values(other.x)),
-        ("targets of equal shape", target(first.y), target(other.y)),
-        ("targets of one type", labels(first.y), labels(other.y)),
-    ):
-        if expected != actual:
-            raise other.refusal(
-                f"expected {what}; it has {actual}, but {first.name} has {expected}"
-            )
+    expected = _traits(first)
+    for what, actual in _traits(other).items():
+        if actual != expected[what]:
+            has = f"it has {actual}, but {first.name} has {expected[what]}"
+            raise other.refusal(f"expected {what}; {has}")
     if first.columns and other.columns:
         for column, first_column in zip(other.columns, first.columns, strict=True):
             if column != first_column:
                 has = f"it has {column!r} where {first.name} has {first_column!r}"
                 raise other.refusal(f"expected the same columns in the same order; {has}")
+
+
+def _traits(shard: Shard) -> dict[str, object]:
+    return {
+        "samples of equal shape": shard.x.shape[1:],
+        # Bytes beside floats are most likely images of which only some were scaled.
+        "samples of one type": "uint8" if shard.x.dtype == np.uint8 else "other numbers",
+        "targets of equal shape": () if shard.y.shape[1:] == (1,) else shard.y.shape[1:],
+        "targets of one type": "texts" if shard.y.dtype.kind in "US" else "numbers",
+    }
 
 
 def _derives_from(value: Any, *names: str) -> bool:
@@ -128,11 +125,16 @@ def _is_single(value: Any) -> bool:
 
 def _shard(value: Any, name: str) -> Shard:
     kind = type(value).__name__
-    if reason := _why_not(value):
-        raise UsageError(name, kind, reason)
+    for refused_kind, allowed in _REFUSED.items():
+        if _derives_from(value, refused_kind):
+            raise UsageError(name, kind, allowed)
     if is_dataset(value) or _has_labelled_items(value):
         items = Items(value, name)
         return Shard(name, kind, items.x, items.y, items.digest, items.is_random, dataset=value)
+    if not isinstance(value, list | tuple):
+        raise UsageError(name, kind, _FORMS)
+    if len(value) != 2:
+        raise UsageError(name, kind, f"{_FORMS}; its length is {len(value)}")
     inputs, targets = value
     try:
         x, y = _arrays(inputs, targets)
@@ -141,19 +143,6 @@ def _shard(value: Any, name: str) -> Shard:
     columns = tuple(column for column in getattr(inputs, "columns", ()) if isinstance(column, str))
     columns = columns if x.shape[1:] == (len(columns),) else ()
     return Shard(name, "(x, y)", x, y, digest_of([x, y]), columns=columns)
-
-
-def _why_not(value: Any) -> str:
-    """Why a value is no shard; '' if it may be one."""
-    if _derives_from(value, "DataLoader"):
-        return "pass its `.dataset`; healmpi makes the batches, see learner.batch_size"
-    if _derives_from(value, "IterableDataset"):
-        return "expected a Dataset with __len__ and __getitem__, since nodes read samples by index, which an IterableDataset does not allow"
-    if is_dataset(value) or _has_labelled_items(value):
-        return ""
-    if isinstance(value, list | tuple):
-        return "" if len(value) == 2 else f"{_FORMS}; its length is {len(value)}"
-    return _FORMS
 
 
 def _arrays(inputs: Any, targets: Any) -> tuple[np.ndarray, np.ndarray]:

@@ -143,6 +143,5 @@ class InPython(UserData):
         """The samples; those of Datasets are not read yet."""
         from healmpi.datasets.arrays import in_python
 
-        return in_python.load(
-            Reading.of(self, "python", self.settings, self.refused), self.parts, seed
-        )
+        reading = Reading.of(self, "python", self.settings, self.refused)
+        return in_python.load(reading, self.parts, seed)

@@ -1,6 +1,6 @@
 """Turns texts into what the model reads: tokens with their mask, or the words that occur in them."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.datasets.assembly import Meaning, Part, divided
-from healmpi.datasets.data import MASK, TYPES, Dataset, Owned, dataset
+from healmpi.datasets.data import MASK, TYPES, Dataset
 from healmpi.datasets.lazy_rows import MOST_HELD_VALUES, selected
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.sentences import words
@@ -20,9 +20,6 @@ from healmpi.settings import plural
 
 Texts = Sequence[Sequence[str]]
 """The text of each sample, in one column; or in two, for pairs of sentences."""
-
-Split = Callable[[np.ndarray, Mapping[str, np.ndarray]], Dataset]
-"""Creates the data set from a row for each sample and its extras, as `data.split` does."""
 
 _AT_ONCE = 256  # texts in one call of a tokenizer
 
@@ -50,21 +47,24 @@ def dataset_of_texts(reading: Reading, part: Part, meaning: Meaning, seed: int) 
     numbers: dict[tuple[str, ...], int] = {}
     rows = np.array([numbers.setdefault(row, len(numbers)) for row in zip(*texts, strict=True)])
     keys = copies.keys_of(rows, part.y) if len(numbers) >= copies.FEWEST_DIFFERENT else None
-    is_public = False if part.owners is None else part.owners < 0
 
     def split(x: np.ndarray, extras: Mapping[str, np.ndarray]) -> Dataset:
         return divided(reading, [part._replace(x=x, extras=extras)], meaning, seed, keys)
 
+    indices = np.arange(len(rows))[:, None]  # they stand for texts that are encoded after the split
     named = tokenizer_of(reading)
     tokenizer = named.load() if named else None
     if reading.wanted == TOKENS:
-        data, text_count = _documents(reading, texts, tokenizer, split)
-        detail = f", from {plural(text_count, 'text')}"
+        uncut = split(indices, {})
+        data = _documents(reading, texts, tokenizer, uncut, meaning)
+        detail = f", from {plural(sum(uncut.sizes), 'text')}"
     elif reading.keeps_tokens:
-        data = _padded(reading, texts, tokenizer, split, is_public)
+        padded = _padded(reading, texts, tokenizer)
+        data = split(padded.x, padded.extras)
+        data = data.noting(_truncated(reading, padded.is_truncated, part.owners))
         detail = ""
     else:
-        data = _bags(texts, tokenizer, split)
+        data = _bags(texts, tokenizer, split(indices, {}))
         detail = ", each a feature of 0 or 1"
         if reading.settings.context != CONTEXT:
             data = data.noting("data.context has no effect, since this model gets all words")
@@ -82,12 +82,6 @@ def dataset_of_texts(reading: Reading, part: Part, meaning: Meaning, seed: int) 
     return replace(data, source=source, encoding=facts)
 
 
-def _split_indices(split: Split, count: int) -> tuple[Dataset, np.ndarray, np.ndarray]:
-    """A data set in which indices stand for the texts, and its training and test indices."""
-    data = split(np.arange(count)[:, None], {})
-    return data, data.train_x[:].ravel(), data.test_x[:].ravel()
-
-
 def _ids(tokenizer: Any, texts: Texts) -> Iterator[list[int]]:
     """All tokens of each sample."""
     for first in range(0, len(texts[0]), _AT_ONCE):
@@ -95,15 +89,14 @@ def _ids(tokenizer: Any, texts: Texts) -> Iterator[list[int]]:
         yield from tokenizer(*block, verbose=False)["input_ids"]
 
 
-def _bags(texts: Texts, tokenizer: Any, split: Split) -> Dataset:
-    """For models that read numbers: whether each word occurs. Long texts are not truncated."""
+def _bags(texts: Texts, tokenizer: Any, data: Dataset) -> Dataset:
+    """For models that read numbers: whether each word occurs, in place of each text's index."""
     if tokenizer is None:
         x = words.bags([map(words.numbers_of, column) for column in texts])
     else:
         x = words.bags([_ids(tokenizer, [column]) for column in texts])
-    data, train_rows, test_rows = _split_indices(split, len(x))
-    train_x = selected(x, train_rows)
-    test_x = selected(x, test_rows)
+    train_x = selected(x, data.train_x[:].ravel())
+    test_x = selected(x, data.test_x[:].ravel())
     if x.size <= MOST_HELD_VALUES:
         train_x = train_x[:]
         test_x = test_x[:]
@@ -121,9 +114,7 @@ class _Rows(NamedTuple):
     is_truncated: np.ndarray
 
 
-def _padded(
-    reading: Reading, texts: Texts, tokenizer: Any, split: Split, is_public: np.ndarray | bool
-) -> Dataset:
+def _padded(reading: Reading, texts: Texts, tokenizer: Any) -> _Rows:
     """A row of `data.context` tokens for each sample."""
     context = reading.settings.context
     if tokenizer is None:
@@ -138,22 +129,17 @@ def _padded(
     if is_empty.any():
         problem = f"it finds no token in {plural(int(is_empty.sum()), 'text')}; remove these"
         raise reading.settings.refusal("tokenizer", problem)
-    data = split(rows.x, rows.extras)
-    return data.noting(_truncated(reading, rows.is_truncated, is_public))
+    return rows
 
 
-def _truncated(reading: Reading, is_truncated: np.ndarray, is_public: np.ndarray | bool) -> str:
+def _truncated(reading: Reading, is_truncated: np.ndarray, owners: np.ndarray | None) -> str:
     """A note that counts the truncated texts of all ranks; '' if there are none."""
     truncated_and_all = np.stack([is_truncated, np.ones_like(is_truncated)])
-    public = (truncated_and_all & is_public).sum(axis=1)
+    public = 0 if owners is None else truncated_and_all[:, owners < 0].sum(axis=1)
     own = truncated_and_all.sum(axis=1) - public
     truncated, texts = (reading.peers.total("numbers of truncated texts", own) + public).tolist()
-    if not truncated:
-        return ""
-    return (
-        f"{truncated} of {plural(texts, 'text')} {'is' if truncated == 1 else 'are'} truncated to "
-        f"data.context = {reading.settings.context} tokens"
-    )
+    what = f"{truncated} of {plural(texts, 'text')} {'is' if truncated == 1 else 'are'} truncated"
+    return f"{what} to data.context = {reading.settings.context} tokens" if truncated else ""
 
 
 def _padded_tokens(texts: Texts, context: int, tokenizer: Any) -> _Rows:
@@ -208,81 +194,46 @@ def _padded_words(texts: Texts, context: int) -> _Rows:
 # Texts whose own tokens are the targets.
 
 
-class _Vocabulary(NamedTuple):
-    """The number of different tokens, the one that pads, and the characters if these are the tokens."""
-
-    size: int
-    pad: int
-    letters: tuple[str, ...] = ()
-
-
-class _Pieces(NamedTuple):
-    """Tokens and next tokens, int64 [samples, context], and the number of samples of each text."""
-
-    x: np.ndarray
-    y: np.ndarray
-    counts: np.ndarray
-
-
-def _documents(reading: Reading, texts: Texts, tokenizer: Any, split: Split) -> tuple[Dataset, int]:
-    """Cut each text into samples, which all lie in the same part. Also counts the texts."""
-    context = reading.settings.context
-    tokens, vocabulary = _all_tokens(reading, texts, tokenizer)
-    uncut, train_rows, test_rows = _split_indices(split, len(tokens))
-    train = _pieces([tokens[row] for row in train_rows], context, vocabulary.pad)
-    test = _pieces([tokens[row] for row in test_rows], context, vocabulary.pad)
-    if not reading.peers.any("checks", [len(train.x) > 0, len(test.x) > 0]).all():
+def _documents(
+    reading: Reading, texts: Texts, tokenizer: Any, uncut: Dataset, meaning: Meaning
+) -> Dataset:
+    """Cut each text into samples, which all lie in one part. uncut: has the texts' indices."""
+    if tokenizer is None:
+        tokens, letters = _characters(reading, texts)
+        meaning = replace(meaning, classes=len(letters), labels=letters)
+    else:
+        tokens = [np.array(ids, np.int32) for ids in _ids(tokenizer, texts)]
+        meaning = replace(meaning, classes=len(tokenizer), labels=())
+    pad = 0 if tokenizer is None else tokenizer.pad_token_id
+    parts = [
+        _pieces([tokens[row] for row in x[:].ravel()], owners, reading.settings.context, pad)
+        for x, owners in ((uncut.train_x, uncut.owners), (uncut.test_x, uncut.test_owners))
+    ]
+    if not reading.peers.any("checks", [len(part.x) > 0 for part in parts]).all():
         allowed = "expected training texts and test texts of at least two tokens"
         raise reading.settings.refusal("text", allowed)
-
-    owned = None
-    if uncut.owners is not None and uncut.test_owners is not None:
-        train_owners = np.repeat(uncut.owners, train.counts)
-        test_owners = np.repeat(uncut.test_owners, test.counts)
-        owned = Owned(uncut.owner_names, train_owners, test_owners, uncut.sites)
-    data = dataset(
-        uncut.name,
-        train.x,
-        train.y,
-        test.x,
-        test.y,
-        classes=vocabulary.size,
-        labels=vocabulary.letters,
-        source=uncut.source,
-        owned=owned,
-    )
-    data = replace(
-        data,
-        train_extras={MASK: train.y != IGNORED},
-        test_extras={MASK: test.y != IGNORED},
-        is_drawn=uncut.is_drawn,
-        notes=uncut.notes,
-    )
-    return data, sum(uncut.sizes)
+    drawn = {"is_drawn": uncut.is_drawn}
+    meaning = replace(meaning, owners=uncut.owner_names, notes=uncut.notes, further=drawn)
+    return divided(reading, parts, meaning, seed=0)
 
 
-def _all_tokens(
-    reading: Reading, texts: Texts, tokenizer: Any
-) -> tuple[list[np.ndarray], _Vocabulary]:
-    """The tokens of each sample as int32; without a tokenizer, its characters."""
-    if tokenizer is not None:
-        tokens = [np.array(ids, np.int32) for ids in _ids(tokenizer, texts)]
-        return tokens, _Vocabulary(len(tokenizer), pad=tokenizer.pad_token_id)
+def _characters(reading: Reading, texts: Texts) -> tuple[list[np.ndarray], list[str]]:
+    """The characters of each sample as int32, and those that these numbers stand for."""
     documents = ["\n".join(sentences) for sentences in zip(*texts, strict=True)]
-    letters = tuple(reading.peers.union("characters", set[str]().union(*documents)))
+    letters = reading.peers.union("characters", set[str]().union(*documents))
     numbers = {letter: number for number, letter in enumerate(letters)}
-    tokens = [np.fromiter(map(numbers.__getitem__, text), np.int32) for text in documents]
-    return tokens, _Vocabulary(len(letters), pad=0, letters=letters)
+    return [np.fromiter(map(numbers.__getitem__, text), np.int32) for text in documents], letters
 
 
-def _pieces(texts: Sequence[np.ndarray], context: int, pad: int) -> _Pieces:
+def _pieces(texts: Sequence[np.ndarray], owners: np.ndarray | None, context: int, pad: int) -> Part:
+    """Tokens and next tokens, int64 [samples, context]. owners: of each text."""
     # The first token of a text is no target.
     lengths = np.array([max(0, len(text) - 1) for text in texts], np.int64)
     counts = (lengths + context - 1) // context
     starts = (np.cumsum(counts) - counts) * context
-    x = np.full(counts.sum() * context, pad, np.int64)
-    y = np.full(len(x), IGNORED, np.int64)
+    x = np.full((counts.sum(), context), pad, np.int64)
+    y = np.full(x.shape, IGNORED, np.int64)
     for text, start, length in zip(texts, starts, lengths, strict=True):
-        x[start : start + length] = text[:-1]
-        y[start : start + length] = text[1:]
-    return _Pieces(x.reshape(-1, context), y.reshape(-1, context), counts)
+        x.flat[start : start + length] = text[:-1]
+        y.flat[start : start + length] = text[1:]
+    return Part(x, y, None if owners is None else owners.repeat(counts), {MASK: y != IGNORED})

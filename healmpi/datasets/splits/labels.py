@@ -20,8 +20,6 @@ _FEW = 5
 
 _SHOWN = 5  # number of labels in a message
 
-_TEST = 1  # the row of the test part among the counts of both parts
-
 _SYNONYMS = (
     {"1", "true", "t", "yes", "y", "ja", "j", "oui", "si", "positive", "positiv", "pos"},
     {"0", "-1", "false", "f", "no", "n", "nein", "non", "negative", "negativ", "neg"},
@@ -48,29 +46,23 @@ def compare(data: Dataset) -> list[str]:
 
 
 def _counts_of_all_ranks(data: Dataset) -> tuple[np.ndarray, np.ndarray]:
-    """`_counts` for the training and the test part, and for the owners."""
-    targets = data.train_y, data.test_y
-    parts = np.concatenate([_counts(data, y, np.zeros(len(y), np.int64), 1) for y in targets])
-    owners = parts[:0]
-    if data.owners is not None:
-        owners = _counts(data, data.train_y, data.owners, len(data.owner_names))
-        if data.test_owners is not None:
-            owners += _counts(data, data.test_y, data.test_owners, len(owners))
+    """Number of samples with each label: in the training and the test part, and of each owner."""
+    train = _counts(data, data.train_y, data.owners)
+    test = _counts(data, data.test_y, data.test_owners)
     if data.census is not None:
-        assert data.test_owners is not None
         # Each rank has the samples of a public test file, which count once.
-        public = _counts(data, data.test_y, np.where(data.test_owners < 0, _TEST, -1), len(parts))
-        parts = data.peers.total("numbers of samples", parts - public) + public
-        owners = data.peers.total("numbers of samples", owners)
-    return parts, owners
+        train[1:], test[1:] = data.peers.total(
+            "numbers of samples", np.stack([train[1:], test[1:]])
+        )
+    return np.stack([train.sum(axis=0), test.sum(axis=0)]), (train + test)[1:]
 
 
-def _counts(data: Dataset, y: np.ndarray, groups: np.ndarray, count: int) -> np.ndarray:
-    """Number of samples with each label: int64 [count, labels]. groups: -1 for none."""
+def _counts(data: Dataset, y: np.ndarray, owners: np.ndarray | None) -> np.ndarray:
+    """Number of samples with each label: int64 [1 + owners, labels]. Row 0: those of no owner."""
     width = data.classes or math.prod(y.shape[1:])
     rows, labels = (np.arange(len(y)), y) if data.has_classes else np.nonzero(y.reshape(-1, width))
-    counts = np.bincount((groups[rows] + 1) * width + labels, minlength=(count + 1) * width)
-    return counts.reshape(-1, width)[1:]
+    cells = labels if owners is None else (owners[rows] + 1) * width + labels
+    return np.bincount(cells, minlength=(len(data.owner_names) + 1) * width).reshape(-1, width)
 
 
 def plain(name: str) -> str:
