@@ -21,10 +21,12 @@ def loaded(peers: Peers, load: Callable[[], Dataset], has_files: bool) -> Datase
     - load: reads and checks this rank's files; it is not called on a rank without files, which gets
       a data set without samples
     """
-    # A rank without files gets what the readers of the others send, so it must know their records.
-    import healmpi.datasets.arrays.files
-    import healmpi.datasets.tables.questions
-    import healmpi.datasets.tables.summary  # noqa: F401
+    if not has_files:
+        # This rank gets what the readers of the others send, so it must know their records.
+        import healmpi.datasets.arrays.files
+        import healmpi.datasets.tables.cells
+        import healmpi.datasets.tables.questions
+        import healmpi.datasets.tables.summary  # noqa: F401
 
     data = None
     with peers.together(is_idle=not has_files):

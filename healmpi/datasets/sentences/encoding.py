@@ -46,7 +46,7 @@ def dataset_of_texts(reading: Reading, part: Part, meaning: Meaning, seed: int) 
     texts = part.x
     numbers: dict[tuple[str, ...], int] = {}
     rows = np.array([numbers.setdefault(row, len(numbers)) for row in zip(*texts, strict=True)])
-    keys = copies.keys_of(rows, part.y) if len(numbers) >= copies.FEWEST_DIFFERENT else None
+    keys = copies.keys_of(rows, part.y)
 
     def split(x: np.ndarray, extras: Mapping[str, np.ndarray]) -> Dataset:
         return divided(reading, [part._replace(x=x, extras=extras)], meaning, seed, keys)

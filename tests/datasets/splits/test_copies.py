@@ -114,6 +114,16 @@ def test_ranks_with_files_of_their_own_get_the_split_of_one_process(tmp_path, ki
     assert not rows_of(data.train_x[data.owners == 0]) & rows_of(data.test_x[data.test_owners == 0])
 
 
+def test_the_split_of_an_owners_sentences_does_not_depend_on_the_other_files_of_its_rank(tmp_path):
+    """Ulm has 15 different sentences, each with both labels."""
+    folder = tmp_path / "all"
+    folder.mkdir()
+    for name, rows in {"Bonn": range(15, 200), "Ulm": [*range(15)] * 6}.items():
+        lines = [f"{SENTENCES[row]},{at % 2}" for at, row in enumerate(rows)]
+        (folder / f"{name}.csv").write_text("\n".join(["text,label", *lines]))
+    Folder(Csv, folder).assert_agrees([0, 1])
+
+
 # The user's own test part.
 
 
