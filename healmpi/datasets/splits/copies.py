@@ -21,6 +21,10 @@ FEWEST_DIFFERENT = 20
 _EXPECTED_EQUALS = 0.1
 """Repeats are copies if independent features would give a sample fewer equals than this."""
 
+_FEW_VALUES = 10
+_WIDEST_ANSWERS = 256
+"""`_are_crowded` looks at features with so few values, in samples with at most so many features."""
+
 _COUNTED_VALUES = 2**21
 _FEWEST_COUNTED = 100
 """So many values, of at least so many samples, show how frequent each is."""
@@ -33,7 +37,7 @@ def keys_of(x: Samples, y: Samples) -> np.ndarray:
     if isinstance(x, LazyRows) and x.hashes is not None:
         x = x.hashes(x.in_source(slice(None)))
     width = math.prod(x.shape[1:]) + math.prod(y.shape[1:])
-    factors = np.random.default_rng(0).integers(2**63, size=width, dtype=np.uint64) * 2 + 1
+    factors = _factors(width)
 
     def of_block(samples: np.ndarray, targets: np.ndarray) -> np.ndarray:
         rows = np.ascontiguousarray(samples).reshape(len(samples), -1)
@@ -54,6 +58,8 @@ def first_copies(x: Samples | None, keys: np.ndarray) -> np.ndarray:
         keys, return_index=True, return_inverse=True, return_counts=True
     )
     is_copied = (sizes > 1) & (len(firsts) >= FEWEST_DIFFERENT)
+    if x is not None and is_copied.any() and _are_crowded(x, firsts):
+        is_copied[:] = False
     if x is not None and is_copied.any():
         chances = _chances(x, firsts[is_copied])
         is_copied[is_copied] = len(keys) * chances < _EXPECTED_EQUALS
@@ -103,6 +109,32 @@ def _leaders(x: Samples | None, keys: np.ndarray, rows: np.ndarray) -> np.ndarra
     leaders = np.empty_like(by_index)
     leaders[by_index] = by_index[firsts]
     return leaders
+
+
+def _are_crowded(x: Samples, rows: np.ndarray) -> bool:
+    """Whether most of these samples are equal to another one in all but one answer, such as a vote.
+
+    Samples that come so close to each other also meet by chance. `_chances` does not see that if
+    the features depend on each other.
+    """
+    width = math.prod(x.shape[1:])
+    if width > _WIDEST_ANSWERS:
+        return False
+    values = _bits(x[np.sort(rows)[: _COUNTED_VALUES // width]])
+    factors = _factors(width)
+    keys, different = np.unique(values @ factors, return_index=True)
+    has_neighbour = np.zeros(len(keys), bool)
+    for column, factor in zip(values[different].T, factors, strict=True):
+        if len(np.unique(column)) <= _FEW_VALUES:
+            of_others = keys - column * factor
+            _, groups, sizes = np.unique(of_others, return_inverse=True, return_counts=True)
+            has_neighbour |= sizes[groups] > 1
+    return bool(has_neighbour.mean() > 0.5)
+
+
+def _factors(width: int) -> np.ndarray:
+    """Odd numbers, uint64 [width]. The hash of a row is its product with them."""
+    return np.random.default_rng(0).integers(2**63, size=width, dtype=np.uint64) * 2 + 1
 
 
 def _chances(x: Samples, rows: np.ndarray) -> np.ndarray:
