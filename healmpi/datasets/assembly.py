@@ -9,7 +9,7 @@ import numpy as np
 from healmpi.datasets import lazy_rows, mismatches
 from healmpi.datasets.census import Sites
 from healmpi.datasets.data import Dataset, Owned, dataset, split
-from healmpi.datasets.lazy_rows import selected
+from healmpi.datasets.lazy_rows import joined, selected
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.summaries import first_of
 
@@ -30,6 +30,20 @@ class Part(NamedTuple):
     is_test: np.ndarray | None = None
     x_name: str = "x"
     y_name: str = "y"
+
+    @staticmethod
+    def joined(parts: Sequence[Part]) -> Part:
+        """The samples of parts with the same arrays, one after another."""
+        first = parts[0]
+        if len(parts) == 1:
+            return first
+        owners = [part.owners for part in parts if part.owners is not None]
+        return first._replace(
+            x=joined([part.x for part in parts]),
+            y=joined([part.y for part in parts]),
+            owners=np.concatenate(owners) if owners else None,
+            extras={name: joined([part.extras[name] for part in parts]) for name in first.extras},
+        )
 
     def only(self, is_chosen: np.ndarray) -> Part:
         """Some of the samples. is_chosen: bool [samples]."""
@@ -78,8 +92,7 @@ def assemble(reading: Reading, parts: Sequence[Part], meaning: Meaning, seed: in
         # No image may fail to decode during the run. Scaling reads the others.
         for _ in lazy_rows.blocks(data.test_x, len(data.test_x)):
             pass
-    is_read = data.train_x.dtype != np.int64 and not lazy_rows.may_vary(data.train_x)
-    return data.with_scaling() if is_read else data
+    return data.with_scaling() if data.can_be_measured else data
 
 
 def divided(
@@ -122,5 +135,5 @@ def divided(
         data = replace(data, train_extras=train.extras, test_extras=test.extras)
     remaining = set(data.owner_names)
     lost = first_of([name for name in meaning.owners if name not in remaining])
-    lost = lost and f"owners without a training sample get no node: {lost}"
-    return replace(data, **meaning.further).noting(*meaning.notes, lost)
+    note = f"owners without a training sample get no node: {lost}" if lost else ""
+    return replace(data, **meaning.further).noting(*meaning.notes, note)

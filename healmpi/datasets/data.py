@@ -4,7 +4,6 @@ Samples stay in the type in which they are stored; only `Dataset.scaled` creates
 also be read only when they are needed (lazy_rows.py), as may targets that are tokens.
 """
 
-import functools
 import math
 import os.path
 from collections.abc import Callable, Mapping, Sequence
@@ -221,7 +220,7 @@ class Dataset:
 
     def _check_samples(self, part: str, x: Samples) -> None:
         is_like_training = x.dtype == self.train_x.dtype and x.shape[1:] == self.train_x.shape[1:]
-        is_filled = x.size or self.census is not None
+        is_filled = x.size or self.census is not None or self.peers.is_local
         if x.dtype not in (np.uint8, np.float32, np.int64) or not (is_like_training and is_filled):
             raise ValueError(
                 f"{part}_x is {x.dtype} {x.shape}; it must be a non-empty uint8 or float32 array "
@@ -242,7 +241,7 @@ class Dataset:
         if isinstance(y, FixedRows) and y.known is not None:
             return  # a share of targets that were checked
         if y.ndim == 2 and y.min() == IGNORED:
-            y = _counting_extremes(y)
+            y = lazy_rows.gathered(_counting_extremes, y)
             if not len(y):
                 raise ValueError(f"{part}_y must have a target that is not {IGNORED}")
         if y.min() < 0 or y.max() >= self.classes:
@@ -278,6 +277,11 @@ class Dataset:
     def may_vary(self) -> bool:
         """Whether the training or the test samples may differ from read to read."""
         return may_vary(self.train_x) or may_vary(self.test_x)
+
+    @property
+    def can_be_measured(self) -> bool:
+        """Whether the training samples are no tokens, and the same in each read."""
+        return self.train_x.dtype != np.int64 and not may_vary(self.train_x)
 
     @property
     def has_tokens(self) -> bool:
@@ -362,7 +366,7 @@ class Dataset:
                 letters=self.letters,
                 sites=self.sites,
                 measures=False,
-                is_benchmark=self.is_benchmark,
+                is_benchmark=self.is_benchmark or self.is_running_text,
             )
             if self.train_gaps is not None:
                 divided = divided.with_gaps_filled()
@@ -483,13 +487,9 @@ def _selected_extras(extras: Mapping[str, np.ndarray], rows: np.ndarray) -> dict
 
 
 def _counting_extremes(y: np.ndarray) -> np.ndarray:
-    """Some of the targets other than IGNORED, among them the least and the largest."""
-
-    def of_block(block: np.ndarray) -> np.ndarray:
-        counting = block[block != IGNORED]
-        return np.array([counting.min(), counting.max()]) if len(counting) else counting
-
-    return lazy_rows.gathered(of_block, y)
+    """The least and the largest of the targets other than IGNORED; empty if there are none."""
+    counting = y[y != IGNORED]
+    return np.array([counting.min(), counting.max()]) if len(counting) else counting
 
 
 def split(
@@ -539,12 +539,10 @@ def split(
         train, test, note = _drawn(name, as_written(x, letters), owners, test_fraction, order)
 
     if is_test is None and not (note or is_benchmark) and lazy_rows.can_be_held(x):
-        drawn = np.concatenate([test, train])
         if keys is None:
             train, test = copies.regrouped(x, copies.keys_of(x, y), owners, train, test)
         else:
             train, test = copies.regrouped(None, keys, owners, train, test)
-        corrections.record(corrections.COPIES, (drawn != np.concatenate([test, train])).any())
     data = dataset(
         name,
         train_x=selected(x, train),
@@ -656,8 +654,7 @@ def dataset(
 
     Lazy samples that may vary are not read, so they are scaled only after `Dataset.with_scaling`.
     """
-    unscaled = functools.partial(
-        Dataset,
+    data = Dataset(
         name=name,
         train_x=train_x,
         train_y=train_y,
@@ -669,30 +666,29 @@ def dataset(
         std=np.ones((), np.float32),
         labels=tuple(labels),
         source=source,
+        sites=owned.sites if owned else None,
     )
-    if owned is None:
-        data = unscaled()
-    elif owned.sites is None or not owned.sites.peers.is_local:
-        data = unscaled(sites=owned.sites).owned_by(owned.names, owned.train, owned.test)
-    else:
-        test_owners = np.full(len(test_y), -1) if owned.test is None else owned.test
-        has_classes = train_y.ndim == 1 and train_y.dtype == np.int64
-        counts = census.take(
-            owned.sites.peers,
-            owned.names,
-            classes=classes if has_classes else 0,
-            train=(train_y, owned.train),
-            test=(test_y, test_owners),
-        )
-        data = unscaled(
-            owners=owned.train,
-            owner_names=tuple(owned.names),
-            test_owners=test_owners,
-            sites=owned.sites,
-            census=counts,
-        )
-    is_read = train_x.dtype != np.int64 and not may_vary(train_x)
-    return data.with_scaling() if is_read and measures else data
+    if owned and data.peers.is_local:
+        data = _with_census(data, owned)
+    elif owned:
+        data = data.owned_by(owned.names, owned.train, owned.test)
+    return data.with_scaling() if measures and data.can_be_measured else data
+
+
+def _with_census(data: Dataset, owned: Owned) -> Dataset:
+    """The samples of this rank with their owners, and with the numbers of those of all ranks."""
+    test_owners = np.full(len(data.test_y), -1) if owned.test is None else owned.test
+    counts = census.take(
+        data.peers,
+        owned.names,
+        classes=data.classes if data.has_classes else 0,
+        train=(data.train_y, owned.train),
+        test=(data.test_y, test_owners),
+    )
+    names = tuple(owned.names)
+    return replace(
+        data, owners=owned.train, owner_names=names, test_owners=test_owners, census=counts
+    )
 
 
 # Options that several data sets share.
