@@ -34,25 +34,26 @@ CLEAN = X[500:], Y[500:]
 
 
 @pytest.mark.parametrize(
-    ("test", "validation", "expected"),
+    ("test", "expected"),
     [
-        (None, 0, ["the held-out samples have the random"]),
-        (None, 0.2, ["the validation samples have the random"]),
-        (CLEAN, 0, []),
-        (CLEAN, 0.2, ["the validation samples have the random"]),
-        (Jittered(slice(500, None)), 0, ["test has random transforms, which can"]),
+        (CLEAN, []),
+        (Jittered(slice(500, None)), ["test has random transforms, which can"]),
     ],
 )
-def test_each_run_says_if_its_scored_samples_have_random_transforms(
-    test, validation, expected, capsys
-):
-    options = SHORT | {"data.validation_fraction": validation}
+def test_each_run_says_if_its_scored_samples_have_random_transforms(test, expected, capsys):
     for _ in range(2):
-        healmpi.Experiment(options, model=linear, train=Jittered(), test=test).run(progress=False)
+        healmpi.Experiment(SHORT, model=linear, train=Jittered(), test=test).run(progress=False)
         notes = [line for line in capsys.readouterr().err.splitlines() if "transforms" in line]
         assert len(notes) == len(expected) and all(
             map(str.__contains__, notes, expected, strict=True)
         )
+
+
+@pytest.mark.parametrize(("test", "validation"), [(None, 0), (None, 0.2), (CLEAN, 0.2)])
+def test_samples_with_random_transforms_are_not_held_out(test, validation):
+    options = SHORT | {"data.validation_fraction": validation}
+    with pytest.raises(healmpi.UsageError, match=r"held-out samples would have \w+ random"):
+        healmpi.Experiment(options, model=linear, train=Jittered(), test=test).run(progress=False)
 
 
 class Constant(nn.Linear):

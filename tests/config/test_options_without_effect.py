@@ -347,7 +347,7 @@ def test_an_experiment_notes_a_test_fraction_beside_test_data(capsys):
     options = {"run.cycles": 1, "model.name": "logistic", "data.test_fraction": 0.5}
     Experiment(options, train=samples).run(progress=False)
     assert "no effect" not in capsys.readouterr().err
-    Experiment(options, train=samples, test=samples).run(progress=False)
+    Experiment(options, train=samples, test=(samples[0] + 0.5, samples[1])).run(progress=False)
     assert "healmpi: note: data.test_fraction has no effect" in capsys.readouterr().err
 
 

@@ -195,15 +195,13 @@ def test_a_stopped_suite_resumes_either_way_with_the_same_bits(
 
 @pytest.mark.mpi
 def test_the_notes_and_failures_of_other_ranks_are_printed_once(tmp_path):
-    (tmp_path / "guessed.csv").write_text("a,b\n" + "1.5,x\n2.5,y\n" * 30)
+    (tmp_path / "gaps.csv").write_text("a,b\n" + "1.5,x\n2.5,y\n" * 30 + ",x\n" * 9)
     (tmp_path / "bad.csv").write_text("a,b,label\n1,2,0\n1,2\n")
-    files = "".join(
-        f'[axes.file.{name}.data]\nfile = "{name}.csv"\n' for name in ("bad", "guessed")
-    )
+    files = "".join(f'[axes.file.{name}.data]\nfile = "{name}.csv"\n' for name in ("bad", "gaps"))
     write(tmp_path, "[base.run]\nnodes = 3\ncycles = 2\n[axes]\nseed = [1, 2]\n" + files)
     done = healmpi_mpi("openmpi", 4, "suite", "s.toml", "-o", "out", cwd=tmp_path)
     assert done.code == 1 and "4 experiments: 2 valid, 0 invalid, 2 failed" in done.out, done
-    assert done.err.count("note: the labels are column 2") == done.err.count("has failed") == 1
+    assert done.err.count("note: empty cells remove 9") == done.err.count("has failed") == 1
 
 
 @pytest.mark.mpi

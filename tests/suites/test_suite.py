@@ -479,11 +479,17 @@ def test_a_data_file_that_cannot_be_used_is_reported_once(tmp_path):
     bad = '[axes.file.bad.data]\nfile = "bad.csv"\ndataset = "csv"\n'
     text = written(tmp_path, TINY.replace("samples = 60\n", "") + bad)
     done = healmpi("suite", text, "-o", "out", cwd=tmp_path)
-    assert done.code == 2 and done.err.count("bad.csv: ") == 1 and "bad.csv" not in done.out
+    assert (
+        done.code == 2 and done.err.count("line 3 has 2 columns") == 1 and "bad.csv" not in done.out
+    )
     assert "none of the 8 experiments could start" in done.err
     text = written(tmp_path, TINY.replace("samples = 60\n", "") + bad + "[axes.file.good]\n")
     done = healmpi("suite", text, "-o", "out", "--only", "heal-none-*-s1", cwd=tmp_path)
-    assert done.code == 1 and done.err.count("bad.csv: ") == 1 and done.out.count("bad.csv: ") == 1
+    assert (
+        done.code == 1
+        and done.err.count("line 3 has 2 columns") == 1
+        and done.out.count("line 3 has 2 columns") == 1
+    )
     assert done.out.splitlines()[-1] == "2 experiments: 1 valid, 0 invalid, 1 failed"
 
 

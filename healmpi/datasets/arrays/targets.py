@@ -93,7 +93,7 @@ def _labels(reading: Reading, part: Part) -> np.ndarray:
         y.shape == (len(part.x),),
         f"expected one label per sample, as an array with one axis or one-hot; {part.y_name} "
         f"has the shape {part.y.shape}; for several targets per sample, "
-        "set task.name = 'multi-label' or 'regression'",
+        "set task.name = 'multi-label' or 'regression'; masks need a task of your own",
     )
     return as_text(y) if y.dtype.kind == "S" else y
 

@@ -10,6 +10,7 @@ import healmpi
 from healmpi.learning.tasks.classification import Classification
 
 X = torch.randn(64, 5, generator=torch.Generator().manual_seed(0))
+TESTED = 0.9 * X
 CLASSES = X[:, :3].argmax(1)
 FLAGS = (X[:, :3] > 0).float()
 RATE = 0.5
@@ -54,7 +55,12 @@ class Net(nn.Module):
 
 def trained(ending, y, options=None, scale=1.0, **objects):
     experiment = healmpi.Experiment(
-        ONE_STEP, options, model=lambda: Net(ending, scale), train=(X, y), test=(X, y), **objects
+        ONE_STEP,
+        options,
+        model=lambda: Net(ending, scale),
+        train=(X, y),
+        test=(TESTED, y),
+        **objects,
     )
     return experiment.run(progress=False)
 
@@ -65,7 +71,7 @@ def assert_is_one_step_of(loss_of, result):
     loss_of(layer(X)).backward()
     torch.optim.SGD(layer.parameters(), RATE).step()
     torch.testing.assert_close(result.model().layer.weight, layer.weight, atol=1e-4, rtol=0)
-    assert result.figures["loss_mean"] == pytest.approx(loss_of(layer(X)).item(), abs=1e-4)
+    assert result.figures["loss_mean"] == pytest.approx(loss_of(layer(TESTED)).item(), abs=1e-4)
 
 
 def cross_entropy(z):
@@ -110,7 +116,7 @@ def test_probabilities_of_several_labels_get_bce_and_the_threshold_one_half(endi
         return functional.binary_cross_entropy(ENDINGS[ending](z, True), FLAGS)
 
     assert_is_one_step_of(binary_cross_entropy, result)
-    chosen = result.model()(X) > 0.5
+    chosen = result.model()(TESTED) > 0.5
     f1 = 2 * (chosen * FLAGS).sum() / (chosen.sum() + FLAGS.sum())
     assert result.figures["f1_mean"] == pytest.approx(f1.item(), abs=1e-4)
 

@@ -110,11 +110,15 @@ def loss_of(network, kind: str, padded: bool = False) -> float:
 
 
 def options_for(model: Path | str, kind: str, padded: bool = False, names=(0, 1, 2)) -> list[str]:
-    """Write `texts` into the current folder. Returns the options of a short run with them."""
+    """Write `texts` as the test part, and with other first tokens as the training part.
+
+    Returns the options of a short run with them.
+    """
     tokens, classes = texts(padded)
     arrays = {"tokens": tokens} | ({"attention_mask": tokens != PAD} if padded else {})
     arrays |= {} if kind == CAUSAL else {"y": np.array(names)[classes]}
     parts = {f"{name}_{part}": one for name, one in arrays.items() for part in ("train", "test")}
+    parts["tokens_train"] = np.column_stack([np.roll(tokens[:, 0], 1), tokens[:, 1:]])
     np.savez("texts.npz", **parts)
     return [
         *("data.file=texts.npz", "model.name=huggingface", f"model.pretrained={model}"),

@@ -25,11 +25,12 @@ SHORT = "data.context=8", "results.save_models=true"
 
 @pytest.fixture(autouse=True)
 def table(tmp_path, monkeypatch):
-    """The training and the test part have the same texts."""
+    """The test part has TEXTS, and the training part has them with another first word."""
     monkeypatch.chdir(tmp_path)
     rows = [*zip(TEXTS, TEXTS[::-1], MOODS, range(30), strict=True)]
     with open("set.csv", "w", newline="") as file:
-        lines = [(*row, part) for part in ("train", "test") for row in rows]
+        lines = [(f"drab {text[5:]}", *others, "train") for text, *others in rows]
+        lines += [(*row, "test") for row in rows]
         csv.writer(file).writerows([("text", "answer", "label", "stars", "split"), *lines])
 
 
