@@ -51,7 +51,8 @@ def test_splits_that_number_their_classes_differently_are_matched_by_name():
     test = rows(columns, topic=datasets.ClassLabel(names=NAMES[::-1]))
     folder = save(train=topics([0, 1, 2, 3] * 8), test=test)
     data = read(folder=folder)
-    assert data.labels == tuple(NAMES) and data.test_y.tolist() == [3, 2, 1, 0]
+    assert [data.labels[number] for number in data.test_y] == NAMES[::-1]
+    assert [data.labels[number] for number in data.train_y[:4]] == NAMES
 
 
 def test_other_class_columns_are_categories_and_must_not_be_taken_for_the_labels():
