@@ -164,8 +164,8 @@ def moments(
     sums = _sums(peers, topic, x, owners, lambda rows: rows.sum(axis=axis))
     size = sum(count for count, _ in sums) * (1 if per_feature else math.prod(x.shape[1:]))
     mean = np.asarray(sum(total for _, total in sums) / size)
-    squares = _sums(peers, topic, x, owners, lambda rows: ((rows - mean) ** 2).sum(axis=axis))
-    return mean, np.asarray(sum(total for _, total in squares) / size)
+    spreads = _sums(peers, topic, x, owners, lambda rows: ((rows - mean) ** 2).sum(axis=axis))
+    return mean, np.asarray(sum(total for _, total in spreads) / size)
 
 
 def _sums(

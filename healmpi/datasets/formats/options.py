@@ -75,7 +75,7 @@ class CsvSettings(Section):
     dates: tuple[str | int, ...] = option(
         (),
         "Tables: columns that hold dates or times, even if these are few, or digits such as "
-        "20240131 or seconds since 1970. Their features are the time in UTC, and month, weekday and "
+        "20240131, a spreadsheet's day numbers or seconds since 1970. Their features are the time in UTC, and month, weekday and "
         "hour where they vary.",
     )
     date_order: str = option(

@@ -123,7 +123,7 @@ def _about_mark(table: Table, column: Column, index: int) -> Undecided:
     problem = f"the decimal mark of {column} in {table.files.name(index)} is ambiguous"
     if not table.peers.is_local:
         problem += f": {doubt}"
-    mark = "," if "." in doubt.partition(" ")[0] else "."
+    mark = "," if table.pieces[index].separator == ";" else "."
     ways = "set data.decimal to '.' or ','"
     return asking(problem, ways, f"{mark!r} as the decimal mark", decimal=mark)
 

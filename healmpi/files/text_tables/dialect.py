@@ -34,6 +34,9 @@ _FITTING = 0.8
 """A separator must give lines of one width at least this often, relative to the best one."""
 
 _COMMENT = re.compile(r"[#%]+(\s|$)|%|```")
+_OF_UTF_8 = re.compile(rb"[\xc2\xc3][\x80-\xbf]")
+"""Letters such as é in UTF-8. In Windows-1252 they are pairs that no word has, such as Ã©."""
+
 _OTHER_FORMATS = {
     r"version https://git-lfs": "a Git LFS pointer; run 'git lfs pull' to download the file itself",
     r"(?i)\s*<(!doctype html|html|\?xml)": "a web page or XML; download the data file itself",
@@ -172,10 +175,13 @@ def _survey(stream: io.BufferedIOBase) -> tuple[str, int]:
         block += rest
         if block.startswith(codecs.BOM_UTF16_LE):  # its line ends have a second byte
             block += stream.read(len(block) % 2)
-        lines += sum(np.count_nonzero(np.frombuffer(block, np.uint8) == end) for end in b"\r\n")
+        codes = np.frombuffer(block, np.uint8)
+        lines += sum(int(np.count_nonzero(codes == end)) for end in b"\r\n")
         if not (encoding or block.isascii()):
             encoding = encoding_of(block, ("utf_8", "utf_16", "cp1252"))
-    return encoding or "utf_8", int(lines)
+        if encoding == "cp1252" and _OF_UTF_8.search(block):
+            raise UnicodeError("it mixes UTF-8 with another encoding")
+    return encoding or "utf_8", lines
 
 
 def _start(text: Iterator[str]) -> Iterator[str]:
@@ -221,27 +227,30 @@ def _separator(start: Sequence[str]) -> str:
     if declared := re.fullmatch(r'"?sep=([^"\r])"?\s*', start[0]):
         return declared[1]
     text = "".join(start).replace("\t", "\t ")
+    tables = {mark: _filled(start, mark) for mark in SEPARATORS if mark in text}
     bodies = {}
-    for separator in filter(text.__contains__, SEPARATORS):
-        lines = _filled(start, separator)
+    for separator, lines in tables.items():
         if (width := usual_width(lines)) > 1:
             bodies[separator] = [line for line in lines if len(line.cells) == width]
     most = max(map(len, bodies.values()), default=0)
     fitting = [separator for separator, body in bodies.items() if len(body) >= _FITTING * most]
     if len(fitting) < 2:
         return next(iter(fitting), ",")
-    return max(fitting, key=lambda separator: _merit(bodies[separator], separator))
+    return max(fitting, key=lambda mark: _merit(bodies[mark], len(tables[mark]), mark))
 
 
-def _merit(lines: Sequence[Line], separator: str) -> tuple[float, int]:
-    """The share of cells that are numbers, less that of cells with another separator."""
+def _merit(lines: Sequence[Line], all_lines: int, separator: str) -> tuple[bool, float, int]:
+    """A key that is largest for the best separator. lines: those of the usual width.
+
+    Numbers speak for a separator, and cells with another one against it.
+    """
     others = set(SEPARATORS) - {separator, " "}
     cells = [cell for line in lines for cell in line.cells[:50] if cell.strip()]
     texts = [cell for cell in cells if not numbers.is_number(cell)]
     unsplit = sum(not others.isdisjoint(text) for text in texts)
     share = round((len(cells) - len(texts) - unsplit) / max(1, len(cells)), 1)
-    handicap = 0.5 if separator == " " else 0  # spaces also occur within cells
-    return share - handicap, len(lines)
+    share -= 0.5 if separator == " " else 0  # spaces also occur within cells
+    return share > 0 and len(lines) == all_lines, share, len(lines)
 
 
 def _without_titles(head: list[Line]) -> list[Line]:

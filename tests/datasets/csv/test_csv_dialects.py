@@ -168,3 +168,17 @@ def test_arff_can_declare_many_columns(tmp_path):
 def test_a_mistake_in_arff_is_reported_with_its_line(tmp_path, line, reason):
     with pytest.raises(UsageError, match=reason):
         csv(tmp_path, f"{ARFF}{line}\n").load(1)
+
+
+@pytest.mark.parametrize("encodings", [("utf-8", "cp1252"), ("cp1252", "utf-8")])
+@pytest.mark.parametrize("block", [2**20, 100])
+def test_a_file_with_two_encodings_is_refused(tmp_path, monkeypatch, encodings, block):
+    monkeypatch.setattr(dialect, "_HEAD_CHARACTERS", block)
+    halves = (("1.5,red\n2.5,grün\n" * 2000).encode(encoding) for encoding in encodings)
+    with pytest.raises(UsageError, match="text in one of UTF-8, UTF-16 and Windows-1252"):
+        csv(tmp_path, b"a,label\n" + b"".join(halves)).load(1)
+
+
+def test_spaces_can_separate_numbers_with_decimal_commas(tmp_path):
+    text = "a b label\n" + '1,5 "x y" 0\n-2,25 red 1\n' * 10
+    assert rows_of(csv(tmp_path, text).load(1)) == [(-2.25, 1, 0, 1)] * 10 + [(1.5, 0, 1, 0)] * 10

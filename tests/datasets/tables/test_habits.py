@@ -122,6 +122,7 @@ def test_a_dropped_column_may_be_missing_or_extra(tmp_path, alike, owner, save):
 def test_a_doubtful_mark_is_not_taken_from_files_of_another_program(tmp_path):
     folder = hospitals(tmp_path / "all", Ulm=as_csv(sep=";", decimal=",", float_format="%.3f"))
     assert "in Ulm.csv is ambiguous" in refusal(folder=folder)
+    assert refusal(folder=folder).endswith("""--set 'data.decimal=","'""")
     assert_same(read(folder=folder, decimal=","), read(folder=hospitals(tmp_path / "alike")))
 
 

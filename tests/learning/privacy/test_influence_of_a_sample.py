@@ -86,7 +86,7 @@ def sum_in_a_run(folder, model, x, y):
         "learner.weight_decay": 0.0,
     }
     experiment = healmpi.Experiment(
-        options, model=lambda: copy.deepcopy(model), train=(x, y), test=(x[:1], y[:1])
+        options, model=lambda: copy.deepcopy(model), train=(x, y), test=(x.flip(-1), y)
     )
     trained = experiment.run(folder.with_suffix(".h5")).model()
     return (weights_of(model) - weights_of(trained)) * len(y)

@@ -343,7 +343,7 @@ def test_an_exported_folder_has_the_tokenizer_and_knows_its_task():
     (MODEL / "vocab.txt").write_text("[UNK]\n[PAD]\nword\n")
     options, (tokens, _) = tiny.options_for(MODEL, CLASSIFIER), tiny.texts()
     flags = tokens[:, :2] % 2
-    np.savez("texts.npz", tokens_train=tokens, tokens_test=tokens, y_train=flags, y_test=flags)
+    np.savez("texts.npz", tokens_train=tokens, tokens_test=tokens, y_train=1 - flags, y_test=flags)
     reported = tiny.run_and_export(tiny.prepare(*options, "task.name=multi-label"))
     network = tiny.load(CLASSIFIER, Path("exported"))
     assert network.config.problem_type == "multi_label_classification"
