@@ -60,9 +60,7 @@ def as_table(rows: list[tuple[object, ...]], names: str, separator: str = ",") -
 def test_a_column_names_the_owner_of_each_sample(tmp_path):
     file = tmp_path / "a.csv"
     file.write_text(as_table(PATIENTS, "hospital,age,temperature,diagnosis"))
-    with pytest.raises(
-        UsageError, match=r"data\.owner = 1 with data\.partition = 'natural' to give"
-    ):
+    with pytest.raises(UsageError, match=r"needs samples with owners: set data\.owner"):
         read(file=str(file))
     for owner in ("hospital", 1):
         found, parts = read(file=str(file), owner=owner)
@@ -84,30 +82,29 @@ def test_fewer_nodes_than_owners_have_whole_owners_and_more_are_rejected(tmp_pat
         UsageError, match=r"run\.nodes = 4 .*at most 3, the number of sample owners"
     ):
         read(file=str(file), owner="hospital", nodes=4)
-    with pytest.raises(UsageError, match=r"data\.owner = 'hospital' .*data\.label or data\.drop"):
+    with pytest.raises(
+        UsageError, match=r"data\.owner = 'hospital' .*cannot also be in data\.drop"
+    ):
         read(file=str(file), owner="hospital", drop=["hospital"])
 
 
 def test_samples_without_an_owner_are_left_out(tmp_path):
     file = tmp_path / "a.csv"
     rows = [(f"{n % 3 + 9}.0" if n % 7 else "", n % 5, "ab"[n % 2]) for n in range(70)]
-    file.write_text(as_table(rows, "site,age,kind"))
+    file.write_text(as_table(rows, "site,age,label"))
     found, parts = read(file=str(file), owner="site")
     assert found.owner_names == ("9", "10", "11")
     assert sum(map(len, parts)) + len(found.test_y) == 60
     assert "10 samples without an owner" in found.source
 
 
-def test_owners_that_differ_only_in_case_are_rejected_or_kept(tmp_path):
+def test_owners_that_differ_only_in_case_are_one_unless_they_are_kept(tmp_path):
     file = tmp_path / "a.csv"
     rows = [
         (name.upper() if at % 9 == 0 else name, *row) for at, (name, *row) in enumerate(PATIENTS)
     ]
     file.write_text(as_table(rows, "hospital,age,temperature,diagnosis"))
-    with pytest.raises(
-        UsageError, match=r"the owners '.*' differ only .*data\.keep = \[1\] to treat"
-    ):
-        read(file=str(file), owner="hospital")
+    assert_ages_by_node(*read(file=str(file), owner="hospital"))
     found, _ = read(file=str(file), owner="hospital", keep=["hospital"])
     assert len(found.owner_names) > 3 and found.input_shape == (2,)
 

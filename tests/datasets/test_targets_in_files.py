@@ -43,7 +43,7 @@ def rows(data: Dataset) -> list[tuple[float, ...]]:
 
 def test_a_column_of_numbers_is_predicted_by_regression(tmp_path):
     with pytest.raises(
-        UsageError, match=r"31000\.5; set task\.name = 'regression' to predict numbers"
+        UsageError, match=r"not whole, .*; set task\.name = 'regression' to predict numbers"
     ):
         read(tmp_path, HOUSES, label="price")
     found = read(tmp_path, HOUSES, label="price", task_name="regression")
@@ -58,22 +58,22 @@ def test_several_columns_are_predicted(tmp_path):
     found = read(tmp_path, HOUSES, label=["price", 1], task_name="regression")
     assert found.labels == ("price", "rooms") and found.train_y.shape == (36, 2)
     assert np.array_equal(found.train_y[:, 0], found.train_y[:, 1] * 31000.5)
-    with pytest.raises(UsageError, match=r"one column, since .* task\.name = 'regression' or"):
+    with pytest.raises(
+        UsageError, match=r"one column or one-hot columns, .* task\.name = 'regression' or"
+    ):
         read(tmp_path, HOUSES, label=["price", 1])
     with pytest.raises(UsageError, match="a list of different columns"):
         read(tmp_path, HOUSES, label=["price", 2], task_name="regression")
 
 
 def test_regression_rejects_texts_and_names_them(tmp_path):
-    with pytest.raises(
-        UsageError, match=r"column 3 \(near\) .* but contains 'city'; set data\.label"
-    ):
-        read(tmp_path, HOUSES, task_name="regression")
+    with pytest.raises(UsageError, match=r"column 3 \(near\) .* but has texts; set data\.label"):
+        read(tmp_path, HOUSES, label="near", task_name="regression")
 
 
 def test_german_numbers_with_units_are_targets(tmp_path):
     lines = "".join(f"{n},5;{n * 100},25 €\n" for n in range(12))
-    found = read(tmp_path, f"Fläche;Preis\n{lines}", task_name="regression")
+    found = read(tmp_path, f"Fläche;Preis\n{lines}", label="Preis", task_name="regression")
     assert rows(found) == [(n + 0.5, np.float32(n * 100 + 0.25)) for n in range(12)]
 
 
@@ -85,8 +85,8 @@ def test_columns_of_0_and_1_are_labels_that_can_apply(tmp_path, one):
     assert rows(found) == [(n + 0.5, n % 2, n % 3 // 2) for n in range(30)]
     assert "30 samples of 1 feature, 2 binary labels to predict: toxic, rude" in found.summary()
     for label, reason in (
-        ("toxic", r"with 0 and 1, or one column that lists .*\(toxic\) contains"),
-        (["toxic", "length"], r"column 1 \(length\) contains"),
+        ("length", r"with 0 and 1, or one column that lists .*\(length\) has other cells"),
+        (["toxic", "length"], r"column 1 \(length\) has other numbers"),
     ):
         with pytest.raises(UsageError, match=reason):
             read(tmp_path, text, label=label, task_name="multi-label")
@@ -105,17 +105,18 @@ def test_a_column_can_list_the_labels_of_a_sample(tmp_path, form):
     assert rows(found) == expected
 
 
-def test_listed_labels_that_differ_only_in_case_are_rejected(tmp_path):
-    text = "hours,weather\n" + "".join(f"{n}.5,{('rain|fog', 'Rain')[n % 2]}\n" for n in range(9))
-    with pytest.raises(UsageError, match=r"\(weather\): the labels 'Rain' and 'rain' differ only"):
-        read(tmp_path, text, task_name="multi-label")
+def test_listed_labels_that_differ_only_in_case_or_a_full_stop_are_one(tmp_path):
+    text = "hours,weather\n" + "".join(f"{n}.5,{('rain.|fog', 'Rain')[n % 2]}\n" for n in range(9))
+    found = read(tmp_path, text, task_name="multi-label")
+    assert found.labels == ("Rain", "fog")
+    assert rows(found) == [(n + 0.5, 1, 1 - n % 2) for n in range(9)]
 
 
 def test_names_with_spaces_are_not_lists_of_labels(tmp_path):
     text = "hours,finding\n" + "".join(
         f"{n}.5,{'No finding' if n % 3 else 'Mass'}\n" for n in range(9)
     )
-    with pytest.raises(UsageError, match=r"'No' and 'finding' always occur together .* write \|"):
+    with pytest.raises(UsageError, match=r"some words always occur together; write \|"):
         read(tmp_path, text, task_name="multi-label")
 
 
@@ -183,6 +184,6 @@ def test_without_scaling_values_stay_as_they_are(tmp_path):
         assert found.train_x.dtype == kind
         same = np.array_equal(found.scaled(found.train_x), found.train_x)
         assert same == ("scaling" in options)
-    late = "seconds,kind\n" + "".join(f"{1766400000 + n},{'ab'[n % 2]}\n" for n in range(60))
+    late = "seconds,kind\n" + "".join(f"{1766400000 + n}.5,{'ab'[n % 2]}\n" for n in range(60))
     assert read(tmp_path, late, scaling="none").train_x.min() > 1.7e9
     assert read(tmp_path, late).train_x.max() < 60

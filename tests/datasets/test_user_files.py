@@ -60,7 +60,7 @@ def test_a_dry_run_rejects_invalid_data_and_accepts_missing_files(tmp_path, caps
     assert "# data: not read: data.file = " in capsys.readouterr().out
     csv(tmp_path, "1\n2\n")
     assert dispatch.main(["run", "--dry-run", "--set", f"data.file={tmp_path / 'set.csv'}"]) == 2
-    assert "line 1 has one column" in capsys.readouterr().err
+    assert "at least two columns are needed" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("kind", [Npz, Csv])
@@ -77,7 +77,7 @@ def test_a_missing_file_is_named_and_has_no_samples(tmp_path, kind):
 def test_a_tilde_means_the_home_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     npz(tmp_path, x=ones(20, 2), y=LABELS)
-    csv(tmp_path, "1,0\n2,1\n")
+    csv(tmp_path, "1.5,0\n2.5,1\n")
     assert len(load(Npz, 1, file="~/set.npz").train_y) == 18
     assert len(load(Csv, 1, file="~/set.csv").train_y) == 1
 

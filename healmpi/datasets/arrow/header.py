@@ -59,10 +59,15 @@ def find(head: Sequence[Line], named: Collection[str | int]) -> Header:
         _refuse_doubtful(lines[at:], width)
         return Header([""] * width, lines[at].number, _above(at))
     names = _names(lines[at].cells, lines[at + 1 :], width)
-    below = lines[at + 1 : at + 2]
-    if below and _has_units(below[0].cells, numeric):
-        return Header(names, below[0].number + 1, [*_above(at), "the row of units"])
-    return Header(names, below[0].number if below else lines[at].number + 1, _above(at))
+    left = _above(at)
+    if lines[at + 1 :] and _has_units(lines[at + 1].cells, numeric):
+        left.append("the row of units")
+        at += 1
+    while not numeric and _is_further_header(lines[at + 1 :], width):
+        left.append("a further header")
+        at += 1
+    first = lines[at + 1].number if lines[at + 1 :] else lines[at].number + 1
+    return Header(names, first, left)
 
 
 def _above(count: int) -> list[str]:
@@ -156,3 +161,13 @@ def _has_units(cells: Sequence[str], numeric: Sequence[int]) -> bool:
         _UNIT.fullmatch(text) or quantity(f"1 {text}")[1] for text in texts
     )
     return are_units and not any(map(is_number, cells))
+
+
+def _is_further_header(lines: Sequence[Line], width: int) -> bool:
+    """Whether the first line shares no cell with the others, although their cells recur."""
+    rows = [line.cells for line in lines if len(line.cells) == width]
+    if len(rows) <= _FEWEST_COMPARED or rows[0] != lines[0].cells or width < 2:
+        return False
+    below = [set(cells) for cells in zip(*rows[1:], strict=True)]
+    pairs = zip(rows[0], below, strict=True)
+    return all(cell not in others and 4 * len(others) < len(rows) for cell, others in pairs)

@@ -1,6 +1,7 @@
 """The few things that the name of a column says."""
 
 import re
+import unicodedata
 
 LABELS = frozenset(
     {
@@ -28,3 +29,8 @@ def folded(name: str | int) -> str:
 def words(name: str) -> str:
     """Like `folded`, and PassengerId has two words."""
     return folded(re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name))
+
+
+def spelling(text: str) -> str:
+    """The same for texts that differ only in letter case or a last full stop."""
+    return unicodedata.normalize("NFKC", text).casefold().rstrip(".")

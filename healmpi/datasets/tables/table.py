@@ -6,7 +6,6 @@ that counts or asks is called on all ranks together.
 
 import itertools
 import re
-import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -16,7 +15,7 @@ from healmpi.datasets.arrow.piece import Piece
 from healmpi.datasets.reading import Reading
 from healmpi.datasets.tables.cells import File, file_of
 from healmpi.datasets.tables.columns import Column, joined
-from healmpi.datasets.tables.names import folded
+from healmpi.datasets.tables.names import folded, spelling
 from healmpi.datasets.tables.questions import Undecided
 from healmpi.datasets.tables.summary import Cells, Coded, Summary, Typed, coded
 from healmpi.datasets.user_files import UserFiles
@@ -218,6 +217,5 @@ def _usual_spellings(sizes: Mapping[str, int], is_exact: bool) -> dict[str, str]
     for text in sorted(sizes, key=lambda text: (-sizes[text], text)):
         # pandas writes whole numbers as 3.0 if a cell is empty.
         name = re.sub(r"^(-?\d+)[.,]0+$", r"\1", text)
-        loose = unicodedata.normalize("NFKC", name).casefold().rstrip(".")
-        spelled[text] = usual.setdefault(name if is_exact or are_letters else loose, name)
+        spelled[text] = usual.setdefault(name if is_exact or are_letters else spelling(name), name)
     return spelled

@@ -12,6 +12,7 @@ from healmpi.datasets.classes import FEW_CLASSES, PREDICTS
 from healmpi.datasets.data import MOST_CLASSES
 from healmpi.datasets.tables.columns import Column
 from healmpi.datasets.tables.features import check_numbers
+from healmpi.datasets.tables.names import spelling
 from healmpi.datasets.tables.questions import asking
 from healmpi.datasets.tables.table import Table, are_codes
 from healmpi.datasets.targets import FLAGS, NUMBERS
@@ -145,15 +146,16 @@ def _listed(table: Table, column: Column) -> Targets:
         )
     # pandas writes a list as ['rain', 'wind'].
     lists = [{label.strip(" []'\"") for label in text.split(joint)} - {""} for text in texts]
-    usual = {label.casefold(): label for label in sorted(set().union(*lists))}
+    spelled = sorted(set().union(*lists), key=lambda label: (-len(label), label))
+    usual = {spelling(label): label for label in spelled}  # the last one wins
     names = sorted(usual.values())
     problem = f"{column} has more than {MOST_CLASSES} different labels"
     table.settings.require(len(names) <= MOST_CLASSES, problem)
-    numbers = {name.casefold(): number for number, name in enumerate(names)}
+    numbers = {spelling(name): number for number, name in enumerate(names)}
     flags = np.zeros((len(lists) + 1, len(names)), np.float32)
     flags[-1] = np.nan
     for row, labels in zip(flags, lists, strict=False):
-        row[[numbers[label.casefold()] for label in labels]] = 1
+        row[[numbers[spelling(label)] for label in labels]] = 1
     if joint == " " and len(np.unique(flags[:-1], axis=1).T) < len(names):
         problem = f"{column} has spaces between labels, but some words always occur together"
         raise table.settings.unusable(f"{problem}; write | between labels")

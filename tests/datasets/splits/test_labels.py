@@ -6,9 +6,7 @@ import json
 
 import numpy as np
 import pytest
-from support.launch import sets
 
-from healmpi.cli import dispatch
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset
 from healmpi.runs.preparation import load
@@ -37,7 +35,6 @@ def folder_of(folder, ending: str = "csv", **labels: list) -> str:
 @pytest.mark.parametrize(
     ("ending", "train", "test", "reason"),
     [
-        ("csv", ["<=5K", ">5K"], ["<=5K.", ">5K."], r"'<=5K' in the training part and '<=5K\.' in"),
         ("npz", ["cat", "dog"], ["cat", "Dog"], "'Dog' in the test part and 'dog' in the training"),
         ("npz", ["0", "1"], ["0", "1.0"], "differ only in their spelling"),
         ("csv", ["no", "yes"], ["false", "true"], "60 of the 60 test samples have labels that no"),
@@ -51,6 +48,14 @@ def test_a_test_part_with_other_labels_is_rejected(tmp_path, ending, train, test
         read(folder_of(tmp_path, ending, train=train, test=test))
 
 
+@pytest.mark.parametrize("names", [("train", "test"), ("Bonn", "Ulm")])
+def test_a_full_stop_makes_no_other_class_in_tables_and_is_refused_in_arrays(tmp_path, names):
+    labels = dict(zip(names, (["ill", "well"], ["ill.", "well."]), strict=True))
+    assert read(folder_of(tmp_path, **labels)).labels == ("ill", "well")
+    with pytest.raises(UsageError, match=r"differ only in their spelling|the same classes"):
+        read(folder_of(tmp_path, "npz", **labels))
+
+
 def test_a_rare_class_that_only_the_test_part_has_gets_a_note(tmp_path):
     found = read(folder_of(tmp_path, train=["a", "b"], test=["a", "b"] * 15 + ["c"]))
     assert found.classes == 3 and "1 of the 60 test samples" in found.notes[0]
@@ -60,7 +65,6 @@ def test_a_rare_class_that_only_the_test_part_has_gets_a_note(tmp_path):
 @pytest.mark.parametrize(
     ("bonn", "ulm", "reason"),
     [
-        (["ill", "well"], ["ill.", "well."], "'ill' in the samples of Bonn and 'ill.' in the sa"),
         (["type 1", "b"], ["type_1", "b"], "differ only in their spelling"),
         (["no", "yes"], ["ja", "nein"], "Ulm have 'ja', 'nein', but .* Bonn have 'no', 'yes'"),
         (["F", "M"], ["female", "male"], "use the same labels for all owners"),
@@ -101,8 +105,8 @@ def test_several_rare_test_classes_and_a_missing_one_are_no_shift(tmp_path):
 
 
 def test_lists_of_labels_are_compared_too(tmp_path):
-    files = folder_of(tmp_path, train=["rain|wind", "sun"], test=["rain|wind.", "sun."])
-    with pytest.raises(UsageError, match=r"'sun' in the training part and 'sun\.' in the test"):
+    files = folder_of(tmp_path, train=["rain|wind", "sun"], test=["rain|wind", "sun!"])
+    with pytest.raises(UsageError, match=r"'sun' in the training part and 'sun!' in the test"):
         read(files, "task.name=multi-label")
 
 
@@ -123,26 +127,24 @@ def table(folder, *lines: str, name: str = "a.csv") -> str:
 
 
 @pytest.mark.parametrize(
-    ("lines", "number"),
+    ("lines", "samples"),
     [
-        (["Answer,Answer,Answer", *SURVEY], 2),
-        (["Smoker?,Sport?,State", "q1,q2,q3", *SURVEY], 2),
-        ([*SURVEY, "smokes,runs,label", *SURVEY, "smokes,runs,label", *SURVEY], 1),
-        ([*SURVEY * 7, "smokes,runs,label", *SURVEY], 212),
+        (["Answer,Answer,Answer", *SURVEY], 30),
+        (["Smoker?,Sport?,State", "q1,q2,q3", *SURVEY], 30),
+        ([*SURVEY, "smokes,runs,label", *SURVEY, "smokes,runs,label", *SURVEY], 90),
+        ([*SURVEY * 7, "smokes,runs,label", *SURVEY], 240),
     ],
 )
-def test_a_further_header_is_not_a_sample(tmp_path, lines, number):
-    file = table(tmp_path, "smokes,runs,label", *lines)
-    with pytest.raises(UsageError, match=f"line {number} looks like a further header"):
-        read(file, "data.label=3")
-    assert read(file, "data.label=3", "data.keep=[3]").classes > 2
+def test_a_further_header_is_not_a_sample(tmp_path, lines, samples):
+    found = read(table(tmp_path, "smokes,runs,label", *lines))
+    assert (found.labels, sum(found.sizes)) == (("ill", "well"), samples)
 
 
 def test_a_further_header_is_found_in_each_file_of_a_folder(tmp_path):
     for name in ("a.csv", "b.csv"):
         table(tmp_path, "smokes,runs,label", "Answer,Answer,Answer", *SURVEY, name=name)
-    with pytest.raises(UsageError, match=r"line 2 of a\.csv looks like a further header"):
-        read(f"data.folder={tmp_path}")
+    found = read(f"data.folder={tmp_path}")
+    assert sum(found.sizes) == 60 and found.source.endswith("left out: a further header")
 
 
 def test_a_first_sample_with_a_rare_label_is_a_sample(tmp_path):
@@ -151,10 +153,9 @@ def test_a_first_sample_with_a_rare_label_is_a_sample(tmp_path):
 
 @pytest.mark.parametrize("task", ["classification", "regression"])
 def test_a_line_of_totals_is_not_a_sample(tmp_path, task):
-    lines = ["shop,sales,label", *(f"{'ab'[at % 2]},{at * at},{at % 3}" for at in range(30))]
-    with pytest.raises(UsageError, match=r"the last line of a\.csv has the sums"):
-        read(table(tmp_path, *lines, "Total,8555,30"), f"task.name={task}")
-    assert len(read(table(tmp_path, *lines, "a,8000,2"), f"task.name={task}").train_y) == 28
+    lines = ["shop,sales,label", *(f"{'ab'[at % 2]},{at % 10},{at % 3}" for at in range(30))]
+    for last, samples in (("Total,135,30", 30), (",135,30", 30), ("a,130,2", 31)):
+        assert sum(read(table(tmp_path, *lines, last), f"task.name={task}").sizes) == samples
 
 
 def test_a_last_count_that_is_the_sum_of_a_few_others_is_a_sample(tmp_path):
@@ -163,9 +164,9 @@ def test_a_last_count_that_is_the_sum_of_a_few_others_is_a_sample(tmp_path):
     assert len(found.train_y) + len(found.test_y) == 31
 
 
-def test_two_spellings_of_a_category_get_a_note(tmp_path):
-    (note,) = read(table(tmp_path, "smokes,runs,label", *SURVEY, "yes,Often,ill")).notes
-    assert note.startswith("line 32, column 2 (runs): 'Often' and 'often' are different features")
+def test_two_spellings_of_a_category_are_one_feature(tmp_path):
+    found = read(table(tmp_path, "smokes,runs,label", *SURVEY, "yes,Often,ill"))
+    assert found.features == ("smokes=no", "smokes=yes", "runs=never", "runs=often")
 
 
 def test_a_column_of_names_is_left_out_unless_it_is_kept(tmp_path):
@@ -173,25 +174,17 @@ def test_a_column_of_names_is_left_out_unless_it_is_kept(tmp_path):
     lines = [f"{name},{line}" for name, line in zip(names, SURVEY, strict=True)]
     file = table(tmp_path, "product,smokes,runs,label", *lines)
     found = read(file)
-    assert found.input_shape == (4,) and "set data.keep = [1]" in found.notes[0]
+    assert found.input_shape == (4,) and "(product) with a different text" in found.source
     assert read(file, "data.keep=[1]").input_shape == (4 + 28,)
-    with pytest.raises(UsageError, match=r"no feature column remains.*data\.text names a column"):
+    with pytest.raises(UsageError, match="no feature column remains"):
         read(file, "data.drop=[2, 3]")
     assert "tokenized" in read(file, "data.drop=[2, 3]", "data.text=product").summary()
 
 
-def test_a_class_and_an_owner_that_empty_cells_remove_are_named(tmp_path):
+def test_a_class_and_an_owner_that_empty_cells_would_remove_are_refused(tmp_path):
     lines = [f"{line},{'Bonn' if at < 20 else 'Kiel'}" for at, line in enumerate(SURVEY)]
-    file = table(tmp_path, "smokes,runs,label,site", *lines, *["yes,,rare,Ulm"] * 4)
-    classes, owners, nodes = read(file, "data.owner=site").notes
-    assert "the whole class 'rare' (4 of 34 samples)" in classes and "owner 'Ulm'" in owners
-    assert nodes == "owners without a training sample get no node: Ulm"
-
-
-@pytest.mark.parametrize("how", [("--dry-run",), ("-o", "a.h5")])
-def test_a_guessed_label_column_gets_a_note_of_its_own(tmp_path, monkeypatch, capfd, how):
-    monkeypatch.chdir(tmp_path)
-    options = table(tmp_path, "smokes,runs,health", *SURVEY), "run.nodes=3", "run.cycles=1"
-    assert dispatch.main(["run", *how, *sets(*options)]) == 0
-    assert "\nhealmpi: note: the labels are column 3 (health): " in "\n" + capfd.readouterr().err
-    assert not read(*options, "data.label=health").notes
+    for row, lost in (("yes,,rare,Bonn", "the class 'rare'"), ("yes,,well,Ulm", "'Ulm'")):
+        file = table(tmp_path, "smokes,runs,label,site", *lines, *[row] * 4)
+        with pytest.raises(UsageError, match=f"would remove 4 of the 4 samples of {lost}"):
+            read(file, "data.owner=site")
+        assert sum(read(file, "data.owner=site", "data.gaps=fill").sizes) == 34
