@@ -110,7 +110,7 @@ def test_a_column_with_more_axes_than_an_array_has_is_refused_until_it_is_droppe
     (tmp_path / "a.jsonl").write_text(records(99))
     code, said = healmpi(tmp_path, *DRY, "--set", "data.file=a.jsonl")
     assert code == 2
-    assert 'm has 99; set data.drop = ["m"]' in said
+    assert "at most 30 levels in m; data.drop leaves it out" in said
     assert healmpi(tmp_path, *DRY, "--set", "data.file=a.jsonl", "--set", 'data.drop=["m"]')[0] == 0
 
 

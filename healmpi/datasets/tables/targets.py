@@ -10,6 +10,7 @@ import numpy as np
 
 from healmpi.datasets.classes import FEW_CLASSES, PREDICTS
 from healmpi.datasets.data import MOST_CLASSES
+from healmpi.datasets.splits.labels import plain
 from healmpi.datasets.tables.columns import Column
 from healmpi.datasets.tables.features import check_numbers
 from healmpi.datasets.tables.names import spelling
@@ -98,11 +99,25 @@ def _classes(table: Table, column: Column) -> Targets:
         problem = f"the labels in {column} are " + ("numbers and texts" if has_both else "often NA")
         ways = "add it to data.keep if all are classes, or name the marks for gaps in data.missing"
         raise asking(problem, ways, "all are classes", keep=(column.key,))
+    if not table.is_exact(column):
+        _ask_about_spellings(column, names)
     present = set(names)
     order = [name for name in column.declared.classes if name in present]
     order = list(dict.fromkeys([*order, *names]))
     numbers_of = {name: number for number, name in enumerate(order)}
     return Targets(np.array([*map(numbers_of.get, names), -1])[codes], order)
+
+
+def _ask_about_spellings(column: Column, names: Sequence[str]) -> None:
+    """Ask about words that differ only in spaces or markup. Short codes, as A and A*, may do so."""
+    spelled: dict[str, str] = {}
+    for name in names:
+        word = plain(name).strip("*`\0")
+        first = spelled.setdefault(word, name)
+        if first != name and len(word) > 2:
+            problem = f"the labels {first!r} and {name!r} in {column} differ only in their spelling"
+            ways = "spell them the same way, or add the column to data.keep if they are two classes"
+            raise asking(problem, ways, "two classes", keep=(column.key,))
 
 
 def _refuse_measurements(table: Table, column: Column, is_numeric: bool) -> None:

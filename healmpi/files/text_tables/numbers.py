@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Iterable
 
-MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "nan", "null", "\\n"})
+MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "nan", "-nan", "null", "\\n"})
 """Cells that mean a missing value, in lower case."""
 
 NO_NUMBER = frozenset(

@@ -110,6 +110,14 @@ def test_lists_of_labels_are_compared_too(tmp_path):
         read(files, "task.name=multi-label")
 
 
+@pytest.mark.parametrize("other", ["type_1", "**type 1**", "type 1\0"])
+def test_two_spellings_of_a_label_in_one_table_are_refused(tmp_path, other):
+    files = folder_of(tmp_path, Bonn=["type 1", "A", "A*", other])
+    with pytest.raises(UsageError, match="differ only in their spelling"):
+        read(files)
+    assert read(files, 'data.keep=["label"]').classes == 4
+
+
 def test_the_user_can_say_that_spellings_are_classes(tmp_path):
     files = folder_of(tmp_path, Bonn=["no", "b"], Ulm=["no.", "b"])
     assert read(files, 'data.keep=["label"]').labels == ("b", "no", "no.")
@@ -183,7 +191,7 @@ def test_a_column_of_names_is_left_out_unless_it_is_kept(tmp_path):
 
 def test_a_class_and_an_owner_that_empty_cells_would_remove_are_refused(tmp_path):
     lines = [f"{line},{'Bonn' if at < 20 else 'Kiel'}" for at, line in enumerate(SURVEY)]
-    for row, lost in (("yes,,rare,Bonn", "the class 'rare'"), ("yes,,well,Ulm", "'Ulm'")):
+    for row, lost in (("yes,,rare,Bonn", "the class 'rare'"), ("yes,,well,Ulm", "the owner 'Ulm'")):
         file = table(tmp_path, "smokes,runs,label,site", *lines, *[row] * 4)
         with pytest.raises(UsageError, match=f"would remove 4 of the 4 samples of {lost}"):
             read(file, "data.owner=site")
