@@ -28,6 +28,7 @@ END_TOKEN = Correction(3, "the end token is no padding")
 CLASS_NUMBERS = Correction(4, "classes are matched by their names")
 DEEP_COLOUR = Correction(6, "images keep all 16 bits")
 COPIES = Correction(11, "copies of a sample lie on one side of the split")
+LATE_KEYS = Correction(11, "keys that the first record lacks are the last columns")
 
 _recordings: ContextVar[tuple[set[Correction], ...]] = ContextVar("recordings", default=())
 

@@ -87,14 +87,19 @@ def label_of(provenance: Mapping[str, Any]) -> Label:
     return tuple(map(int, numbers)) or ""
 
 
+def lacks_label(config: Config) -> bool:
+    """Whether a resolved configuration reads a table without `data.label`."""
+    return config.data.label == "" and isinstance(config.chosen.data, TablesInMemory | TableData)
+
+
 def keep_label(config: Config, label: Label) -> None:
-    """Let a resolved configuration without `data.label` read a table with that of a run."""
+    """Let a configuration that lacks a label read its table with that of a run."""
     data = config.chosen.data
-    if config.data.label != "" or not label:
+    if not (label and lacks_label(config)):
         return
     if isinstance(data, TablesInMemory):
         data.table_settings = replace(data.table_settings, label=label)
-    elif isinstance(data, TableData):
+    else:
         data.settings = replace(data.settings, label=label)
 
 

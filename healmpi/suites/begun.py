@@ -36,7 +36,7 @@ Paths = Mapping[str, OutputPath]
 def continued(suite: Suite, paths: Paths, ranks: Ranks, verify: bool) -> Suite:
     """The suite with the defaults that it began with. Called on all ranks together."""
     suite = _with_kept_defaults(suite, paths, ranks, verify)
-    tables = [one for one in suite.experiments if one.config.data.file or one.config.data.folder]
+    tables = [one for one in suite.experiments if stored_reading.lacks_label(one.config)]
     labels = ranks.of_first(lambda: [paths[one.name].label_of(one.config) for one in tables])
     for experiment, label in zip(tables, labels, strict=True):
         stored_reading.keep_label(experiment.config, label)

@@ -31,6 +31,7 @@ def test_a_run_of_version_0_2_is_refused(tmp_path):
     results = run_in(tmp_path)
     with h5py.File(results, "r+") as file:
         file["provenance"].attrs["computation"] = 3
+        del file["provenance"].attrs["network_facts"]
         seal(file)
     with pytest.raises(UsageError, match=r"matched by their names\); healmpi 0\.6\.0"):
         classes_of_export(results)

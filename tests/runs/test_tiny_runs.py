@@ -26,7 +26,8 @@ NODES, CYCLES, RATE = 4, 3, 0.5
 X = torch.randn(NODES, 10, 3, generator=torch.Generator().manual_seed(0))
 Y = (X[..., 0] > X[..., 1]).long()
 ALL_SAMPLES = X.flatten(0, 1), Y.flatten()
-DATA = {"train": [*zip(X, Y, strict=True)], "test": ALL_SAMPLES}
+TESTED = 0.9 * X.flatten(0, 1), Y.flatten()
+DATA = {"train": [*zip(X, Y, strict=True)], "test": TESTED}
 
 DESCENT = {
     "run.algorithm": "allreduce",
@@ -63,7 +64,7 @@ def by_torch(steps, rate=RATE):
 
 
 def loss_of(model):
-    x, y = ALL_SAMPLES
+    x, y = TESTED
     return cross_entropy(model(x), y).item()
 
 

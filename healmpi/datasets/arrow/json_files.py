@@ -19,6 +19,7 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import json as arrow_json
 
+from healmpi.datasets import corrections
 from healmpi.datasets.arrow.piece import INDEX, Piece
 from healmpi.datasets.arrow.values import column_of
 from healmpi.files.nesting import TooDeep, is_too_deep, parse_json
@@ -37,11 +38,15 @@ def read(path: Path) -> Piece:
     if is_document and not re.search(rb"\}\s*\n\{", content):
         return _of_document(_parsed(content, 0))
     if not is_too_deep(content):
-        with contextlib.suppress(pa.ArrowException):
+        with contextlib.suppress(pa.ArrowException, json.JSONDecodeError):
             # With threads, the order of the columns would depend on which block is ready first.
             options = arrow_json.ReadOptions(use_threads=False, block_size=_BLOCK_BYTES)
             table = arrow_json.read_json(pa.BufferReader(content), options)
             table.validate(full=True)
+            if len(table):
+                start = content[:_BLOCK_BYTES].decode(errors="ignore").lstrip()
+                first, _ = json.JSONDecoder().raw_decode(start)
+                corrections.record(corrections.LATE_KEYS, len(first or ()) < table.num_columns)
             return Piece(table)
     # Python also reads columns of several types, and names the line of a mistake.
     lines = enumerate(content.split(b"\n"))
@@ -92,6 +97,7 @@ def _of_records(records: Sequence[Any]) -> Piece:
             like = '{"age": 52, "label": 1}'
             raise TableError(f"records such as {like}; record {number} is {record!r:.40}")
     names = dict.fromkeys(name for record in records for name in record)
+    corrections.record(corrections.LATE_KEYS, records and len(records[0]) < len(names))
     return Piece(pa.table({name: column_of([row.get(name) for row in records]) for name in names}))
 
 

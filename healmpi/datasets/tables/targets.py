@@ -114,7 +114,7 @@ def _ask_about_spellings(column: Column, names: Sequence[str]) -> None:
     for name in names:
         word = plain(name).strip("*`\0")
         first = spelled.setdefault(word, name)
-        if first != name and len(word) > 2:
+        if first != name and sum(map(str.isalpha, word)) > 2:
             problem = f"the labels {first!r} and {name!r} in {column} differ only in their spelling"
             ways = "spell them the same way, or add the column to data.keep if they are two classes"
             raise asking(problem, ways, "two classes", keep=(column.key,))

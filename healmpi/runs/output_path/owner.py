@@ -142,13 +142,14 @@ class OutputPath:
 
     def label_of(self, config: Config) -> stored_reading.Label:
         """The label column that this run has begun with, if no option names it; else ''."""
+        if not stored_reading.lacks_label(config):
+            return ""
         found = self.look(verify=False)
-        if config.data.label != "" or found.running or found.last_run is None:
+        if found.running or found.last_run is None:
             return ""
         label = stored_reading.label_of(contents.provenance(found, self.folder))
-        return (
-            "" if not label or config.identity().difference(found.last_run, MAY_CHANGE) else label
-        )
+        is_same_run = label and not config.identity().difference(found.last_run, MAY_CHANGE)
+        return label if is_same_run else ""
 
     # What the run does.
 

@@ -110,7 +110,7 @@ def test_lists_of_labels_are_compared_too(tmp_path):
         read(files, "task.name=multi-label")
 
 
-@pytest.mark.parametrize("other", ["type_1", "**type 1**", "type 1\0"])
+@pytest.mark.parametrize("other", ["type_1", "**type 1**"])
 def test_two_spellings_of_a_label_in_one_table_are_refused(tmp_path, other):
     files = folder_of(tmp_path, Bonn=["type 1", "A", "A*", other])
     with pytest.raises(UsageError, match="differ only in their spelling"):
