@@ -39,7 +39,7 @@ _FREQUENT = 0.2
 
 def notes(data: Dataset, categories: Mapping[str, slice]) -> list[str]:
     """Notes on the features and the numbers to predict, if each owner has files of its own."""
-    differences = {}
+    differences: dict[str, str] = {}
     if (moments := _of_owners(data, data.train_x, data.features, data.origin)) is not None:
         differences |= _of_columns(data.owner_names, "column", data.features, moments)
         for name, span in categories.items():
@@ -117,7 +117,8 @@ def _of_texts(owners: Sequence[str], texts: Sequence[str], moments: np.ndarray) 
         share = shares[owner, is_own].sum()
         repeats = share * counts[owner, 0] - is_own.sum()
         are_many = share >= _FREQUENT and repeats >= max(_FEWEST_SAMPLES, 3 * is_own.sum())
-        return first_of([repr(texts[at]) for at in np.flatnonzero(is_own)]) if are_many else ""
+        own = [repr(texts[at]) for at in np.flatnonzero(is_own).tolist()]
+        return first_of(own) if are_many else ""
 
     for owner, name in enumerate(owners):
         if (own := unmatched(owner, typical)) and (usual := unmatched(typical, owner)):

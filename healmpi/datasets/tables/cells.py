@@ -136,10 +136,9 @@ def _without_margins(file: File) -> File:
     names = [declared.name for declared in file.declared]
     is_sample = np.ones(len(file.rows), bool)
     is_sample[_rows_with(file.columns, [""] * len(names))] = False
-    repeated = _rows_with(file.columns, names) if any(names) else []
-    is_sample[repeated] = False
+    is_sample[_rows_with(file.columns, names)] = False
     notes = 0
-    for row in np.flatnonzero(is_sample)[: -_MOST_NOTES - 1 : -1]:
+    for row in np.flatnonzero(is_sample)[: -_MOST_NOTES - 1 : -1].tolist():
         if not (_is_note(file.columns, row) or _has_sums(file.columns, row)):
             break
         is_sample[row] = False
@@ -197,5 +196,5 @@ def _has_sums(columns: Sequence[Cells], row: int) -> bool:
             is_sum = np.isclose(cells[row], np.nansum(above), rtol=1e-3)
             if not is_sum or (2 * above >= cells[row]).any():
                 return False
-            summands += np.count_nonzero(above > 0)
-    return bool(summands >= _FEWEST_SUMMED)
+            summands += int(np.count_nonzero(above > 0))
+    return summands >= _FEWEST_SUMMED

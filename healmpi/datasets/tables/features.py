@@ -104,7 +104,7 @@ def check_numbers(table: Table, column: Column, is_label: bool) -> None:
     summary = column.summary
     parts = column.parts.items()
     if summary.words:
-        own = {}
+        own: dict[int, Undecided] = {}
         for index, part in parts:
             if len(part.slips) and not own:  # to find the line, the file is read again
                 what = "a number that float32 has"

@@ -77,7 +77,7 @@ class Rows:
         lost = table.sizes(np.where(self.is_used & has_gap, groups, -1), len(names))
         if not (2 * lost > before).any():
             return
-        group = np.argmax(2 * lost > before)
+        group = int(np.argmax(2 * lost > before))
         in_group = self.is_used & (groups == group)
         worst = max(gaps, key=lambda column: table.count(gaps[column] & in_group))
         samples = f"{lost[group]} of the {plural(before[group], 'sample')}{names[group]}"

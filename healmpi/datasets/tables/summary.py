@@ -204,7 +204,9 @@ class Typed:
         self._values = np.where(np.abs(values) <= LARGEST, values, np.nan)
         if not decimal:
             doubtful = np.flatnonzero((with_point < with_comma) | (with_point > with_comma))
-            self.doubt = numbers.two_meanings((texts[code] for code in doubtful), separator)
+            self.doubt = numbers.two_meanings(
+                (texts[code] for code in doubtful.tolist()), separator
+            )
 
 
 def number_text(number: float) -> str:
