@@ -267,8 +267,9 @@ def _of_numbers(column: np.ndarray) -> Summary:
 
 
 def _is_even(steps: np.ndarray) -> bool:
-    usual = np.median(steps)
-    return bool(usual and np.isclose(steps, usual, rtol=1e-3, atol=0).mean() >= MOSTLY)
+    usual = np.sort(steps)[len(steps) // 2]
+    alike = np.count_nonzero(np.abs(steps - usual) <= 1e-3 * abs(usual))
+    return bool(usual and alike >= MOSTLY * len(steps))
 
 
 def _is_sentence(text: str) -> bool:

@@ -40,7 +40,10 @@ _QUANTITY = re.compile(
 """Other single letters, as in 1B and 2B, are more often part of a code than a unit."""
 
 _NEGATIVE = re.compile(r"([$€£¥]?) ?\(([^+-].*)\)")
-_SURELY_POINTED = re.compile(r"-?[0-9]+\.(?:[0-9]{1,2}|[0-9]{4,})")
+
+_PLAIN = re.compile(r"-?(?:(?P<thousands>[1-9][0-9]{0,2}\.[0-9]{3})|[0-9]+(?P<point>\.[0-9]+)?)")
+_TIME = re.compile(r"[0-9]+[-/:][0-9]")
+"""The most frequent cells, which `readings` knows at once."""
 
 
 def quantity(cell: str) -> tuple[str, str]:
@@ -79,8 +82,11 @@ def number_or_nan(cell: str, decimal: str) -> float:
 
 def readings(cell: str) -> tuple[float, float, str]:
     """The number in a cell with a decimal point and with a decimal comma, or NaN; and its unit."""
-    if _SURELY_POINTED.fullmatch(cell):
-        return float(cell), math.nan, ""
+    if plain := _PLAIN.fullmatch(cell):
+        with_comma = math.nan if plain["point"] else float(cell.replace(".", ""))
+        return float(cell), with_comma, ""
+    if _TIME.match(cell):
+        return math.nan, math.nan, ""
     digits, unit = quantity(cell)
     return number_or_nan(digits, "."), number_or_nan(digits, ","), unit
 
