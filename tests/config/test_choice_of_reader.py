@@ -1,8 +1,10 @@
 """Files of further formats in a folder do not take it from the reader of its csv or LEAF files."""
 
 import pytest
+from support.datasets.image_files import loaded
 
 from healmpi.config.configuration import Config
+from healmpi.settings import UsageError
 
 CONTENTS = {"users.json": '{"users": []}', "notes.json": '{"rows": 3}'}
 
@@ -29,14 +31,9 @@ def test_a_folder_with_several_formats_goes_to_one_reader(tmp_path, names, reade
     assert Config.load(None, [f"data.folder={tmp_path}"]).resolve().data.dataset == reader
 
 
-@pytest.mark.parametrize(
-    ("name", "content", "reader"),
-    [
-        ("a.bin", b"1,2,a\n3,4,b\n", "csv"),
-        ("a.arrow", b"1,2,a\n3,4,b\n", "csv"),
-        ("a.bin", b"1\x00\n\x00", "tokens"),
-    ],
-)
-def test_a_text_with_the_ending_of_a_binary_format_is_a_table(tmp_path, name, content, reader):
-    (tmp_path / name).write_bytes(content)
-    assert Config.load(None, [f"data.file={tmp_path / name}"]).resolve().data.dataset == reader
+def test_a_table_with_the_ending_of_tokens_is_not_read_as_such(tmp_path):
+    (tmp_path / "a.bin").write_text("a,label\n" + "1.5,x\n3.5,y\n" * 400)
+    option = f"data.file={tmp_path / 'a.bin'}"
+    with pytest.raises(UsageError, match=r"a\.bin has another format"):
+        loaded(option)
+    assert loaded(option, "data.dataset=csv").labels == ("x", "y")

@@ -157,7 +157,7 @@ def test_a_tilde_is_the_home_folder_wherever_a_file_is_named(here):
     (here / "w").mkdir()
     (here / "w" / "net.py").write_text(NET)
     assert find("model.factory", "~/w/net.py:f").__module__.startswith(f"{PREFIX}net_")
-    (here / "few.csv").write_text("1,0\n2,1\n3,0\n4,1\n")
+    (here / "few.csv").write_text("1.5,0\n2.5,1\n3.5,0\n4.5,1\n")
     config = Config.load(None, ["data.dataset=csv", "data.file=~/few.csv"]).resolve()
     assert len(config.chosen.data.load(1).train_y) == 3
 
@@ -176,7 +176,7 @@ def test_a_byte_order_mark_is_ignored_in_every_text_file(here):
     mark = b"\xef\xbb\xbf"
     (here / "f.toml").write_bytes(mark + b"[run]\r\nseed = 5\r\n")
     (here / "s.toml").write_bytes(mark + b"[base.run]\nnodes = 6\n[axes]\nseed = [1]\n")
-    (here / "few.csv").write_bytes(mark + b"1,0\n2,1\n3,0\n4,1\n")
+    (here / "few.csv").write_bytes(mark + b"1.5,0\n2.5,1\n3.5,0\n4.5,1\n")
     (here / "net.py").write_bytes(mark + NET.encode())
     assert Config.load("f.toml").run.seed == 5 and len(suites.load("s.toml").experiments) == 1
     assert callable(find("model.factory", "net:f"))

@@ -114,7 +114,7 @@ def test_a_repair_without_a_fault_ends_one_that_began_before_the_trace(saved):
         ('[{"node_id": "a"}]', "event 1 needs a text or number as its event_time"),
         (as_json(("a", 1, "begin")), "event 1: event_type is 'fault_begin'"),
         (gzip.compress(TABLE.encode())[:-9], "it cannot be read"),
-        (b"PK\x03\x04", "an incomplete zip archive or workbook"),
+        (b"PK\x03\x04", "it cannot be read (File is not a zip file)"),
         ("0,add,a\n1,add,a\n", "line 2: 'a' is added while it runs"),
         ("0,add,a\n1,remove,b\n", "line 2: 'b' is removed while it does not run"),
         ("0,ad,a\n1,add,b\n", "line 1: the action is 'ad', not add or remove"),

@@ -16,7 +16,7 @@ from healmpi import state
 from healmpi.clocks.realtime.incidents import Observations
 from healmpi.clocks.timeouts import Needs
 from healmpi.config.configuration import Config
-from healmpi.datasets.tables.questions import Question, undecided
+from healmpi.datasets.tables.questions import asking
 from healmpi.engine.checkpoints.checkpoint import Index
 from healmpi.runs.output_path.plan import Plan
 from healmpi.settings import Misuse, UsageError
@@ -33,7 +33,7 @@ VALUES = [
     Observations({1: 2}, {}, {1: (3, 4)}, [(5, frozenset({1}))]),
     Plan(Index(1, 1, 1, Config.load(None).to_json(), "id", "1.0", 1, states=("a" * 64,))),
     UsageError("-o", "x", "expected y"),
-    undecided(Question("what", "ways", {"drop": (1,)}, "effect")),
+    asking("what", "ways", "effect", drop=(1,)),
 ]
 
 

@@ -143,7 +143,8 @@ def _could_be(column: Column, wanted: str, may_be_nested: bool) -> bool:
     if summary.different < 2 or leaks.numbers_samples(column) or summary.mostly(summary.dates):
         return False
     if not summary.has_numbers:
-        return wanted != NUMBERS and not summary.is_varied
+        is_text = _is_called_text(column) and summary.mostly(summary.sentences)
+        return wanted != NUMBERS and not (summary.is_varied or is_text)
     most = min(_MOST_NUMBERED, max(_FEW_CLASSES, summary.filled / 3))
     are_classes = not summary.fractions and summary.most_different <= most
     return wanted == NUMBERS or (are_classes and (wanted != FLAGS or may_be_nested))
@@ -155,8 +156,12 @@ def _could_be(column: Column, wanted: str, may_be_nested: bool) -> bool:
 def has_sentences(column: Column) -> bool:
     """Whether a column has sentences, or words under a name such as `text`."""
     summary = column.summary
-    is_named = bool(names.TEXTS.fullmatch(names.folded(column.name))) and not summary.dates
+    is_named = _is_called_text(column) and not summary.dates
     return summary.mostly(summary.words if is_named else summary.sentences)
+
+
+def _is_called_text(column: Column) -> bool:
+    return bool(names.TEXTS.fullmatch(names.folded(column.name)))
 
 
 def _texts(table: Table, features: Sequence[Column], taken: set[Column]) -> list[Column]:
@@ -171,7 +176,7 @@ def _texts(table: Table, features: Sequence[Column], taken: set[Column]) -> list
         needer = "the task" if reading.wanted == TOKENS else "model.pretrained"
         allowed = f"{needer} needs texts, but no column of sentences is found; name one"
         raise table.settings.refusal("text", allowed)
-    called = [column for column in possible if names.TEXTS.fullmatch(names.folded(column.name))]
+    called = list(filter(_is_called_text, possible))
     are_alone = all(leaks.is_useless(table, column) for column in set(features) - set(possible))
     chosen = called or (possible if is_needed or are_alone else [])
     if len(chosen) > 1:

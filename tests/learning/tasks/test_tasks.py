@@ -291,7 +291,7 @@ def test_targets_that_float32_would_make_equal_are_rejected(tmp_path, name):
     y = 1.7e9 + np.arange(60) * 7 % 11
     np.savez(tmp_path / "set.npz", x=X, y=y)
     np.savetxt(tmp_path / "set.csv", np.c_[X, y], delimiter=",", header="a,b,c,y", comments="")
-    with pytest.raises(UsageError, match="subtract 1700000000 from them"):
+    with pytest.raises(UsageError, match="too close for float32; subtract the least"):
         learner_of_file(tmp_path / name, "regression")
 
 

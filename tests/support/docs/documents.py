@@ -152,7 +152,7 @@ def own_data(folder: Path) -> None:
     for place in ("Bonn", "Ulm", "Jena"):
         ill = draw.integers(0, 2, 80)
         table = np.column_stack([draw.random(80) + ill, draw.integers(20, 90, 80), ill])
-        save(folder / "hospitals" / f"{place}.csv", table, header="marker,age,ill")
+        save(folder / "hospitals" / f"{place}.csv", table, header="marker,age,diagnosis")
     striped_folder(folder / "pets", 40, 16)
     (folder / "book.txt").write_text("The hub waits, and the hub averages.\n" * 100)
     rows = [f"{'cheap pills' if one else 'see you'} today,{one}\n" for one in spam]
