@@ -35,7 +35,8 @@ require_version() {
 # Print each `name>=version` of pyproject.toml as `name==version`. Old builds of torch on PyPI are
 # large, so that torch keeps its usual version unless TORCH_INDEX is set.
 lowest_versions() {
-    grep -oE '"[A-Za-z0-9-]+>=[0-9.]+"' pyproject.toml | tr -d '"' | sed 's/>=/==/' | sort -u |
+    # An extra can need a later version of a package than healmpi does.
+    grep -oE '"[A-Za-z0-9-]+>=[0-9.]+"' pyproject.toml | tr -d '"' | sed 's/>=/==/' | sort -rV | sort -u -t= -k1,1 |
         if [ -n "${TORCH_INDEX:-}" ]; then cat; else sed "s/^torch==.*/$(grep ^torch== constraints.txt)/"; fi
 }
 

@@ -71,7 +71,7 @@ ALLOWED_IMPORTERS = {
     ),
     "cryptography": ("ledger/", "peer/keys/certificates.py"),
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),
-    "h5py": ("results/", "datasets/other_formats/advice.py"),
+    "h5py": ("results/",),
     "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
     "fcntl": ("files/locks.py", "peer/launch/addresses.py"),
     "zmq": ("transport/tcp/", "peer/keys/links.py"),
