@@ -107,7 +107,7 @@ def joined(
     optional = {"", *map(folded, dropped)}
     optional |= {name for number, name in enumerate(names, 1) if number in dropped}
     known = {"", *names}
-    further: dict[str, Column] = {}
+    further: dict[str, Declared] = {}
     for index, own in others:
         if mismatch := _mismatch(names, [folded(column.name) for column in own], optional):
             both = f"{files.name(first_file)} and {files.name(index)}"
