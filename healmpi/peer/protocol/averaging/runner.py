@@ -253,6 +253,11 @@ class Runner:
         return ()
 
     @property
+    def clients(self) -> Sequence[int]:
+        """If it is one of the `hubs` of others: the members that are none."""
+        return ()
+
+    @property
     def has_delivered(self) -> bool:
         """Whether the common model is known to contain all updates."""
         raise NotImplementedError

@@ -500,6 +500,12 @@ class StreamedRunner(Runner):
         return [hub for hub in self.node.view.hubs if hub != self._context.node]
 
     @property
+    def clients(self) -> Sequence[int]:
+        view = self.node.view
+        members = view.members if self.is_hub else ()
+        return [member.id for member in members if member.id not in view.hubs]
+
+    @property
     def has_delivered(self) -> bool:
         return all(map(self.node.has_delivered, self._indices))
 

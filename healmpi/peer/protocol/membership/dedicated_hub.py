@@ -262,7 +262,7 @@ class DedicatedHub(Member):
                 self._refresh.take_final(peer.final_digests)
         else:
             self._refresh.final_texts = {}
-        digest = vouched(runner.conclude(self._now), live) if have_finished and peers else ""
+        digest = vouched(runner, live, self._now) if have_finished and peers else ""
         if digest != self._model_digest:
             self._model_digest = digest
             self._greet(live)

@@ -4,8 +4,9 @@ Once the peers that it knows have finished and the common model has its own step
 a digest of that model. If all show the same one, each has a model with the steps of all. Hubs know
 all peers, so this covers the team. A peer that leaves then shows the digest a last time, as proof.
 
-Peers that only dial out do not see each other. So a member shows them a digest only once all of them
-show it, and vouches for them that way.
+A peer need not see all others: those that only dial out never see each other. So a member shows a
+digest only once they all show it, and a hub once its clients do. It vouches for them that way. That
+a client has finished is not enough, since that news overtakes its last steps.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ class FinalAgreement:
             self._has_told_of_wait = True
             LOG.info("this peer has finished, and waits for %s to do so too", _listed(training))
         have_finished = all_ranks_finished and not training
-        digest = vouched(runner.conclude(now), live) if have_finished and live else ""
+        digest = vouched(runner, live, now) if have_finished and live else ""
         shown = [contact.final_digests for contact in live]
         self.proposals = greatest([self.proposals, self.proof, *shown])
         self.digests = {**self._carried, **self.proposals, MODEL_DIGEST: digest} if digest else {}
@@ -190,14 +191,13 @@ class FinalAgreement:
         return remarks
 
 
-def vouched(digest: str, live: Sequence[Contact]) -> str:
-    """The digest if all live peers that only dial out show it, and otherwise ''."""
-    callers = (contact for contact in live if not contact.is_reachable)
-    return (
-        digest
-        if all(caller.final_digests.get(MODEL_DIGEST) == digest for caller in callers)
-        else ""
-    )
+def vouched(runner: Runner, live: Sequence[Contact], now: int) -> str:
+    """The model's digest if its clients and all peers that only dial out show it; otherwise ''."""
+    digest = runner.conclude(now)
+    clients = set(runner.clients)
+    awaited = (contact for contact in live if contact.id in clients or not contact.is_reachable)
+    do_all_show = all(contact.final_digests.get(MODEL_DIGEST) == digest for contact in awaited)
+    return digest if do_all_show else ""
 
 
 def _listed(names: list[str]) -> str:

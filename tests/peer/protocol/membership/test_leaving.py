@@ -26,7 +26,7 @@ def runner(**fields):
         "patience": 3 * S,
     }
     usual |= {"hubs": (), "versions": [5, 5], "round": 0, "conclude": lambda now: "same"}
-    return SimpleNamespace(**usual | {"is_catching_up": False} | fields)
+    return SimpleNamespace(**usual | {"is_catching_up": False, "clients": ()} | fields)
 
 
 def finished(number, digest="same", listens=True, **digests):
@@ -47,6 +47,15 @@ def ending(
         if missing is not None:
             return second, missing, agreement.agreed_digests
     pytest.fail("it never leaves")
+
+
+@pytest.mark.parametrize(("of_client", "shown"), [("", None), ("older", None), ("same", "same")])
+def test_a_hub_shows_a_digest_only_once_its_finished_clients_do(of_client, shown):
+    """A peer that does not see the client would otherwise leave without its last steps."""
+    agreement = FinalAgreement(BEGUN, 10 * S, {})
+    other_hub = finished(2, "")
+    agreement.missing(BEGUN, runner(clients=[1]), [finished(1, of_client), other_hub], {}, True, ())
+    assert agreement.digests.get("") == shown
 
 
 def test_peers_with_the_same_digest_or_a_proof_of_it_leave_at_once():
