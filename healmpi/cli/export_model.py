@@ -16,7 +16,7 @@ from healmpi.settings import UsageError
 def add_parser(commands: argparse._SubParsersAction) -> None:
     text = (
         "Writes the trained network as named tensors, with its input scaling and class names. "
-        "The run must have used results.save_models = true, and its data and custom files must "
+        "The run must have used results.save_models = true, and its custom files must "
         "still be available. From the checkpoint folder of a peer or hub, it writes the tensors of "
         "the team's newest model, also while the team trains."
     )

@@ -6,18 +6,19 @@ NETWORK_FACTS has all that a network needs: shapes, features, scaling and classe
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from healmpi.config.configuration import Config
-from healmpi.datasets.data import Dataset
+from healmpi.datasets.data import MASK, Dataset
 from healmpi.datasets.formats.tables import TableData, TablesInMemory
 from healmpi.files.nesting import parse_json
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.models import files
+from healmpi.learning.models.huggingface import pad_tokens
 from healmpi.results.final_models import NETWORK_FACTS
 
 DESCRIPTION = "data_read"
@@ -28,13 +29,19 @@ Label = str | tuple[int, ...]
 _LONGEST_FACTS = 2**24
 
 
-def facts(learner: Learner) -> dict[str, str]:
-    """NETWORK_FACTS of a run. There are none for padded tokens, whose network depends on samples."""
+def facts(learner: Learner, extras: Iterable[str]) -> dict[str, str]:
+    """NETWORK_FACTS of a run. extras: the names of those that its tokens have."""
     data = learner.dataset
-    if data.is_benchmark or (data.has_tokens and not data.is_running_text):
-        return {}
+    # A learner stacks the extras behind the tokens.
+    shape = data.input_shape if data.has_tokens else data.train_x.shape[1:]
+    network = _network_of_transformers(learner)
     known = {
-        "arrays": [[str(array.dtype), array.shape[1:]] for array in (data.train_x, data.train_y)],
+        "arrays": [
+            [str(data.train_x.dtype), shape],
+            [str(data.train_y.dtype), data.train_y.shape[1:]],
+        ],
+        "extras": [*extras],
+        "pad_tokens": pad_tokens.configured(network, "pad")[:1] if network is not None else [],
         "classes": data.classes,
         "facts": files.facts_of(data) | learner.task.facts(),
         "encoding": dict(data.encoding),
@@ -50,6 +57,11 @@ def learner_without_samples(config: Config, stored: str) -> Learner | None:
         known = parse_json(stored)
         meaning = known["facts"]
         x, y = (np.zeros((2, *shape), kind) for kind, shape in known["arrays"])
+        extras = dict.fromkeys(known.get("extras", ()), np.zeros_like(x))
+        if MASK in extras:
+            extras[MASK] = np.ones_like(x)
+        labels = meaning.get("classes") or meaning["targets"]
+        are_numbered = labels == [*map(str, range(known["classes"]))]
         data = Dataset(
             name="stored",
             train_x=x,
@@ -60,8 +72,10 @@ def learner_without_samples(config: Config, stored: str) -> Learner | None:
             input_shape=tuple(meaning["input_shape"]),
             mean=np.array(meaning.get("mean", 0.0)),
             std=np.array(meaning.get("std", 1.0)),
-            labels=tuple(meaning.get("classes") or meaning["targets"]),
+            labels=() if are_numbered else tuple(labels),
             features=tuple(meaning.get("features", ())),
+            train_extras=extras,
+            test_extras=extras,
             is_running_text=x.dtype == np.int64,
             encoding=known.get("encoding", {}),
             may_lack_channel=known.get("may_lack_channel", False),
@@ -74,7 +88,13 @@ def learner_without_samples(config: Config, stored: str) -> Learner | None:
         config.run.seed, config.model.initial, chosen.model, data, shards, task=chosen.task
     )
     learner.task.adopt(meaning)
+    for pad in known.get("pad_tokens", ()):
+        pad_tokens.configure(_network_of_transformers(learner), pad)
     return learner
+
+
+def _network_of_transformers(learner: Any) -> Any:
+    return pad_tokens.network_in(learner.flat.module) if learner.dataset.has_tokens else None
 
 
 def label_of(provenance: Mapping[str, Any]) -> Label:

@@ -1,6 +1,8 @@
 """A run records how it has read its data, and goes on with the label that it began with."""
 
 import json
+import shutil
+import struct
 
 import h5py
 import numpy as np
@@ -62,6 +64,58 @@ def test_an_export_needs_no_data(tmp_path, task, fate):
         "sex=F",
         "sex=M",
     ]
+
+
+MASKED_MODEL = """
+from torch import nn
+
+class Network(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.tokens = nn.Embedding(20, 2)
+
+    def forward(self, tokens, attention_mask, token_type_ids):
+        return (self.tokens(tokens + token_type_ids) * attention_mask[..., None]).sum(1)
+"""
+
+
+def padded_tokens(folder, rng):
+    mask = np.arange(8) < rng.integers(3, 9, (60, 1))
+    tokens = rng.integers(1, 19, (60, 8)) * mask
+    extras = {"attention_mask": mask, "token_type_ids": mask & (np.arange(8) > 2)}
+    np.savez(folder / "a.npz", input_ids=tokens, y=rng.integers(2, size=60), **extras)
+    (folder.parent / "masked.py").write_text(MASKED_MODEL)
+    return [f"data.file={folder}/a.npz", f"model.factory={folder.parent}/masked.py:Network"]
+
+
+def running_text(folder, rng):
+    (folder / "a.txt").write_text("".join(rng.choice([*"abc d\n"], 4000)))
+    return ["data.dataset=text", f"data.file={folder}/a.txt", "data.context=8", "model.layers=1"]
+
+
+def idx_images(folder, rng):
+    for part, count in ("train", 60), ("t10k", 20):
+        images = struct.pack(">4i", 2051, count, 4, 4) + rng.bytes(count * 16)
+        labels = struct.pack(">2i", 2049, count) + bytes([0, 1] * (count // 2))
+        (folder / f"{part}-images-idx3-ubyte").write_bytes(images)
+        (folder / f"{part}-labels-idx1-ubyte").write_bytes(labels)
+    return ["data.dataset=mnist", f"data.folder={folder}", "model.name=mlp"]
+
+
+@pytest.mark.parametrize("written", [padded_tokens, running_text, idx_images])
+def test_nor_does_that_of_texts_or_images(tmp_path, written):
+    folder = tmp_path / "data"
+    folder.mkdir()
+    options = [*RUN, *written(folder, np.random.default_rng(0)), "run.nodes=3"]
+    out = until(options, tmp_path / "x.h5", None)
+    assert "on the test samples" in export(out, tmp_path / "read.pt", None, False)
+    shutil.rmtree(folder)
+    assert "not scored" in export(out, tmp_path / "stored.pt", None, False)
+    read, stored = (torch.load(tmp_path / name) for name in ("read.pt", "stored.pt"))
+    torch.testing.assert_close(stored["state_dict"], read["state_dict"], rtol=0, atol=0)
+    (score,) = read["metadata"].keys() - stored["metadata"].keys()
+    del read["metadata"][score]
+    assert stored["metadata"] == read["metadata"]
 
 
 def test_the_stored_scaling_is_that_of_the_training_samples(tmp_path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import itertools
+import json
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +14,8 @@ from support.learning import tiny_models
 from support.learning.tiny_models import CAUSAL, CLASSIFIER
 
 from healmpi.config.configuration import Config
+from healmpi.finished_runs import model_export
+from healmpi.learning.models import files
 from healmpi.runs import preparation
 from healmpi.settings import UsageError
 
@@ -82,6 +85,28 @@ def test_the_exported_model_and_tokenizer_give_the_loss_of_the_run(family, is_pa
     if not is_regression:
         labels = np.array([network.config.label2id[one] for one in MOODS])
     assert network(**batch, labels=torch.tensor(labels)).loss.item() == pytest.approx(loss, 1e-5)
+
+
+@pytest.mark.parametrize(
+    ("family", "kind"), [("bert", CLASSIFIER), ("gpt2", CLASSIFIER), ("gpt2", CAUSAL)]
+)
+def test_the_exported_folder_is_the_same_without_the_texts(family, kind):
+    is_bert = family == "bert"
+    tiny_models.make(family, kind, Path("model"), pad_token_id=1 if is_bert else None)
+    tokenizer_in("model", is_bert)
+    options = ['data.text=["text", "answer"]'] if is_bert else ["data.text=text"]
+    options += ["task.name=next-token"] * (kind == CAUSAL)
+    tiny_models.run_and_export(tiny_models.prepare(*RUN, *SHORT, *options))
+    Path("set.csv").unlink()
+    assert "not scored" in model_export.export(Path("run.h5"), Path("stored"), None, False)
+    read, stored = (
+        {path.name: path.read_bytes() for path in Path(folder).iterdir()}
+        for folder in ("exported", "stored")
+    )
+    facts, stored_facts = (json.loads(one.pop(f"{files.FACTS}.json")) for one in (read, stored))
+    assert stored == read
+    (score,) = facts.keys() - stored_facts.keys()
+    assert stored_facts | {score: facts[score]} == facts
 
 
 def test_documents_have_the_loss_that_transformers_computes():
