@@ -358,7 +358,9 @@ def _with_learner(
             for node, part in shards.items()
         }
     read: dict[str, Any] = {"data_read": data.summary(), "class_names": class_names(data)}
-    read |= stored_reading.facts(learner, data.train_extras)
+    is_shipped = data.is_benchmark and not (census or chosen.data.files())
+    if not is_shipped:
+        read |= stored_reading.facts(learner, data.train_extras)
     if remarks:
         read["privacy_remarks"] = "\n".join(remarks)
     if census:

@@ -30,7 +30,7 @@ def run_of_0_6(*options, row_without_dose=0, last=None):
     Path("t.jsonl").write_text("\n".join(map(json.dumps, records)))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(computation, "VERSION", OF_0_6)
-        patch.setattr(stored_reading, "facts", lambda learner: {})
+        patch.setattr(stored_reading, "facts", lambda learner, extras: {})
         return until([*RUN, *options], Path("x.h5"), last)
 
 

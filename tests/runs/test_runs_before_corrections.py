@@ -88,7 +88,7 @@ def as_first_version():
         patch.setattr(leaks, "numbers_samples", lambda column: False)
         patch.setattr(leaks, "ask_about_ids", lambda *column: None)
         patch.setattr(labels, "compare", lambda data: ())
-        patch.setattr(stored_reading, "facts", lambda learner: {})
+        patch.setattr(stored_reading, "facts", lambda learner, extras: {})
         yield
 
 

@@ -118,6 +118,18 @@ def test_nor_does_that_of_texts_or_images(tmp_path, written):
     assert stored["metadata"] == read["metadata"]
 
 
+def test_texts_that_stay_with_their_owners_are_not_needed_either(tmp_path):
+    folder = tmp_path / "data"
+    folder.mkdir()
+    rng = np.random.default_rng(0)
+    for owner in "abc":
+        (folder / f"{owner}.txt").write_text("".join(rng.choice([*"abc d"], 2000)))
+    data = ["data.dataset=text", f"data.folder={folder}", "data.local=true", "data.context=8"]
+    out = until([*RUN, *data, "model.layers=1"], tmp_path / "x.h5", None)
+    assert "stay with their owners" in export(out, tmp_path / "x.pt", None, False)
+    assert torch.load(tmp_path / "x.pt")["metadata"]["classes"] == [*" abcd"]
+
+
 def test_the_stored_scaling_is_that_of_the_training_samples(tmp_path):
     data, fares = passengers(tmp_path)
     lines = (tmp_path / "a.csv").read_text().splitlines()
