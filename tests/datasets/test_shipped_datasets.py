@@ -8,6 +8,7 @@ import sys
 
 import numpy as np
 import pytest
+from support.datasets.image_files import idx_arrays, idx_bytes
 
 import healmpi.datasets
 from healmpi.datasets.data import Data, Dataset, dataset
@@ -21,22 +22,6 @@ from healmpi.settings import UsageError
 
 def load(kind: type[Data], seed: int, **options: object) -> Dataset:
     return kind(kind.Settings(**options)).load(seed)
-
-
-def idx_bytes(array: np.ndarray) -> bytes:
-    head = bytes((0, 0, 8, array.ndim)) + b"".join(
-        int(size).to_bytes(4, "big") for size in array.shape
-    )
-    return head + array.astype(np.uint8).tobytes()
-
-
-def idx_arrays(train: int = 40, test: int = 12) -> dict[str, np.ndarray]:
-    rng = np.random.default_rng(5)
-    shapes = ((train, 28, 28), (train,), (test, 28, 28), (test,))
-    return {
-        name: rng.integers(0, 256 if len(shape) == 3 else 10, shape)
-        for name, shape in zip(IDX_NAMES, shapes, strict=True)
-    }
 
 
 def write_folder(folder, packed: bool, arrays: dict[str, np.ndarray] | None = None) -> Mnist:

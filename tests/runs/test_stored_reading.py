@@ -2,12 +2,12 @@
 
 import json
 import shutil
-import struct
 
 import h5py
 import numpy as np
 import pytest
 import torch
+from support.datasets.image_files import idx_arrays, idx_bytes
 from support.runs.simulate import until
 
 from healmpi.cli import dispatch
@@ -40,6 +40,14 @@ def guessing(monkeypatch):
     return monkeypatch
 
 
+def facts_of_both_exports(out, folder):
+    """Export without the data, with the weights of read.pt. Returns the metadata of both files."""
+    assert "not scored" in export(out, folder / "stored.pt", None, False)
+    read, stored = (torch.load(folder / name) for name in ("read.pt", "stored.pt"))
+    torch.testing.assert_close(stored["state_dict"], read["state_dict"], rtol=0, atol=0)
+    return read["metadata"], stored["metadata"]
+
+
 @pytest.mark.parametrize("task", ["classification", "regression"])
 @pytest.mark.parametrize("fate", ["deleted", "changed"])
 def test_an_export_needs_no_data(tmp_path, task, fate):
@@ -51,12 +59,10 @@ def test_an_export_needs_no_data(tmp_path, task, fate):
         (tmp_path / "a.csv").unlink()
     else:
         (tmp_path / "a.csv").write_text("fare,rescued\n1,0\n2,1\n3,1\n")
-    assert "not scored" in export(out, tmp_path / "stored.pt", None, False)
-    read, stored = (torch.load(tmp_path / name) for name in ("read.pt", "stored.pt"))
-    torch.testing.assert_close(stored["state_dict"], read["state_dict"], rtol=0, atol=0)
-    del read["metadata"]["accuracy" if task == "classification" else "r2"]
-    assert stored["metadata"] == read["metadata"]
-    assert stored["metadata"]["features"] == [
+    read, stored = facts_of_both_exports(out, tmp_path)
+    del read["accuracy" if task == "classification" else "r2"]
+    assert stored == read
+    assert stored["features"] == [
         "port=C",
         "port=Q",
         "port=S",
@@ -94,11 +100,8 @@ def running_text(folder, rng):
 
 
 def idx_images(folder, rng):
-    for part, count in ("train", 60), ("t10k", 20):
-        images = struct.pack(">4i", 2051, count, 4, 4) + rng.bytes(count * 16)
-        labels = struct.pack(">2i", 2049, count) + bytes([0, 1] * (count // 2))
-        (folder / f"{part}-images-idx3-ubyte").write_bytes(images)
-        (folder / f"{part}-labels-idx1-ubyte").write_bytes(labels)
+    for name, array in idx_arrays().items():
+        (folder / name).write_bytes(idx_bytes(array))
     return ["data.dataset=mnist", f"data.folder={folder}", "model.name=mlp"]
 
 
@@ -110,12 +113,10 @@ def test_nor_does_that_of_texts_or_images(tmp_path, written):
     out = until(options, tmp_path / "x.h5", None)
     assert "on the test samples" in export(out, tmp_path / "read.pt", None, False)
     shutil.rmtree(folder)
-    assert "not scored" in export(out, tmp_path / "stored.pt", None, False)
-    read, stored = (torch.load(tmp_path / name) for name in ("read.pt", "stored.pt"))
-    torch.testing.assert_close(stored["state_dict"], read["state_dict"], rtol=0, atol=0)
-    (score,) = read["metadata"].keys() - stored["metadata"].keys()
-    del read["metadata"][score]
-    assert stored["metadata"] == read["metadata"]
+    read, stored = facts_of_both_exports(out, tmp_path)
+    (score,) = read.keys() - stored.keys()
+    del read[score]
+    assert stored == read
 
 
 def test_texts_that_stay_with_their_owners_are_not_needed_either(tmp_path):

@@ -1,4 +1,4 @@
-"""Writes folders of images and files of CIFAR, and loads data as a run does."""
+"""Writes folders of images and files of CIFAR and MNIST, and loads data as a run does."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from healmpi.config.configuration import Config
 from healmpi.datasets.data import Dataset
+from healmpi.datasets.images.idx import IDX_NAMES
 from healmpi.runs.preparation import load
 
 
@@ -18,6 +19,22 @@ def configured(*overrides: str) -> Config:
 
 def loaded(*overrides: str) -> Dataset:
     return load(configured(*overrides).chosen, 1)
+
+
+def idx_bytes(array: np.ndarray) -> bytes:
+    head = bytes((0, 0, 8, array.ndim)) + b"".join(
+        int(size).to_bytes(4, "big") for size in array.shape
+    )
+    return head + array.astype(np.uint8).tobytes()
+
+
+def idx_arrays(train: int = 40, test: int = 12) -> dict[str, np.ndarray]:
+    rng = np.random.default_rng(5)
+    shapes = ((train, 28, 28), (train,), (test, 28, 28), (test,))
+    return {
+        name: rng.integers(0, 256 if len(shape) == 3 else 10, shape)
+        for name, shape in zip(IDX_NAMES, shapes, strict=True)
+    }
 
 
 def save(path: Path, image, **options) -> None:
