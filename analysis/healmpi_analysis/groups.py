@@ -17,13 +17,16 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import json
 import tomllib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import Record, by, options_of
+from healmpi_analysis.results import printable
 from healmpi_analysis.results.caveats import Side, as_it_ran
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
@@ -81,6 +84,20 @@ class Group:
     def side(self, name: str = "") -> Side:
         """The group in a comparison, by default under the name of its variant."""
         return Side(name or self.variant, [run.conditions for run in self.one_of_each_seed])
+
+
+def suite_of(record: Record) -> dict[str, Any]:
+    """What the suite that made a run says about it: title, algorithm and tuning; else nothing."""
+    try:
+        said = json.loads(record.facts.provenance.get("suite", "{}"))
+    except TypeError, ValueError:
+        return {}
+    return said if isinstance(said, dict) else {}
+
+
+def name_of(record: Record) -> str:
+    """The name of a run's algorithm in its suite, or else its title."""
+    return printable(str(suite_of(record).get("algorithm", ""))) or record.algorithm
 
 
 def of_full_length(groups: Sequence[Group]) -> list[Group]:
