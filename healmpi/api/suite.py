@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
-import zlib
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -24,9 +22,6 @@ from healmpi.suites import run_suite, suite_axes, suite_file
 if TYPE_CHECKING:
     import pandas
 
-MOST_LETTERS = 40
-"""How much of a free name of a value goes into the names of files."""
-
 
 class Suite:
     """A set of experiments: one for each combination of the values of some options.
@@ -39,8 +34,8 @@ class Suite:
 
     Args:
         suite: The name of an included suite such as "S", the path of a suite file, or a
-            dictionary with the tables of such a file: `base`, `axes` and `exclude`. In a
-            dictionary, the name of a value of an axis can be any text.
+            dictionary with the tables of such a file: `base`, `axes` and `exclude`. The name
+            of a value of an axis can be any text.
         overrides: A dictionary of options that are set in all experiments, like `--set`.
 
     The other arguments are those of `Experiment`, and apply to all experiments.
@@ -163,7 +158,7 @@ class Suite:
     ) -> suite_file.Suite:
         """Raises UsageError."""
         if isinstance(self._suite, Mapping):
-            name = "suite"
+            name = ""
             table = _tables(self._suite, offering)
             folder = None
         elif isinstance(self._suite, str):
@@ -195,7 +190,7 @@ class Suite:
         result = None
         reasons = outcome.failure
         path = run_suite.result_path(experiment, folder)
-        axes, name = _axes(experiment, _given_names(self._suite))
+        axes, name = _axes(experiment)
         if outcome.elsewhere and not path.exists():
             reasons = "another process is running it"
         elif reasons is None:
@@ -229,7 +224,7 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
 
     def axis(name: str, values: Any) -> Any:
         if isinstance(values, Mapping):
-            return {_file_label(label): options(given) for label, given in values.items()}
+            return {label: options(given) for label, given in values.items()}
         if isinstance(values, list) and values and all(map(callable, values)):
             labels = [getattr(factory, "__name__", "").strip("<>") for factory in values]
             if "" in labels or len(set(labels)) < len(labels):
@@ -246,40 +241,10 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
         table["base"] = options(table["base"])
     if isinstance(table.get("axes"), Mapping):
         table["axes"] = {name: axis(name, values) for name, values in table["axes"].items()}
-    if isinstance(table.get("exclude"), list):
-        table["exclude"] = [_with_file_labels(rule) for rule in table["exclude"]]
     return table
 
 
-def _file_label(name: str) -> str:
-    """What stands for the name of a value in the names of experiments and their files."""
-    if suite_axes.LABEL.fullmatch(name):
-        return name
-    words = re.findall(r"[A-Za-z0-9]+", name[:MOST_LETTERS])
-    # The checksum tells names apart that differ only in other characters.
-    return "_".join([*words, f"{zlib.crc32(ascii(name).encode()):08x}"])
-
-
-def _with_file_labels(exclusion: Any) -> Any:
-    """A table of `exclude` in which names are replaced like those of the axes."""
-    if isinstance(exclusion, Mapping):
-        return {axis: _with_file_labels(names) for axis, names in exclusion.items()}
-    if isinstance(exclusion, list):
-        return [_with_file_labels(name) for name in exclusion]
-    return _file_label(exclusion) if isinstance(exclusion, str) else exclusion
-
-
-def _given_names(suite: Any) -> dict[str, str]:
-    """The names that the user has given to values of axes, by their `_file_label`."""
-    if not isinstance(suite, Mapping):
-        return {}
-    tables = [values for values in suite["axes"].values() if isinstance(values, Mapping)]
-    return {_file_label(name): name for values in tables for name in values}
-
-
-def _axes(
-    experiment: suite_file.Experiment, given_names: Mapping[str, str]
-) -> tuple[dict[str, Any], str]:
+def _axes(experiment: suite_file.Experiment) -> tuple[dict[str, Any], str]:
     """The value on each axis, and the name of the experiment in pictures and tables.
 
     A value is that of its option if the axis is a list, else its name. These names and the
@@ -297,7 +262,7 @@ def _axes(
         elif is_value and axis != "algorithm":
             values[axis] = value
         else:
-            values[axis] = given_names.get(label, label)
+            values[axis] = experiment.names[axis]
             if axis != "seed":
                 names.append(values[axis])
     return values, ", ".join(names)

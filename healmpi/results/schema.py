@@ -125,6 +125,9 @@ UNRECORDED = 2
 OUTDATED = "outdated-"
 """How the folders begin to which a suite moves the runs that a correction concerns."""
 
+SUITE = "suite"
+"""Attribute of `provenance` in a run of a suite: a JSON object, see docs/formats.md."""
+
 PRIVACY_PLAN = "privacy_plan"
 """Attribute of `provenance` in a private run, a JSON object.
 

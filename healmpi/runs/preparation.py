@@ -82,6 +82,7 @@ class Prepared:
     - data: properties of the data for the results file
     - corrected: the corrections that this rank's data have needed
     - expected_bytes: the peak of resident memory that is expected of this rank
+    - suite: for a run of a suite, see results.schema.SUITE
     """
 
     begun: float
@@ -97,6 +98,7 @@ class Prepared:
     data: Mapping[str, Any] = field(default_factory=dict)
     corrected: frozenset[corrections.Correction] = frozenset()
     expected_bytes: float = 0.0
+    suite: str = ""
 
     @property
     def nodes(self) -> Sequence[int]:

@@ -27,7 +27,7 @@ from healmpi.results.caveats import HANDICAPS, NEWCOMER_IDS, NEWCOMER_START
 from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
-from healmpi.results.schema import CORRECTED_IN, PRIVACY_PLAN
+from healmpi.results.schema import CORRECTED_IN, PRIVACY_PLAN, SUITE
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
@@ -139,6 +139,8 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
         facts["regions"] = prepared.clock.links.placement()
     if isinstance(prepared.clock, SimulatedClock | RealTimeClock):
         facts["period_s"] = prepared.clock.period / TICKS_IN_S
+    if prepared.suite:
+        facts[SUITE] = prepared.suite
     facts |= facts_of(config.given, config.unused)
     facts[CORRECTED_IN] = computation.last_correction(prepared)
     versions = {"code": prepared.code, "computation": computation.VERSION}

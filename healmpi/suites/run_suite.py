@@ -360,6 +360,7 @@ class _Runner:
         prepared = None
         try:
             prepared = prepare(experiment.config, self.ranks, self.sharers)
+            prepared = replace(prepared, suite=experiment.about)
             run_one.execute(prepared, self.ranks, self.paths[name], watch, options, started)
         except NeedsMoreRanks:
             return Outcome(experiment, is_too_large=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -18,12 +19,21 @@ LABEL = re.compile(r"[A-Za-z0-9._+]+(-[A-Za-z0-9._+]+)*")
 MOST_LETTERS = 60
 """How much of the values of `--set` goes into a name."""
 
+MOST_LETTERS_OF_NAME = 40
+"""How much of a free name of a value goes into the names of files."""
+
 
 class Value(NamedTuple):
-    """A value of an axis: its name, and the sections of the configuration that it sets."""
+    """A value of an axis.
+
+    - label: what stands for it in the names of experiments and their files
+    - sections: the sections of the configuration that it sets
+    - name: what the user has called it, which can be any text; empty for a value of a list
+    """
 
     label: str
     sections: dict[str, dict[str, Any]]
+    name: str = ""
 
 
 class Axis(NamedTuple):
@@ -35,6 +45,20 @@ class Axis(NamedTuple):
         """Sort key within an experiment's name: the number of nodes, then the seed, come last."""
         return {"nodes": 1, "seed": 2}.get(self.name, 0)
 
+    @property
+    def chooses_algorithm(self) -> bool:
+        """Whether it is the axis `algorithm`, or its named values set the algorithm or its parts."""
+        tables = [value.sections for value in self.values if value.name]
+        return self.name == "algorithm" or any(
+            table.get("rule") or table.get("topology") or "algorithm" in table.get("run", {})
+            for table in tables
+        )
+
+    def name_of(self, label: str) -> str:
+        """What the user has called the value with this label; else the label."""
+        names = {value.label: value.name for value in self.values}
+        return names.get(label) or label
+
 
 def axes_of(table: Mapping[str, Any]) -> list[Axis]:
     """Read the table `axes`, in the order of an experiment's name. Raises UsageError."""
@@ -43,10 +67,10 @@ def axes_of(table: Mapping[str, Any]) -> list[Axis]:
 
 
 def _axis(name: str, given: Any) -> Axis:
-    if isinstance(given, dict) and given:
+    if isinstance(given, dict) and given and all(isinstance(called, str) for called in given):
         values = [
-            Value(_label(name, label), _sections(name, label, sections))
-            for label, sections in given.items()
+            Value(file_label(called), _sections(name, called, sections), called)
+            for called, sections in given.items()
         ]
     elif isinstance(given, list) and given and (name in SHORT or "." in name):
         field, before = SHORT.get(name, (name, name.rpartition(".")[2]))
@@ -62,6 +86,15 @@ def _axis(name: str, given: Any) -> Axis:
     if len(set(labels)) < len(labels):
         raise UsageError(f"axes.{name}", labels, "expected each value once")
     return Axis(name, tuple(values))
+
+
+def file_label(name: Any) -> Any:
+    """The label of a value with this name. What is not text is left for the caller to refuse."""
+    if not isinstance(name, str) or LABEL.fullmatch(name):
+        return name
+    words = re.findall(r"[A-Za-z0-9]+", name[:MOST_LETTERS_OF_NAME])
+    # The checksum tells names apart that differ only in other characters.
+    return "_".join([*words, f"{zlib.crc32(ascii(name).encode()):08x}"])
 
 
 def _label(axis: str, label: str) -> str:

@@ -19,6 +19,9 @@ combinations to leave out:
 An algorithm with a fixed number of nodes, such as the central baseline, has that number regardless
 of `base` and `axes`.
 
+The name of a table can be any text, such as [axes.algorithm."QG-DSGDm (ours)"]. Results and reports
+keep it, and the names of files have a label for it: QG_DSGDm_ours_ and a checksum.
+
 An experiment is named after its values on all axes: heal-crash20-s1. Seeds vary slowest, so a suite
 that is stopped early has all algorithms with fewer seeds. An override of an axis renames its values
 (suite_axes.py).
@@ -43,9 +46,10 @@ import copy
 import fnmatch
 import hashlib
 import itertools
+import json
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -59,7 +63,15 @@ from healmpi.plugins.finding import path_of
 from healmpi.runs import unused_options
 from healmpi.settings import UsageError, read_toml, toml_value
 from healmpi.suites import tuning_file
-from healmpi.suites.suite_axes import Axis, Value, axes_of, labels_under, options_in, replaced_in
+from healmpi.suites.suite_axes import (
+    Axis,
+    Value,
+    axes_of,
+    file_label,
+    labels_under,
+    options_in,
+    replaced_in,
+)
 
 SHIPPED = resources.files("healmpi") / "suites"
 
@@ -73,13 +85,17 @@ AUTO, ALWAYS, NEVER = SPREADS = ("auto", "always", "never")
 class Experiment:
     """One combination of axis values.
 
-    - labels: axis -> name of its value
+    - labels: axis -> label of its value
     - config: the resolved configuration; see also `with_local_files`
+    - names: axis -> what the user has called its value
+    - about: what its results say about the suite, see results.schema.SUITE
     """
 
     name: str
     labels: dict[str, str]
     config: Config
+    names: dict[str, str] = field(default_factory=dict)
+    about: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +160,7 @@ def from_table(
 ) -> Suite:
     """Like `load`, for the tables of a suite file.
 
+    - name: that of an included suite or a file; empty if the tables have neither
     - folder: where relative paths start
     - last: changes the tables of each experiment, after everything else
     """
@@ -155,21 +172,53 @@ def from_table(
     axes = axes_of(table["axes"])
     runs, unknown = _selected([*_runs(places, axes, forced, seeds)], only)
     tuned = _tuning(table, out)
+    title = _title(name, table)
     experiments = []
     for _, called, labels, place in runs:
+        algorithm = _algorithm(axes, place.labels, forced)
+        summary = None
         if tuned is not None:
             place = place.changed(tuning_file.sections_of(tuned.choice_for(place.labels)))
+            trial = place
+            for sections in tuned.changes_for(place.labels):
+                trial = trial.changed(sections)
+            trial_config = _experiment(called, *trial, overrides, ranks, folder, last).config
+            summary = tuned.summary(place.labels, forced, trial_config)
         place = place._replace(labels=labels)
-        experiments.append(_experiment(called, *place, overrides, ranks, folder, last))
+        experiment = _experiment(called, *place, overrides, ranks, folder, last)
+        names = {axis.name: axis.name_of(labels[axis.name]) for axis in axes}
+        about = _about(title, algorithm, summary)
+        experiments.append(replace(experiment, names=names, about=about))
     for called, stored in _in_folder(out, unknown, list(places)).items():
         with _naming(called):
             config = continuation.resolved(last(overridden(stored, overrides)), folder)
         setting, _, seed = called.rpartition("-")
         is_seed = seed == f"s{config.run.seed}"
         labels = {"experiment": setting, "seed": seed} if is_seed else {"experiment": called}
-        experiments.append(Experiment(called, labels, config))
+        experiments.append(Experiment(called, labels, config, labels, _about(title, "")))
     notes = _on_overrides(axes, forced, runs)
-    return Suite(str(table.get("title", name)), tuple(experiments), tuple(notes), _spread(table))
+    return Suite(title, tuple(experiments), tuple(notes), _spread(table))
+
+
+def _title(name: str, table: Mapping[str, Any]) -> str:
+    return str(table.get("title", Path(name).stem))
+
+
+def _algorithm(axes: Sequence[Axis], labels: Mapping[str, str], forced: Mapping[str, Any]) -> str:
+    """The suite's name for the algorithm of a combination, which overrides can have replaced."""
+    return ", ".join(
+        axis.name_of(labels_under(axis, forced)[labels[axis.name]])
+        for axis in axes
+        if axis.chooses_algorithm
+    )
+
+
+def _about(title: str, algorithm: str, tuning: Mapping[str, Any] | None = None) -> str:
+    """See results.schema.SUITE."""
+    about: dict[str, Any] = {"title": title, "algorithm": algorithm}
+    if tuning:
+        about["tuning"] = tuning
+    return json.dumps(about)
 
 
 def _spread(table: Mapping[str, Any]) -> str:
@@ -308,6 +357,9 @@ class Trials:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
         self._tuning = found
         self._context = overrides, ranks, folder_of(name)
+        self._title = _title(name, table)
+        self._axes = axes_of(table["axes"])
+        self._forced = options_in(overridden({}, overrides))
         self.rank_by = found.rank_by
         preferred = [place for place in places.values() if found.on.items() <= place.labels.items()]
         in_order = [*preferred, *places.values()]
@@ -343,7 +395,8 @@ class Trials:
         if not found.config.data.validation_fraction:
             allowed = "expected more than 0, since trials must not be scored on the test samples"
             raise UsageError("tuning.base.data.validation_fraction", 0, allowed)
-        return found
+        algorithm = _algorithm(self._axes, place.labels, self._forced)
+        return replace(found, about=_about(self._title, algorithm))
 
 
 def _tuning(table: dict[str, Any], out: Path | None) -> tuning_file.Tuning | None:
@@ -422,14 +475,14 @@ def _base(table: dict[str, Any], ranks: int) -> dict[str, Any]:
     """The common sections, with the options of `per_rank` for this number of ranks."""
     base = dict(_table(table, "base"))
     for option, growth in _table(table, "per_rank").items():
-        section, _, field = option.partition(".")
-        if not (field and _is_growth(growth)):
+        section, _, key = option.partition(".")
+        if not (key and _is_growth(growth)):
             example = '"run.nodes" = { each = 1, plus = 0, least = 4 }'
             allowed = f"expected an entry such as {example}, with numbers up to 1e9"
             raise UsageError(f"per_rank.{option}", growth, allowed)
         grown = growth["each"] * ranks + growth.get("plus", 0)
         value = int(max(grown, growth.get("least", 0)))
-        base[section] = _table(base, section) | {field: value}
+        base[section] = _table(base, section) | {key: value}
     return base
 
 
@@ -451,7 +504,7 @@ def _exclusions(table: dict[str, Any], axes: Sequence[Axis]) -> list[dict[str, l
         for rule in given
     ]
     for axis, names in itertools.chain(*(rule.items() for rule in rules)):
-        unknown = [name for name in names if name not in labels.get(axis, [])]
+        unknown = [name for name in names if file_label(name) not in labels.get(axis, [])]
         if unknown:
             start = "one of" if axis in labels else "an axis; the axes are"
             allowed = f"expected {start} {', '.join(labels.get(axis, labels))}"
@@ -460,7 +513,7 @@ def _exclusions(table: dict[str, Any], axes: Sequence[Axis]) -> list[dict[str, l
 
 
 def _excludes(rule: dict[str, list[str]], labels: dict[str, str]) -> bool:
-    return all(labels[axis] in names for axis, names in rule.items())
+    return all(labels[axis] in map(file_label, names) for axis, names in rule.items())
 
 
 def _experiment(

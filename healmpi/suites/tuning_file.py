@@ -32,7 +32,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from healmpi.config.configuration import Config
+from healmpi.engine.goal import hardest_goal
 from healmpi.settings import UsageError, read_toml, toml_value
+from healmpi.suites.suite_axes import file_label
 
 FILE = "tuned.toml"
 """In the folder of the results: choices that take the place of those in the suite file."""
@@ -114,7 +117,8 @@ def ends_of(name: str, steps: Sequence[Step]) -> tuple[float, ...]:
 
 
 def _values_of(name: str, steps: Sequence[Step]) -> list[Any]:
-    return [value for step in steps for value in step.options.get(name, ())]
+    values = [value for step in steps for value in step.options.get(name, ())]
+    return [value for index, value in enumerate(values) if value not in values[:index]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +155,36 @@ class Tuning:
             allowed = f"expected values for {key}; run the same command with --tune first"
             raise UsageError("tuned", key, allowed)
         return self.chosen[key]
+
+    def summary(
+        self, labels: Mapping[str, str], forced: Collection[str], trial: Config
+    ) -> dict[str, Any]:
+        """How an experiment was tuned, see results.schema.SUITE; empty if it has no tuned value.
+
+        - forced: the options that overrides set, whatever was chosen
+        - trial: the configuration of one of its trials
+        """
+        chosen = {name: one for name, one in self.choice_for(labels).items() if name not in forced}
+        if not chosen:
+            return {}
+        steps = self.steps_for(labels)
+        tried = {name: _values_of(name, steps) for name in chosen}
+        return {
+            "tried": tried,
+            "chosen": chosen,
+            "seeds": [trial.run.seed],
+            "score": score_of(trial),
+        }
+
+
+def score_of(trial: Config) -> str:
+    """A few words on what decides between trials."""
+    score = trial.chosen.task.scores[0].name
+    if trial.task.goals:
+        score = f"time to {score} {hardest_goal(trial):g}"
+    return (
+        f"{score} on {100 * trial.data.validation_fraction:g} % of the training samples, held out"
+    )
 
 
 def read(
@@ -202,10 +236,13 @@ def _changes_by_axis(given: Any, axes: Mapping[str, Collection[str]]) -> dict[st
         raise UsageError("tuning.axes", given, f"expected a table for any of {', '.join(axes)}")
     for axis, values in given.items():
         for label, sections in values.items():
-            if label not in axes[axis] or not _is_table_of(sections, dict):
+            if file_label(label) not in axes[axis] or not _is_table_of(sections, dict):
                 allowed = f"expected a table of sections for any of {', '.join(axes[axis])}"
                 raise UsageError(f"tuning.axes.{axis}", label, allowed)
-    return given
+    return {
+        axis: {file_label(name): sections for name, sections in values.items()}
+        for axis, values in given.items()
+    }
 
 
 def stored(out: Path) -> dict[str, Choice]:
@@ -234,9 +271,9 @@ def _on(given: Any, axes: Mapping[str, Collection[str]]) -> dict[str, str]:
         allowed = f"expected a table of axes that are not in for_each: {', '.join(axes) or 'none'}"
         raise UsageError("tuning.on", given, allowed)
     for axis, label in given.items():
-        if label not in list(axes[axis]):
+        if file_label(label) not in list(axes[axis]):
             raise UsageError(f"tuning.on.{axis}", label, f"expected one of {', '.join(axes[axis])}")
-    return given
+    return {axis: file_label(name) for axis, name in given.items()}
 
 
 def _step(given: Any, axes: Mapping[str, Collection[str]]) -> Step:
@@ -272,13 +309,13 @@ def _grid(given: Any, axes: Mapping[str, Collection[str]]) -> Step:
     if not options or not _are_options(options):
         raise UsageError("tuning.steps", given, STEPS)
     for axis, names in only.items():
-        if unknown := [name for name in names if name not in list(axes[axis])]:
+        if unknown := [name for name in names if file_label(name) not in list(axes[axis])]:
             allowed = f"expected one of {', '.join(axes[axis])}"
             raise UsageError(f"tuning.steps.{axis}", unknown[0], allowed)
     if (count := math.prod(map(len, options.values()))) > MOST_TRIALS:
         allowed = f"expected at most {MOST_TRIALS} combinations of values in a step, not {count}"
         raise UsageError("tuning.steps", list(options), allowed)
-    return Step(options, only)
+    return Step(options, {axis: [*map(file_label, names)] for axis, names in only.items()})
 
 
 def _choices(name: str, table: Mapping[str, Any]) -> dict[str, Choice]:
@@ -288,7 +325,7 @@ def _choices(name: str, table: Mapping[str, Any]) -> dict[str, Choice]:
     for key, choice in chosen.items():
         if not _are_options(choice):
             raise UsageError(f"{name}.{key}", choice, "expected quoted 'section.option' as keys")
-    return dict(chosen)
+    return {file_label(key): choice for key, choice in chosen.items()}
 
 
 def _is_table_of(table: Any, kind: type) -> bool:

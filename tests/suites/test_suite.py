@@ -147,7 +147,7 @@ def test_overrides_need_not_be_valid_for_omitted_experiments(tmp_path):
             ("seed = [1, 2]", "seeds = [1, 2]"),
             ["axes.seeds", "a list is allowed only for algorithm, nodes, seed"],
         ),
-        (("scenario.none]", "scenario.'a/b']"), ["axes.scenario", "a/b", "letters, digits"]),
+        (('"ring"]', '"a/b"]'), ["axes.algorithm", "a/b", "letters, digits"]),
         (
             ("crash_fraction = 0.5", "crash_fraction = 5"),
             ["heal-half-s1: faults.crash_fraction", "5", "at most 1"],
