@@ -72,7 +72,7 @@ ALLOWED_IMPORTERS = {
     "cryptography": ("ledger/", "peer/keys/certificates.py"),
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),
     "h5py": ("results/",),
-    "healmpi_analysis": ("api/plotting.py", "api/interval_table.py"),
+    "healmpi_analysis": ("api/comparison.py",),
     "fcntl": ("files/locks.py", "peer/launch/addresses.py"),
     "zmq": ("transport/tcp/", "peer/keys/links.py"),
     "tqdm": ("runs/progress.py",),

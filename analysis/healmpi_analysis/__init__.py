@@ -19,13 +19,13 @@ Modules, from a file to a page:
     groups, scenario             name runs by algorithm, options and faults; group them by task
     metrics, recovery, timing, topology, statistics, seeds          measure runs and groups
     ratios                       the rule by which times are compared
-    verdicts                     which algorithms survive which faults, and at what cost
+    verdicts                     which algorithms survive which faults
     verdict_rules                the rules of ratios and verdicts in words, for the page
-    answers                      the plain sentences with which the answers of a report begin
+    study/, paired/              who ends best in each setting, and how the subject compares
     contest/                     who reaches a target first in simulated time
     hubs/                        who was hub when: sentences, a picture, an animation
     formatting, tables, figures/ show the numbers
-    page, sections, report       build the page of a report; folder.py writes it
+    report, sections, run_list, drawing, page                       make a report; folder.py writes it
     compare, identical_runs, export, published/, bench/             the other commands of cli.py
 """
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from healmpi_analysis.formatting import listed
+from healmpi_analysis.groups import name_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.results.caveats import NEWCOMER_IDS, handicaps_in
 
@@ -31,7 +32,7 @@ def _unlike_churn(runs: Sequence[Record]) -> Iterator[str]:
     clauses = []
     for value, doing in _WHAT_NEWCOMERS_DO.items():
         algorithms = {
-            run.algorithm for run in runs if run.facts.provenance.get(NEWCOMER_IDS) == value
+            name_of(run) for run in runs if run.facts.provenance.get(NEWCOMER_IDS) == value
         }
         if algorithms:
             clauses.append(f"of {listed(sorted(algorithms))} {doing}")

@@ -158,17 +158,22 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     text = "folder of the report (default: report)"
     add("-o", "--out", type=Path, default=Path("report"), help=text)
-    add("--title", default="", help="heading of the page")
+    add("--title", default="", help="heading of the page (default: the title of the suite)")
+    text = "the algorithm that is compared with all others (default: your own, or else HEAL)"
+    add("--subject", default="", metavar="NAME", help=text)
     text = "number of groups that get figures of single nodes (default: 6)"
     add("--detailed", type=_count, default=6, metavar="N", help=text)
-    text = f"questions that the page answers: {', '.join(_QUESTIONS)} (default: all that apply)"
+    text = (
+        f"questions that the page answers, with their figures: {', '.join(_QUESTIONS)} (default: "
+        "paired, first, survive and cost, as tables)"
+    )
     names: dict[str, Any] = {"type": _names(_QUESTIONS), "default": (), "metavar": "Q,..."}
     add("--question", dest="questions", help=text, **names)
     text = "only tasks whose name contains one of these strings; a task is a data set and a model"
     add("--task", dest="tasks", type=_names(), default=(), metavar="T,...", help=text)
     text = "only runs of these algorithms"
     add("--algorithms", type=_names(), default=(), metavar="A,...", help=text)
-    text = "make only the tables, which takes a second"
+    text = "make only the tables"
     add("--no-figures", dest="figures", action="store_false", help=text)
 
 

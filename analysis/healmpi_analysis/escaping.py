@@ -7,6 +7,7 @@ cell gets an apostrophe in front, which is the usual protection.
 from __future__ import annotations
 
 import re
+import unicodedata
 from typing import Any
 
 import pandas as pd
@@ -64,6 +65,15 @@ _LATEX = str.maketrans(
         "|": r"\textbar{}", '"': r"\texttt{\char34}", "`": r"\textasciigrave{}",
     }
 )  # fmt: skip
+
+
+def _greek(letter: str) -> str:
+    """The command for a Greek letter, which pdflatex refuses as text."""
+    _, case, _, name = unicodedata.name(letter).replace("LAMDA", "LAMBDA").split()
+    return rf"\ensuremath{{\{name.lower() if case == 'SMALL' else name.title()}}}"
+
+
+_LATEX |= {ord(letter): _greek(letter) for letter in "αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ"}
 
 
 def latex(text: str) -> str:

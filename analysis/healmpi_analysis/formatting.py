@@ -5,16 +5,19 @@ Sizes are decimal: 1 kB is 1000 B. Only the message sizes of benchmarks are in p
 
 from __future__ import annotations
 
+import itertools
 import math
-from collections.abc import Callable, Collection, Iterable, Sequence
+import textwrap
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from typing import ClassVar
 
 import pandas as pd
 
 from healmpi_analysis import escaping
 from healmpi_analysis.recovery import TOLERANCE
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
-from healmpi_analysis.statistics import FEWEST_FOR_MEDIAN, INTERVAL, Bounds
+from healmpi_analysis.statistics import INTERVAL, Bounds
 
 DASH = "-"
 """Shown for a number that does not exist: it was not measured, or a single run has no interval."""
@@ -43,6 +46,18 @@ def decimals(scale: float, digits: int) -> int:
 def score_number(score: StoredScore, value: float, digits: int) -> str:
     """Format a value of a score. digits: number of decimals if the score is accuracy."""
     return number(value, decimals(score.scale(value), digits))
+
+
+def difference(score: StoredScore, scale: float, value: float) -> str:
+    """Format a difference with its sign: of accuracy in points, otherwise in the unit of the score."""
+    if not math.isfinite(value):
+        return number(value, 0)
+    return f"{100 * value:+z.1f}" if score == ACCURACY else f"{value:+z.{decimals(scale, 3)}f}"
+
+
+def with_interval(score: StoredScore, scale: float, mean: float, low: float, high: float) -> str:
+    """Format a difference with its interval: '+1.5 [+0.9, +2.1]'."""
+    return "{} [{}, {}]".format(*(difference(score, scale, value) for value in (mean, low, high)))
 
 
 def with_unit(score: StoredScore) -> str:
@@ -100,15 +115,6 @@ def span(bounds: Bounds, show: Callable[[float], str]) -> str:
     return " (same in all runs)" if low == high else f" (range {show(low)} to {show(high)})"
 
 
-def bars(counts: Iterable[int]) -> str:
-    """Explain the error bars of medians in a caption. counts: number of values per median."""
-    known = {count >= FEWEST_FOR_MEDIAN for count in counts if count > 1}
-    if known == {True}:
-        return "bars: 95 % intervals"
-    some = f", or 95 % intervals with {FEWEST_FOR_MEDIAN} or more runs" if True in known else ""
-    return f"bars: range of the runs{some}"
-
-
 def size(count: float) -> str:
     """Format bytes with a unit and three digits; infinity becomes 'never'."""
     if not math.isfinite(count):
@@ -159,6 +165,33 @@ def extent(values: Collection[float], form: str = "") -> str:
 
 # Tables.
 
+_ONE_COLUMN = 56
+"""So many letters of a table fit into one of the two columns of a paper."""
+
+_MOST_COLUMNS = 7
+"""A table for LaTeX with more columns is cut into blocks, which each repeat the first."""
+
+_HEADER_LETTERS = 16
+
+
+class Bold(str):
+    """The text of a cell that is shown in bold."""
+
+    __slots__ = ()
+    forms: ClassVar = {"html": "<b>{}</b>", "md": "**{}**", "tex": r"\textbf{{{}}}", "text": "*{}"}
+
+
+class Underlined(str):
+    """The text of a cell that is underlined."""
+
+    __slots__ = ()
+    forms: ClassVar = {"html": "<u>{}</u>", "md": "<u>{}</u>", "tex": r"\underline{{{}}}"}
+
+
+def emphasized(cell: object, kind: str, escape: Callable[[str], str]) -> str:
+    """Return a cell for a kind of file, in bold or underlined if it is so."""
+    return getattr(cell, "forms", {}).get(kind, "{}").format(escape(str(cell)))
+
 
 @dataclass(frozen=True, slots=True)
 class Column:
@@ -182,6 +215,7 @@ class Table:
     - frame: the numbers, which become the CSV
     - columns: the displayed columns
     - scores: columns of the frame in which infinity means that a model diverged, not "never"
+    - shown: the rows that are displayed, if they are not those of the frame
     """
 
     name: str
@@ -190,10 +224,11 @@ class Table:
     frame: pd.DataFrame
     columns: tuple[Column, ...]
     scores: tuple[str, ...] = ()
+    shown: Sequence[dict] | None = None
 
     def rows(self) -> list[list[str]]:
         """Return the texts, row by row."""
-        rows = self.frame.to_dict("records")
+        rows = self.frame.to_dict("records") if self.shown is None else self.shown
         return [[column.show(row) for column in self.columns] for row in rows]
 
     def files(self) -> dict[str, str]:
@@ -215,7 +250,7 @@ class Table:
         """Return a pipe table with title and note."""
         rule = ["---:" if column.numeric else "---" for column in self.columns]
         headers, *rows = [
-            [escaping.markdown(text) for text in row]
+            [emphasized(text, "md", escaping.markdown) for text in row]
             for row in ([column.header for column in self.columns], *self.rows())
         ]
         body = "\n".join(f"| {' | '.join(line)} |" for line in (headers, rule, *rows))
@@ -223,7 +258,8 @@ class Table:
 
     def text(self) -> str:
         """Return headers and rows in aligned columns, for a terminal."""
-        lines = [[column.header for column in self.columns], *self.rows()]
+        rows = [[emphasized(text, "text", str) for text in row] for row in self.rows()]
+        lines = [[column.header for column in self.columns], *rows]
         forms = [
             f"{'>' if column.numeric else '<'}{max(map(len, texts))}"
             for column, texts in zip(self.columns, zip(*lines, strict=True), strict=True)
@@ -233,15 +269,61 @@ class Table:
         )
 
     def latex(self) -> str:
-        """Return a `table` environment for booktabs, with title and note as its caption."""
-        alignment = "".join("r" if column.numeric else "l" for column in self.columns)
-        headers, *rows = [
-            " & ".join(map(escaping.latex, row)) + r" \\"
-            for row in ([column.header for column in self.columns], *self.rows())
+        """Return a table for booktabs, with title and note as its caption.
+
+        It spans both columns of a paper if it is too wide for one.
+        """
+        headers = [textwrap.wrap(column.header, _HEADER_LETTERS) for column in self.columns]
+        rows = self.rows()
+        widths = [
+            2 + max(map(len, [*header, *(row[place] for row in rows)]), default=0)
+            for place, header in enumerate(headers)
         ]
-        caption = rf"\caption{{{escaping.latex(self.title)}. {escaping.latex(self.note)}}}"
-        label = rf"\label{{tab:{escaping.latex_label(self.name)}}}"
-        begin = ["% needs \\usepackage{booktabs}", r"\begin{table}", r"\centering", caption, label]
-        head = [rf"\begin{{tabular}}{{{alignment}}}", r"\toprule", headers, r"\midrule"]
-        end = [r"\bottomrule", r"\end{tabular}", r"\end{table}", ""]
-        return "\n".join([*begin, *head, *rows, *end])
+        kind = "table" if sum(widths) <= _ONE_COLUMN else "table*"
+        lines = [
+            "% needs \\usepackage{booktabs}",
+            rf"\begin{{{kind}}}",
+            r"\centering",
+            rf"\caption{{{escaping.latex(self.title)}. {escaping.latex(self.note)}}}",
+            rf"\label{{tab:{escaping.latex_label(self.name)}}}",
+            r"\footnotesize\setlength{\tabcolsep}{4pt}",
+        ]
+        blocks = itertools.batched(range(1, len(headers)), _MOST_COLUMNS - 1, strict=False)
+        for others in list(blocks) or [()]:
+            places = [0, *others]
+            alignment = "".join("r" if self.columns[place].numeric else "l" for place in places)
+            head = " & ".join(_stacked(headers[place]) for place in places)
+            lines += ["", rf"\begin{{tabular}}{{{alignment}}}"]
+            lines += [r"\toprule", rf"{head} \\", r"\midrule"]
+            for row in rows:
+                cells = (emphasized(row[place], "tex", escaping.latex) for place in places)
+                lines.append(" & ".join(cells) + r" \\")
+            lines += [r"\bottomrule", r"\end{tabular}"]
+        return "\n".join([*lines, rf"\end{{{kind}}}", ""])
+
+
+def _stacked(lines: Sequence[str]) -> str:
+    """Return the lines of a header as one cell for LaTeX."""
+    text = r" \\ ".join(map(escaping.latex, lines))
+    return rf"\shortstack[r]{{{text}}}" if len(lines) > 1 else text
+
+
+def pivoted(
+    name: str,
+    title: str,
+    note: str,
+    cells: Mapping[tuple[str, str], str],
+    frame: pd.DataFrame | None = None,
+) -> Table:
+    """Return a table of texts, which are given by row and column. frame: its numbers, if it has any."""
+    rows: dict[str, dict] = {}
+    for (row, header), text in cells.items():
+        rows.setdefault(row, {None: row})[header] = text
+
+    def column(header: str) -> Column:
+        return Column(header, lambda row: row.get(header, DASH))
+
+    names = Column("", lambda row: row[None], numeric=False)
+    columns = names, *map(column, dict.fromkeys(header for _, header in cells))
+    numbers = pd.DataFrame() if frame is None else frame
+    return Table(name, title, note, numbers, columns, tuple(numbers.columns), [*rows.values()])

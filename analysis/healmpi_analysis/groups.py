@@ -6,8 +6,9 @@
     split_tasks(records)       groups by data set, partition and model
     baselines_of(groups, all)  the central baselines with the same data, task, model and seeds
 
-A name contains an option only if the rest of the name does not imply it: the algorithm `ring` is
-called 'ring' and not 'ring name=ring'. A partition that is not IID is always named.
+A name begins with that of the algorithm in its suite. It contains an option only if the rest of the
+name does not imply it: the algorithm `ring` is called 'ring' and not 'ring name=ring'. A partition
+that is not IID is always named.
 
 The central baseline is one node with all data, an upper reference for decentralized runs. It is
 recognized by its single node and the absence of messages, not by its name.
@@ -26,7 +27,7 @@ from typing import Any
 
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import Record, by, options_of
-from healmpi_analysis.results import printable
+from healmpi_analysis.results import printable, without_digests
 from healmpi_analysis.results.caveats import Side, as_it_ran
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
@@ -81,6 +82,14 @@ class Group:
                 best[run.seed] = run
         return tuple(best[seed] for seed in sorted(best))
 
+    @property
+    def is_scored(self) -> bool:
+        return any(len(run.main) for run in self.runs)
+
+    @property
+    def ends_at_goal(self) -> bool:
+        return self.runs[0].ends_at_goal
+
     def side(self, name: str = "") -> Side:
         """The group in a comparison, by default under the name of its variant."""
         return Side(name or self.variant, [run.conditions for run in self.one_of_each_seed])
@@ -97,12 +106,25 @@ def suite_of(record: Record) -> dict[str, Any]:
 
 def name_of(record: Record) -> str:
     """The name of a run's algorithm in its suite, or else its title."""
-    return printable(str(suite_of(record).get("algorithm", ""))) or record.algorithm
+    in_suite = printable(str(suite_of(record).get("algorithm", "")))
+    return in_suite or without_digests(record.algorithm)
+
+
+def named(record: Record, name: str) -> Record:
+    """Return a run whose algorithm has this name."""
+    suite = json.dumps(suite_of(record) | {"algorithm": name})
+    facts = dataclasses.replace(record.facts, provenance=record.facts.provenance | {"suite": suite})
+    return dataclasses.replace(record, facts=facts)
+
+
+def is_own(record: Record) -> bool:
+    """Whether a run has a rule or a topology of the user's."""
+    return bool(record.config.get("rule.factory") or record.config.get("topology.factory"))
 
 
 def of_full_length(groups: Sequence[Group]) -> list[Group]:
     """Return the groups whose final scores can be compared: those that do not end at a goal."""
-    return [group for group in groups if not group.runs[0].ends_at_goal]
+    return [group for group in groups if not group.ends_at_goal]
 
 
 def score_of(groups: Sequence[Group]) -> StoredScore:
@@ -122,8 +144,9 @@ def group_records(records: Sequence[Record]) -> list[Group]:
     def order(run: Record) -> tuple:
         return run.seed, run.facts.ranks, str(run.path)
 
-    members = [tuple(sorted(runs, key=order)) for runs in by(records, key).values()]
-    firsts = [runs[0] for runs in members]
+    alike = [own for runs in by(records, key).values() for own in _by_name(runs)]
+    members = [tuple(sorted(runs, key=order)) for runs in alike]
+    firsts = [max(runs, key=lambda run: bool(suite_of(run))) for runs in members]
     scenarios = scenario_labels(
         [(run.scenario, run.facts.config.get("faults", {})) for run in firsts]
     )
@@ -135,6 +158,12 @@ def group_records(records: Sequence[Record]) -> list[Group]:
     return sorted(
         groups, key=lambda one: (one.variant, one.scenario != FAULT_FREE, one.scenario, one.label)
     )
+
+
+def _by_name(runs: list[Record]) -> list[list[Record]]:
+    """Keep equal runs apart only if suites have given them several names."""
+    names = {name_of(run) for run in runs if suite_of(run).get("algorithm")}
+    return [*by(runs, name_of).values()] if len(names) > 1 else [runs]
 
 
 def _without_seed(config: dict) -> dict:
@@ -177,9 +206,10 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
     separating = _separating_options(records, scenarios)
     several = len(set(scenarios.values())) > 1
     partitions = len({record.config.get(PARTITION) for record in records}) > 1
+    namesakes = by(records, name_of)
     found = []
     for record in records:
-        alike = [one for one in records if one.algorithm == record.algorithm]
+        alike = namesakes[name_of(record)]
         named = [
             name
             for name in separating
@@ -190,7 +220,7 @@ def _names(records: Sequence[Record], scenarios: dict) -> list[tuple[str, str]]:
         if partitions and skewed and PARTITION not in named:
             named.append(PARTITION)
         options = [f"{_short(name)}={record.config.get(name)}" for name in named]
-        variant = " ".join([record.algorithm, *options])
+        variant = " ".join([name_of(record), *options])
         scenario = as_it_ran(scenarios[record.path], record.facts.provenance)
         found.append((f"{variant}, {scenario}" if several else variant, variant))
     if len(set(found)) < len(found):
@@ -208,6 +238,7 @@ def _separating_options(records: Sequence[Record], scenarios: dict) -> list[str]
     A fault option is needed only if it distinguishes runs that also have the same scenario.
     """
     kept: list[str] = []
+    algorithms = list(map(name_of, records))
     names = differences([record.config for record in records])
     # An epsilon means nothing without its unit, even if other options tell the runs apart.
     names.sort(key=lambda one: one != "privacy.unit")
@@ -216,12 +247,12 @@ def _separating_options(records: Sequence[Record], scenarios: dict) -> list[str]
         names, key=lambda one: (one.startswith("faults."), one.startswith(HOW_IT_IS_RECORDED))
     ):
         before, after = set(), set()
-        for record in records:
+        for record, algorithm in zip(records, algorithms, strict=True):
             if _counts(name, record):
                 scenario = scenarios[record.path] if name.startswith("faults.") else ""
                 *known, own = (repr(record.config.get(one)) for one in (*kept, name))
-                before.add((record.algorithm, scenario, *known))
-                after.add((record.algorithm, scenario, *known, own))
+                before.add((algorithm, scenario, *known))
+                after.add((algorithm, scenario, *known, own))
         if len(after) > len(before):
             kept.append(name)
     return kept
@@ -344,7 +375,7 @@ def split_tasks(records: Sequence[Record]) -> list[Task]:
 
 def _task_names(firsts: Sequence[Record]) -> list[str]:
     """Name tasks by data set, model, non-IID partition, and other options in which they differ."""
-    plain = [", ".join(_data_and_model(one)) or "no data" for one in firsts]
+    plain = [", ".join(data_and_model(one)) or "no data" for one in firsts]
     names = []
     for name, record in zip(plain, firsts, strict=True):
         alike = [one.config for one, other in zip(firsts, plain, strict=True) if other == name]
@@ -366,7 +397,7 @@ def _task_names(firsts: Sequence[Record]) -> list[str]:
     return names
 
 
-def _data_and_model(record: Record) -> list[str]:
+def data_and_model(record: Record) -> list[str]:
     """Name data set and model: the data file or custom class, if there is one."""
     config = record.config
     data = Path(str(config.get("data.file") or "")).name or config.get("data.factory")
@@ -380,16 +411,15 @@ def chosen(
     """Select runs by task and algorithm; by default all. Raises AnalysisError if none matches.
 
     - tasks: the name of the task must contain one of these texts
-    - algorithms: the run must use one of these
+    - algorithms: the run must use one of these, or have one of these names in its suite
     """
     texts, algorithms = list(tasks), list(algorithms)
-    known = list(dict.fromkeys(record.algorithm for record in records))
-    missing = [name for name in algorithms if name not in known]
-    if missing:
-        raise AnalysisError(
-            f"no run uses the algorithm {missing[0]!r}; the runs use {', '.join(known)}"
-        )
-    kept = [record for record in records if not algorithms or record.algorithm in algorithms]
+    known = {name for record in records for name in (name_of(record), record.algorithm)}
+    if missing := [name for name in algorithms if name not in known]:
+        names = ", ".join(dict.fromkeys(map(name_of, records)))
+        raise AnalysisError(f"no run uses the algorithm {missing[0]!r}; the runs use {names}")
+    wanted_names = set(algorithms) or known
+    kept = [record for record in records if wanted_names & {name_of(record), record.algorithm}]
     if not texts:
         return kept
     # Name the tasks from all runs, so that the names match those in an unfiltered report.

@@ -1,7 +1,7 @@
 """The answers of a report as functions for notebooks: the same numbers, sentences and figures.
 
     matrix(places)             pandas frame, one row per algorithm and scenario
-    sentences(places)          which algorithms survive which faults, in words
+    sentences(places)          who is best, and which algorithms survive which faults
     pictures(places, "cost")   figures that answer a question; `picture.figure` shows one
 
 Runs that are not VALID are left out, unless no run is VALID. All three functions accept:
@@ -21,7 +21,8 @@ from healmpi_analysis import verdicts
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.groups import Task, chosen, split_tasks
 from healmpi_analysis.loading import Places, records_of
-from healmpi_analysis.sections import most_important_first
+from healmpi_analysis.study.settings import settings_of, subject_of
+from healmpi_analysis.study.standings import standings_of, who_is_best
 
 if TYPE_CHECKING:
     from healmpi_analysis.figures.picture import Picture
@@ -35,39 +36,50 @@ def matrix(places: Places, *, task: str = "", algorithms: Sequence[str] = ()) ->
     fractions, not points. Raises AnalysisError.
     """
     tasks = _tasks(places, task, algorithms)
-    frames = [verdicts.as_frame(one.name, verdicts.matrix(one)) for one in tasks]
+    frames = [verdicts.as_frame(one.name, verdicts.matrix(one).values()) for one in tasks]
     return pd.concat(frames, ignore_index=True)
 
 
 def sentences(places: Places, *, task: str = "", algorithms: Sequence[str] = ()) -> list[str]:
-    """Return the sentences of the report, in its order. Raises AnalysisError."""
-    found = [
-        sentence
-        for one in _tasks(places, task, algorithms)
-        for sentence in verdicts.sentences(one, verdicts.matrix(one))
+    """Return the first sentence of the report, and one with the verdicts on each fault of each task.
+
+    Raises AnalysisError.
+    """
+    tasks = _tasks(places, task, algorithms)
+    subject = subject_of([run for one in tasks for run in one.records])
+    settings = [setting for one in tasks for setting in settings_of(one, subject)]
+    best = who_is_best(list(map(standings_of, settings)))
+    on_faults = [
+        f"{one.name}. {sentence}"
+        for one in tasks
+        for sentence in verdicts.sentences(verdicts.matrix(one).values())
     ]
-    return [f"{one.task}. {one}" for one in most_important_first(found)]
+    return [best, *on_faults] if best else on_faults
 
 
 def pictures(
     places: Places, question: str, *, task: str = "", algorithms: Sequence[str] = ()
 ) -> Iterator[Picture]:
-    """Yield the figures that answer a question: hubs, survive, cost, heal or machine.
+    """Yield the figures that answer a question: survive, hubs, cost, heal or machine.
 
-    Raises AnalysisError if there is no such question, or nothing can be read.
+    The first of these is the report's main figure. Raises AnalysisError if there is no such
+    question, or nothing can be read.
     """
     from healmpi_analysis.figures.catalogue import ANSWERS, makers, styled
+    from healmpi_analysis.figures.curves import Curves
 
-    if question not in ANSWERS:
+    if question not in (known := ("survive", *ANSWERS)):
         raise AnalysisError(
-            f"there are no figures for the question {question!r}; expected one of "
-            f"{', '.join(ANSWERS)}"
+            f"there are no figures for the question {question!r}; expected one of {', '.join(known)}"
         )
     tasks = _tasks(places, task, algorithms)
-    drawn = {run.algorithm for one in tasks for run in one.records}
+    runs = [run for one in tasks for run in one.records]
+    drawn = {run.algorithm for run in runs}
     for one in tasks:
+        if question == "survive" and any(group.is_scored for group in one.groups):
+            yield Curves.of_scores(settings_of(one, subject_of(runs)), drawn).picture(columns=2)
         for name, make in makers(one.groups, algorithms=drawn).items():
-            if name in ANSWERS[question]:
+            if name in ANSWERS.get(question, ()):
                 yield from styled(make)
 
 

@@ -13,7 +13,7 @@ import html
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from healmpi_analysis.formatting import Table
+from healmpi_analysis.formatting import Table, emphasized
 
 if TYPE_CHECKING:
     from healmpi_analysis.figures.picture import Picture
@@ -27,25 +27,16 @@ body { margin: 0 auto; max-width: 74rem; padding: 1rem clamp(.75rem, 3vw, 2rem) 
 h1 { font-size: 1.6rem; line-height: 1.25; margin: .5rem 0; }
 h2 { font-size: 1.25rem; margin: 2.2rem 0 .5rem; border-bottom: 1px solid var(--line); }
 h3 { font-size: 1.05rem; margin: 1.5rem 0 .35rem; } h4 { font-size: .95rem; margin: 1rem 0 .35rem; }
-p { margin: .4rem 0; max-width: 48rem; } .ran { max-width: none; }
-.soft, figcaption, .note { color: var(--soft); font-size: .88rem; }
-nav { display: flex; flex-wrap: wrap; gap: .1rem 1rem; font-size: .88rem; padding: .3rem 0; }
+p { margin: .4rem 0; max-width: 48rem; }
+figcaption, .note { color: var(--soft); font-size: .88rem; }
 a { color: var(--accent); }
 .answer { border-left: 4px solid #8d97a3; background: #f5f6f7; padding: .45rem .8rem;
   margin: .5rem 0; max-width: none; }
-header + section h2 { margin-top: .8rem; }
 .answer .details { display: block; font-size: .88rem; }
-.answer.good { border-color: #0072B2; background: #eef5fa; }
-.answer.bad { border-color: #D55E00; background: #fdf3ec; }
 .warn { border-left: 4px solid #D55E00; background: #fdf3ec; padding: .5rem .8rem; margin: .6rem 0;
   max-width: none; }
-.good { border-left: 4px solid #009E73; background: #eef8f4; padding: .5rem .8rem;
-  margin: .6rem 0; }
 .pictures { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(100%, 27rem), 1fr));
   gap: 1.2rem 1.6rem; align-items: start; }
-.beside { display: flex; flex-wrap: wrap; gap: 1.2rem 1.6rem; align-items: flex-start; }
-.beside > * { max-width: 100%; }
-.beside figure { flex: 1 1 24rem; max-width: 34rem; }
 figure { margin: 0; min-width: 0; }
 figure.wide { grid-column: 1 / -1; }
 figure h4 { margin-top: 0; } .files { white-space: nowrap; }
@@ -59,20 +50,16 @@ th, td { padding: .28rem .6rem; border-bottom: 1px solid var(--line); text-align
 th { border-bottom: 2px solid #8d97a3; white-space: nowrap; }
 td.n, th.n { text-align: right; white-space: nowrap; }
 td:first-child { min-width: clamp(10rem, 22vw, 18rem); }
-.matrix th, .matrix td { border: 1px solid var(--line); white-space: nowrap;
-  vertical-align: middle; line-height: 1.3; }
-.matrix thead th { white-space: normal; min-width: 8.5rem; max-width: 13rem; }
-.matrix tbody th { position: sticky; left: 0; background: #fff; }
-.matrix td:first-child, .matrix th:first-child { min-width: 0; } .matrix small { font-size: 12px; }
-.matrix td { print-color-adjust: exact; -webkit-print-color-adjust: exact; }
+.matrix td:first-child { min-width: 0; } .matrix th { white-space: normal; vertical-align: bottom; }
+.matrix td:has(b) { background: #dcecf7; print-color-adjust: exact; }
+.matrix + .note { max-width: none; margin-bottom: .8rem; }
+header figure h4 { display: none; }
 .races td, .races th { padding: .1rem .45rem; white-space: nowrap; font-size: .8rem;
   line-height: 1.3; }
 .races td:first-child { min-width: 0; } .races tr.next td { border-top: 2px solid #8d97a3; }
 .races td.text { white-space: normal; min-width: 11.5rem; } .races + .note { max-width: none; }
 .races .wins { background: #dcecf7; } .races .loses { background: #fde6d6; }
 .races .unclear { color: var(--soft); font-style: italic; }
-.lost1 { background: #fdeedd; } .lost2 { background: #fbd3a6; } .lost3 { background: #f0a35e; }
-.lost4 { background: #8f4308; color: #fff; }
 details { margin: .6rem 0; } summary { cursor: pointer; } code { font-size: .88em; }
 .choice { display: flex; gap: .5rem; align-items: center; margin: .4rem 0; }
 .choice select { min-width: 0; padding: .15rem; } select, button { font: inherit; }
@@ -111,7 +98,7 @@ details { margin: .6rem 0; } summary { cursor: pointer; } code { font-size: .88e
 @media print {
   body { max-width: none; font-size: 10pt; }
   figure, tr, .answer { break-inside: avoid; } h2, h3 { break-after: avoid; }
-  nav, .files, .choice, .cursor, .controls button, .controls input, details:not([open]) { display: none; }
+  .files, .choice, .cursor, .controls button, .controls input, details:not([open]) { display: none; }
   .pictures { grid-template-columns: 1fr 1fr; } .scroll { overflow: visible; }
 }
 """
@@ -146,13 +133,10 @@ def escape(text: object) -> str:
     return html.escape(str(text))
 
 
-def answer(sentence: str, details: str = "", look: str = "") -> str:
-    """Return an answer box: one plain sentence, then the details, which are HTML.
-
-    look: 'good', 'bad' or ''
-    """
+def answer(sentence: str, details: str = "") -> str:
+    """Return an answer box: one plain sentence, then the details, which are HTML."""
     rest = f' <span class="details">{details}</span>' if details else ""
-    return f'<p class="answer {look}"><b>{escape(sentence)}</b>{rest}</p>'
+    return f'<p class="answer"><b>{escape(sentence)}</b>{rest}</p>'
 
 
 def picture(one: Picture, place: str, files: Mapping[str, bytes]) -> str:
@@ -188,7 +172,8 @@ def picture(one: Picture, place: str, files: Mapping[str, bytes]) -> str:
 
 def pictures(drawn: Iterable[str]) -> str:
     """Arrange figures side by side where there is room."""
-    return f'<div class="pictures">{"".join(drawn)}</div>'
+    body = "".join(drawn)
+    return f'<div class="pictures">{body}</div>' if body else ""
 
 
 def section(name: str, title: str, body: str) -> str:
@@ -203,14 +188,19 @@ def fold(title: str, body: str) -> str:
 
 def table(one: Table) -> str:
     """Return a table as HTML, with its title and note."""
-    headers, numeric = zip(
-        *((column.header, column.numeric) for column in one.columns), strict=True
-    )
-    body = grid(headers, one.rows(), numeric)
-    return (
-        f'<h4 id="table-{escape(one.name)}">{escape(one.title)}</h4>{body}<p class="note">'
-        f"{escape(one.note)}</p>"
-    )
+    title = f'<h4 id="table-{escape(one.name)}">{escape(one.title)}</h4>'
+    return f'{title}{_body(one)}<p class="note">{escape(one.note)}</p>'
+
+
+def matrix(one: Table, remark: str = "") -> str:
+    """Return a small table as HTML, with title, note and a remark below it."""
+    caption = escape(f"{one.title}. {one.note}{remark}")
+    return f'<div class="matrix">{_body(one)}</div><p class="note">{caption}</p>'
+
+
+def _body(one: Table) -> str:
+    headers = [column.header for column in one.columns]
+    return grid(headers, one.rows(), [column.numeric for column in one.columns])
 
 
 def grid(
@@ -223,7 +213,10 @@ def grid(
     )
     lines = "".join(
         "<tr>"
-        + "".join(f"<td{look}>{escape(text)}</td>" for look, text in zip(looks, row, strict=True))
+        + "".join(
+            f"<td{look}>{emphasized(text, 'html', escape)}</td>"
+            for look, text in zip(looks, row, strict=True)
+        )
         + "</tr>\n"
         for row in rows
     )

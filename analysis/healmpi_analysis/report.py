@@ -1,10 +1,13 @@
-"""Make a report: a folder with a page, and every figure and table as files.
+"""Make a report: a folder with a page, its figures and tables, and the files for a paper.
 
-    report/index.html    report/figures/NAME.png, .svg, .csv    report/tables/NAME.csv, .md, .tex
+    index.html
+    figures/NAME.png, .svg, .csv
+    tables/NAME.csv, .md, .tex
+    paper/figure-one-column.pdf, figure-two-columns.pdf, table.tex, method.tex
 
-With several tasks, each task has its own folder of figures. Runs that are not VALID are listed on
-the page and left out of figures and tables, unless the caller includes them or no run is VALID. A
-file that cannot be read does not stop the report; the page gives the reason. The new report
+With several tasks, each has its own folder in `figures` and `paper`. Runs that are not VALID are
+listed on the page and left out of figures and tables, unless the caller includes them or no run is
+VALID. A file that cannot be read does not stop the report; the page gives the reason. The new report
 replaces the old one only when it is complete (folder.py).
 """
 
@@ -12,43 +15,33 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
 
 import pandas as pd
 
-from healmpi_analysis import page, sections, terminal
+from healmpi_analysis import escaping, page, run_list, sections
 from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest import tables as contest_tables
-from healmpi_analysis.contest.results import Contest, contest_of
+from healmpi_analysis.contest.results import contest_of
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
-from healmpi_analysis.groups import DETAILED, Group, Task, chosen, group_records, split_tasks
-from healmpi_analysis.hubs.timeline import dullness, has_hubs
+from healmpi_analysis.formatting import Table
+from healmpi_analysis.groups import DETAILED, chosen, group_records, split_tasks, suite_of
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.paired import texts as paired_texts
-from healmpi_analysis.paired.differences import Comparison, comparisons_of
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
-from healmpi_analysis.sections import FIRST, HEADINGS, HUBS, PAIRED, Result
+from healmpi_analysis.sections import ALL, FIRST, HEADINGS, HUBS, PAIRED, Drawn, Result
 from healmpi_analysis.source import find_peer_logs, open_source
-from healmpi_analysis.tables import all_tables, run_table
-from healmpi_analysis.verdicts import Sentence, matrix, sentences
-
-if TYPE_CHECKING:
-    from healmpi_analysis.figures.picture import Picture
+from healmpi_analysis.study import method
+from healmpi_analysis.study.settings import subject_of
+from healmpi_analysis.study.standings import who_is_best
+from healmpi_analysis.tables import all_tables, answer_table, run_table
 
 PAGE, MANIFEST = "index.html", ".healmpi-report"
 """MANIFEST lists the files of a report. The next report written to the same folder replaces or
 removes only these."""
-
-MOST_TUNED_GROUPS = 24
-"""If algorithms are tuned for each race of a contest, each tuning is a group of its own. With more
-groups than this, a report by default answers only who is first, and has no further figures."""
-
-MOST_ANIMATED = 6
-"""Number of runs among which the first section lets the reader choose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +53,7 @@ class Report:
     - used: number of runs in the figures
     - refused: (path, reason) of unreadable files
     - left_out: one sentence for each file that does not count
-    - answer: for a terminal, who reaches the target first, or else who ends best, and caveats
+    - answer: for a terminal, who ends best, who reaches the target first, and caveats
     - what: 'runs', or 'peers' if their logs were read instead
     """
 
@@ -80,7 +73,8 @@ class Wanted:
     - include_invalid: include runs that are not VALID
     - detailed: number of groups per task that get figures of single nodes
     - figures: False makes only tables
-    - questions: keys of HEADINGS; empty: all that apply
+    - questions: keys of HEADINGS, which get figures too; empty: sections.USUAL
+    - subject: see study.settings.subject_of
     - tasks, algorithms: see groups.chosen
     """
 
@@ -90,6 +84,15 @@ class Wanted:
     questions: Collection[str] = ()
     tasks: Sequence[str] = ()
     algorithms: Sequence[str] = ()
+    subject: str = ""
+
+    def asks(self, question: str) -> bool:
+        """Whether the page has this section."""
+        return self.draws(question) or question in (self.questions or sections.USUAL)
+
+    def draws(self, question: str) -> bool:
+        """Whether the question was named. ALL names every one."""
+        return question in self.questions or ALL in self.questions
 
 
 # With pyarrow installed, pandas would refuse the names of files that are not UTF-8.
@@ -103,15 +106,16 @@ def make_report(
     `wanted`, or if `out` cannot be written.
     """
     Folder(out, MANIFEST, PAGE)  # checks `out` before anything is read
-    name = title or f"healmpi report: {', '.join(place.name or str(place) for place in places)}"
+    name = f"healmpi report: {', '.join(place.name or str(place) for place in places)}"
     if logs := find_peer_logs(places):
-        return _of_peers(logs, out, name, Wanted(**wanted))
+        return _of_peers(logs, out, title or name, Wanted(**wanted))
     reading = read_all(places, quiet=quiet)
     if not reading.records:
         raise reading.error()
+    of_suites = {suite_of(record).get("title") for record in reading.records} - {None, ""}
+    title = title or (str(of_suites.pop()) if len(of_suites) == 1 else name)
     return without_damaged(
-        reading,
-        lambda good: _write(good, Folder(out, MANIFEST, PAGE), name, Wanted(**wanted), quiet),
+        reading, lambda good: _Writer(good, Wanted(**wanted)).write(out, title, quiet)
     )
 
 
@@ -119,108 +123,122 @@ def _of_peers(paths: Sequence[Path], out: Path, name: str, wanted: Wanted) -> Re
     """Write the report on logs of peers. Raises AnalysisError."""
     from healmpi_analysis.peers import write_report  # imports matplotlib
 
-    if wanted.questions or wanted.tasks or wanted.algorithms:
+    if wanted.questions or wanted.tasks or wanted.algorithms or wanted.subject:
         raise AnalysisError(
-            "--question, --task and --algorithms are for runs, not for logs of peers"
+            "--question, --task, --algorithms and --subject are for runs, not for logs of peers"
         )
     read, refused = write_report(paths, Folder(out, MANIFEST, PAGE), PAGE, name, wanted.figures)
     return Report(out / PAGE, read, read, refused, [why for _, why in refused], what="peers")
 
 
-def _write(reading: Reading, folder: Folder, name: str, wanted: Wanted, quiet: bool) -> Report:
-    """Write the report on the runs that were read. Raises AnalysisError."""
-    recorded = [record for record in reading.records if len(record.series)]
-    valid = [record for record in recorded if record.valid]
-    used = recorded if wanted.include_invalid or not valid else valid
-    used = chosen(used, wanted.tasks, wanted.algorithms)
-    groups = group_records(used)
-    tasks = split_tasks(used)
-    results, found = _evaluated(tasks)
-    contest = contest_of(tasks) if FIRST in (wanted.questions or HEADINGS) else None
-    makers = contest_tables.race_table, contest_tables.entry_table, contest_tables.duel_table
-    races = [make(contest) for make in makers] if contest else []
-    draws, brief = wanted.figures, _is_brief(contest, wanted, len(groups))
-    compares = PAIRED in (wanted.questions or HEADINGS) and not brief
-    comparisons = comparisons_of(tasks) if compares else []
-    paired = paired_texts.table(comparisons)
-    applies = {
-        PAIRED: bool(comparisons),
-        HUBS: any(map(has_hubs, used)) and wanted.figures and wanted.detailed > 0,
-        FIRST: contest is not None,
-    }
-    wanted = _with_questions(wanted, applies, brief)
-    tables = all_tables(groups, _distances(used)) if "all" in wanted.questions else []
-    answers = sections.answer_table(results)
-    labels = {run.path: group.label for group in groups for run in group.runs}
-    runs = run_table(reading.records, labels)
-    with folder:
-        drawn = _draw_contest(folder, contest) if contest and contest.judged and draws else []
-        is_judged = not all(comparison.withheld for comparison in comparisons)
-        differences = _draw_paired(folder, comparisons) if is_judged and draws else []
-        hubs, script = _draw(folder, results, wanted, quiet) if wanted.figures else ("", "")
-        for table in (paired, *races, answers, *tables, runs):
-            for ending, data in table.files().items() if len(table.frame) else ():
-                folder.save(f"tables/{table.name}.{ending}", data)
+class _Writer:
+    """Evaluates the runs that were read, and writes their report. Raises AnalysisError."""
+
+    def __init__(self, reading: Reading, wanted: Wanted):
+        self._reading = reading
+        self._wanted = wanted
+        recorded = [record for record in reading.records if len(record.series)]
+        valid = [record for record in recorded if record.valid]
+        usable = recorded if wanted.include_invalid or not valid else valid
+        self._used = chosen(usable, wanted.tasks, wanted.algorithms)
+        self._groups = group_records(self._used)
+        tasks = split_tasks(self._used)
+        subject = subject_of(self._used, wanted.subject)
+        places = _places([task.name for task in tasks])
+        self._results = [Result.of(task, places[task.name], subject) for task in tasks]
+        self._comparisons = [duel for result in self._results for duel in result.comparisons]
+        self._contest = contest_of(tasks) if wanted.asks(FIRST) else None
+        makers = contest_tables.race_table, contest_tables.entry_table, contest_tables.duel_table
+        self._races = [make(self._contest) for make in makers] if self._contest else []
+        self._best = who_is_best([one for result in self._results for one in result.standings])
+
+    def write(self, out: Path, title: str, quiet: bool) -> Report:
+        reading = self._reading
+        labels = {run.path: group.label for group in self._groups for run in group.runs}
+        runs = run_table(reading.records, labels)
+        cells = {result.task.name: result.cells.values() for result in self._results}
+        tables = [paired_texts.table(self._comparisons), answer_table(cells)]
+        if self._wanted.asks(ALL):
+            tables += all_tables(self._groups, _distances(self._used))
+        tables = [table for table in tables if len(table.frame)]
+        answer = self._best or (contest_tables.summary(self._contest) if self._contest else "")
+
+        with Folder(out, MANIFEST, PAGE) as folder:
+            for table in (*tables, *self._races, runs):
+                for ending, data in table.files().items() if len(table.frame) else ():
+                    folder.save(f"tables/{table.name}.{ending}", data)
+            drawn = Drawn()
+            if self._wanted.figures:
+                from healmpi_analysis.drawing import Drawing  # imports matplotlib
+
+                questions = [question for question in HEADINGS if self._wanted.draws(question)]
+                drawing = Drawing(folder, self._results, drawn)
+                drawing.draw(questions, self._contest, self._wanted.detailed, quiet)
+            for_paper = [*drawn.for_paper, *self._save_texts(folder)]
+            problems = run_list.problems(reading, self._used)
+            parts = [
+                sections.first_screen(title, answer, self._results, self._used, problems),
+                *self._sections(drawn, tables, answer, for_paper),
+                run_list.section(reading, self._groups, runs),
+            ]
+            folder.save(PAGE, page.page(title, parts, drawn.script))
+            folder.swap()
+        counts = len(reading.records), len(self._used)
+        left_out = reading.left_out()
+        return Report(folder.out / PAGE, *counts, reading.refused, left_out, self._for_terminal())
+
+    def _save_texts(self, folder: Folder) -> list[str]:
+        """Save the matrix and the paragraph of method for a paper. Returns the names of the files."""
+        files = {}
+        for result in (result for result in self._results if result.is_scored):
+            if result.cells:
+                files[f"paper/{result.place}table.tex"] = result.matrix().latex()
+            text = escaping.latex(method.paragraph(result.settings))
+            files[f"paper/{result.place}method.tex"] = f"{text}\n"
+        for name, text in files.items():
+            folder.save(name, text)
+        return list(files)
+
+    def _sections(
+        self, drawn: Drawn, tables: Sequence[Table], answer: str, for_paper: Sequence[str]
+    ) -> Iterator[str]:
+        results = self._results
+        contest = self._contest
         bodies = {
-            PAIRED: lambda: sections.paired(comparisons, paired, differences),
-            HUBS: lambda: hubs,
-            FIRST: lambda: sections.first(contest, races, drawn),
-            "survive": lambda: sections.survival(results, found),
-            "cost": lambda: sections.cost(results),
-            "heal": lambda: sections.figures("heal", results),
-            "machine": lambda: sections.machine(groups, results),
-            "all": lambda: sections.BRIEF * brief + sections.everything(results, tables),
-        }
-        nothing = "<p>The runs contain no data on this question, or figures were switched off.</p>"
-        invalid = not valid and not wanted.include_invalid
-        about = sections.runs(reading, used, groups, runs, invalid=invalid)
-        parts = [
-            sections.header(name, wanted.questions, results, reading, used, contest),
-            *(
-                page.section(question, heading, bodies[question]() or nothing)
-                for question, heading in HEADINGS.items()
-                if question in wanted.questions
+            PAIRED: lambda: sections.paired(results, drawn.of_all[PAIRED]),
+            FIRST: lambda: (
+                contest and sections.first(contest, self._races, drawn.of_all[FIRST], answer)
             ),
-            page.section("runs", sections.RUNS, about),
-        ]
-        folder.save(PAGE, page.page(name, parts, script))
-        folder.swap()
-    place = folder.out / PAGE
-    answer = (
-        contest_tables.for_terminal(contest, races[0])
-        if contest
-        else paired_texts.for_terminal(comparisons)
-    )
-    caveats = [textwrap.fill(caveat, 80) for caveat in caveats_on(used)]
-    answer = "\n\n".join(filter(None, [answer, *caveats]))
-    counts = len(reading.records), len(used)
-    return Report(place, *counts, reading.refused, reading.left_out(), answer)
+            "survive": lambda: sections.survival(results),
+            "cost": lambda: sections.cost(results),
+            HUBS: lambda: "".join(drawn.of_all[HUBS]),
+            "heal": lambda: sections.recovery(results),
+            "machine": lambda: sections.machine(self._groups, results),
+            ALL: lambda: sections.everything(results, tables),
+        }
+        for question, heading in HEADINGS.items():
+            if question == ALL and (paper := sections.paper(results, for_paper)):
+                yield page.section("paper", sections.PAPER, paper)
+            body = bodies[question]() if self._wanted.asks(question) else ""
+            if not body and question in self._wanted.questions:
+                needs = sections.NEEDS.get(question, "other runs")
+                body = f"<p>This question needs {needs}.</p>"
+            if body:
+                yield page.section(question, heading, body)
 
-
-def _is_brief(contest: Contest | None, wanted: Wanted, groups: int) -> bool:
-    """Whether the report leaves out the other questions, see MOST_TUNED_GROUPS."""
-    if contest is None or wanted.questions:
-        return False
-    return groups > MOST_TUNED_GROUPS and contest_tables.is_tuned(contest)
-
-
-def _with_questions(wanted: Wanted, applies: dict[str, bool], brief: bool) -> Wanted:
-    """Fill in the questions that apply, unless the caller chose some."""
-    if brief:
-        return replace(wanted, questions=(FIRST, "all"), figures=False)
-    usual = tuple(question for question in HEADINGS if applies.get(question, True))
-    return replace(wanted, questions=wanted.questions or usual)
-
-
-def _evaluated(tasks: Sequence[Task]) -> tuple[list[Result], list[Sentence]]:
-    """Return the tasks with their matrices, and all sentences, the most important first."""
-    results = [Result(task, matrix(task), {}) for task in tasks]
-    found = sections.most_important_first(
-        sentence for one in results for sentence in sentences(one.task, one.cells)
-    )
-    order = list(dict.fromkeys(sentence.task for sentence in found))
-    places = {name: place for place, name in enumerate(order)}
-    return sorted(results, key=lambda one: places.get(one.task.name, len(places))), found
+    def _for_terminal(self) -> str:
+        paragraphs = [textwrap.fill(self._best, 100)]
+        for result in self._results if self._best else ():
+            tables = [result.matrix()] if result.cells else []
+            if result.comparisons:
+                tables.append(paired_texts.matrix(result.comparisons))
+            paragraphs += [
+                f"{table.title} ({result.task.name})\n{table.text()}" for table in tables
+            ]
+        if self._contest:
+            paragraphs.append(contest_tables.for_terminal(self._contest, self._races[0]))
+        paragraphs += [textwrap.fill(caveat, 100) for caveat in caveats_on(self._used)]
+        return "\n\n".join(filter(None, paragraphs))
 
 
 def _distances(records: Sequence[Record]) -> dict[Path, float]:
@@ -232,116 +250,14 @@ def _distances(records: Sequence[Record]) -> dict[Path, float]:
     return found
 
 
-# The figures.
-
-
-def _draw_contest(folder: Folder, contest: Contest) -> list[str]:
-    """Save the pictures of a contest, and return their HTML."""
-    from healmpi_analysis.contest.figure import map_picture  # imports matplotlib
-    from healmpi_analysis.contest.profile import profile_picture
-
-    return _saved(folder, lambda: (draw(contest) for draw in (map_picture, profile_picture)))
-
-
-def _draw_paired(folder: Folder, comparisons: Sequence[Comparison]) -> list[str]:
-    """Save the picture of paired differences, and return its HTML."""
-    from healmpi_analysis.paired.figure import paired_picture  # imports matplotlib
-
-    return _saved(folder, lambda: iter([paired_picture(comparisons)]))
-
-
-def _saved(folder: Folder, draw: Callable[[], Iterator[Picture]]) -> list[str]:
-    """Draw and save pictures that are about all tasks, and return their HTML."""
-    from healmpi_analysis.figures.catalogue import styled
-
-    drawn = []
-    for one in styled(draw):
-        place, files = f"figures/{one.name}", one.files()
-        for ending, data in files.items():
-            folder.save(f"{place}.{ending}", data)
-        drawn.append(page.picture(one, place, files))
-    return drawn
-
-
-def _draw(
-    folder: Folder, results: Sequence[Result], wanted: Wanted, quiet: bool
-) -> tuple[str, str]:
-    """Draw the wanted figures, save them as files and add their HTML to the results.
-
-    Returns the HTML of the section on hubs and its script; both are empty without such figures.
-    """
-    places = _places([one.task.name for one in results])
-    pictures = _pictures(results, wanted)
-    of_hubs = []
-    for question, result, one in terminal.progress(pictures, "drawing", "figure", quiet=quiet):
-        place, drawn = f"{places[result.task.name]}/{one.name}", result.figures
-        files = one.files()
-        for ending, data in files.items():
-            folder.save(f"{place}.{ending}", data)
-        if question == HUBS:
-            of_hubs.append(_OfHubs(result, one, place, files))
-            continue
-        mine = drawn.setdefault(question, [])
-        visible = len(mine) < sections.most_visible(question)
-        mine.append(page.picture(one, place, files if visible else {}))
-    return _animated(of_hubs, len(results) > 1) if of_hubs else ("", "")
-
-
-class _OfHubs(NamedTuple):
-    """The picture of the hubs of a run. place, files: see page.picture."""
-
-    result: Result
-    picture: Picture
-    place: str
-    files: dict[str, bytes]
-
-    @property
-    def group(self) -> Group:
-        groups = self.result.task.groups
-        return next(one for one in groups if one.one_of_each_seed[0].path == self.picture.run)
-
-
-def _animated(drawn: Sequence[_OfHubs], several_tasks: bool) -> tuple[str, str]:
-    """Return the section on the most telling runs, and its script. The others go under `all`."""
-    from healmpi_analysis.hubs import section  # imports matplotlib
-
-    panels: list[tuple[str, str]] = []
-    for one in sorted(drawn, key=lambda one: dullness(one.group.one_of_each_seed[0])):
-        folded = len(panels) == MOST_ANIMATED
-        figure = page.picture(one.picture, one.place, {} if folded else one.files)
-        if folded:
-            one.result.figures.setdefault("all", []).append(figure)
-            continue
-        name = one.group.label + f" ({one.result.task.name})" * several_tasks
-        panels.append((name, section.panel(one.group.one_of_each_seed[0], one.picture, figure)))
-    return section.section(panels), section.script()
-
-
-def _pictures(results: Sequence[Result], wanted: Wanted) -> Iterator[tuple[str, Result, Picture]]:
-    """Draw each figure once: under the question that it answers, or under `all`."""
-    from healmpi_analysis.figures.catalogue import ANSWERS, makers, styled  # takes half a second
-
-    homes = {
-        maker: question
-        for question, names in ANSWERS.items()
-        for maker in names
-        if question in wanted.questions
-    }
-    algorithms = {run.algorithm for result in results for run in result.task.records}
-    for result in results:
-        for name, make in makers(result.task.groups, wanted.detailed, algorithms).items():
-            question = homes.get(name, "all")
-            if question in wanted.questions:
-                yield from ((question, result, one) for one in styled(make))
-
-
 def _places(tasks: Sequence[str]) -> dict[str, str]:
-    """Return the folder for the figures of each task."""
+    """Return `Result.place` for each task."""
     if len(tasks) == 1:
-        return {tasks[0]: "figures"}
+        return {tasks[0]: ""}
     found: dict[str, str] = {}
     for task in tasks:
         name = re.sub(r"[^a-z0-9.]+", "-", task.lower()).strip("-.")[:80] or "task"
-        place = f"figures/{name}"
-        found[task] = place if place not in found.values() else f"{place}-{len(found) + 1}"
+        found[task] = (
+            f"{name}/" if f"{name}/" not in found.values() else f"{name}-{len(found) + 1}/"
+        )
     return found

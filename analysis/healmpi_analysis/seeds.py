@@ -59,6 +59,8 @@ def mean_curve(curves: Sequence[Curve], score: StoredScore | None) -> MeanCurve:
     if not curves:
         return MeanCurve(*np.empty((4, 0)))
     x, values_by_seed = _aligned(curves)
+    if len(curves) == 1:
+        return MeanCurve(x, values_by_seed[0].astype(np.float64), *np.full((2, len(x)), np.nan))
     rows = []
     for values in values_by_seed.T.tolist():
         mean, bounds = mean_and_bounds(values, score)

@@ -6,13 +6,13 @@ that an event could have been observed but happened in no run.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, replace
 
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import metrics, statistics
+from healmpi_analysis import metrics, statistics, verdicts
 from healmpi_analysis.formatting import (
     DASH,
     Column,
@@ -393,6 +393,63 @@ def consensus_table(groups: Sequence[Group], distances: dict) -> Table:
     )
     columns, title = (_GROUP, _N, _time("distance", "distance", 4)), "Consensus distance at the end"
     return Table("consensus", title, note, pd.DataFrame(rows), columns)
+
+
+def answer_table(cells_of_tasks: Mapping[str, Collection[verdicts.Cell]]) -> Table:
+    """Return the verdicts of all tasks as one table. The keys are the names of the tasks."""
+    tasks = cells_of_tasks.items()
+    frames = [verdicts.as_frame(task, own) for task, own in tasks if own]
+    cells = {(task, cell.variant, cell.scenario): cell for task, own in tasks for cell in own}
+    scores = {cell.score for cell in cells.values()} or {ACCURACY}
+    (score, *others), in_points = scores, scores == {ACCURACY}
+
+    def cell_of(row: dict) -> verdicts.Cell:
+        return cells[row["task"], row["variant"], row["scenario"]]
+
+    def final(row: dict) -> str:
+        cell = cell_of(row)
+        return f"{cell.score.name} " * bool(others) + number(cell.final, decimals(cell.scale, 3))
+
+    def interval(row: dict) -> str:
+        low, high = (
+            verdicts.plain(cell_of(row), row["loss_low"]),
+            verdicts.plain(cell_of(row), row["loss_high"]),
+        )
+        return f"{low} to {high}" if row["pairs"] > 1 else DASH
+
+    def difference(name: str) -> Column:
+        header = {"loss": "points lost" if in_points else "worse by", "least_seen": "detectable"}
+        return Column(header[name], lambda row: verdicts.plain(cell_of(row), row[name]))
+
+    columns = (
+        _text("task", "task"),
+        _text("algorithm", "variant"),
+        _text("scenario", "scenario"),
+        _N,
+        Column("final score" if others else with_unit(score), final),
+        difference("loss"),
+        Column("95 %", interval),
+        difference("least_seen"),
+        _number("p", "p", 3),
+        _number("goodput", "goodput", 2),
+        Column("verdict", lambda row: row["verdict"] or DASH, numeric=False),
+    )
+    paired = "Losses are paired by seed; a point is 0.01 of the accuracy."
+    if not in_points:
+        paired = (
+            "Worse by: difference from the fault-free run with the same seed; negative is better."
+        )
+    note = (
+        f"{paired} p: probability of such a loss if the fault has no effect; it is below 0.05 if the "
+        "interval excludes 0.0. Detectable: the smallest mean loss that would be detected. Goodput: "
+        "fraction of its training that the fault-free run needs to be as good as the run with the "
+        "fault finally is. The report's section on faults has the rules of the "
+        "verdicts."
+    )
+    frame = pd.concat(frames, ignore_index=True) if frames else pd.DataFrame()
+    title = "Accuracy and loss by fault" if in_points else "Final score by fault"
+    names = tuple(map(verdicts.final_column, scores))
+    return Table("answers", title, note, frame, columns, names)
 
 
 # Traffic.

@@ -18,56 +18,32 @@ _SWING = f"{verdicts.SWING / verdicts.POINT:g} points"
 _LARGE_LOSS = "The loss is significant and more than 1 point"
 
 OF_SURVIVAL = (
-    ("was not hit", verdicts.NOT_HIT, "The fault matched no node."),
-    ("no verdict", verdicts.ALONE, "No run without the fault has the same seed and options."),
-    ("no verdict", NO_VERDICT, "Without the fault, its nodes have averaged less than once each."),
+    (verdicts.NOT_HIT, "The fault matched no node."),
+    (verdicts.ALONE, "No run without the fault has the same seed and options."),
+    (NO_VERDICT, "Without the fault, its nodes have averaged less than once each."),
+    (verdicts.FEW, f"Fewer than {FEWEST_SEEDS} seeds were run both with and without the fault."),
+    (verdicts.FAILS, "No node is left, or a model diverged with the fault, but not without it."),
     (
-        "too few runs",
-        verdicts.FEW,
-        f"Fewer than {FEWEST_SEEDS} seeds were run both with and without the fault.",
-    ),
-    (
-        "does not survive",
-        verdicts.FAILS,
-        "No node is left, or a model diverged with the fault, but not without it.",
-    ),
-    (
-        "learns little even without the fault",
         verdicts.HAD_LITTLE,
         f"Without the fault, it reaches less than {verdicts.LITTLE:.0%} of the best algorithm's "
         f"score. If the score is an error, it has more than {1 / verdicts.LITTLE:g} times the "
         "best one.",
     ),
-    ("survives unharmed", verdicts.UNHARMED, "The whole interval of the loss is below 1 point."),
+    (verdicts.UNHARMED, "The whole interval of the loss is below 1 point."),
     (
-        "does not survive",
         verdicts.FAILS,
         "Learning has ended: in the second half of the cycles since the fault, no server is left "
         "and no node averages.",
     ),
+    (verdicts.SURVIVES, f"The whole interval of the decline is below {_SWING}."),
     (
-        "survives with a loss",
-        verdicts.SURVIVES,
-        f"The whole interval of the decline is below {_SWING}, and the loss is significant.",
-    ),
-    (
-        "survives",
-        verdicts.LEVEL,
-        f"The whole interval of the decline is below {_SWING}, and the loss is not significant.",
-    ),
-    (
-        "ends worse than without faults",
         verdicts.LOSES,
         f"{_LARGE_LOSS}, but the decline is unknown, since no score was measured before the fault.",
     ),
-    (
-        "does not survive",
-        verdicts.FAILS,
-        f"{_LARGE_LOSS}, and the whole interval of the decline is above {_SWING}.",
-    ),
-    ("undecided", verdicts.OPEN, "No other rule applies. More seeds are needed."),
+    (verdicts.FAILS, f"{_LARGE_LOSS}, and the whole interval of the decline is above {_SWING}."),
+    (verdicts.OPEN, "No other rule applies. More seeds are needed."),
 )
-"""(words of the answers, `Cell.verdict`, rule). The table `answers` shows ALONE as a dash."""
+"""Each `Cell.verdict` with its rule. The table `answers` shows ALONE as a dash."""
 
 OF_RACES = (
     (
@@ -104,7 +80,8 @@ def of_survival() -> str:
         "Each loss is tested separately, so up to one in 20 harmless faults is significant by chance.",
     )
     rows = [
-        (words, DASH if name == verdicts.ALONE else name, rule) for words, name, rule in OF_SURVIVAL
+        (verdicts.WORDS[name], DASH if name == verdicts.ALONE else name, rule)
+        for name, rule in OF_SURVIVAL
     ]
     return _fold(terms, ("verdict", "name in tables", "rule"), rows, remarks)
 
@@ -121,8 +98,8 @@ def of_races() -> str:
     remarks = (
         "The best opponent is the one against which the ratio is largest. An algorithm wins a race "
         "only if it wins against each opponent, and loses it if it loses against any.",
-        "If several variants of HEAL ran, the column HEAL shows the one that is the fastest variant "
-        "in the most races. Its opponents are the algorithms that are not variants of HEAL.",
+        "If the subject has several variants, its column shows the one that is the fastest variant "
+        "in the most races. Its opponents are the other algorithms.",
         "A run that misses the target counts with the time at which it ended. Its true time would "
         "be longer, so its algorithm can lose, but neither win nor tie. A seed that only one of two "
         "algorithms has run is left out of their ratio, but a miss with that seed still counts.",

@@ -3,8 +3,7 @@
 experiment  Experiment
 suite       Suite
 result      Result: what a results file says
-groups      which runs are compared as one, and by which score; `labels` names them
-plotting    draws them; `interval_table` lists their final scores
+comparison  hands results to the figure and the matrix of a report; `figure` is what `plot` returns
 inputs      turns live objects into a configuration
 call        what surrounds each call: ranks, errors, a temporary folder
 world       the ranks of a script, over many calls

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib.util
 import shutil
 import tempfile
@@ -16,10 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from healmpi.api import call, groups, labels
+from healmpi.api import call
 from healmpi.api.call import File
 from healmpi.api.inputs import Objects, flat
-from healmpi.results import ResultsError, baselines, final_models, overview
+from healmpi.results import ResultsError, baselines, final_models, overview, without_digests
 from healmpi.settings import UsageError, installing, plural
 
 if TYPE_CHECKING:
@@ -28,7 +29,11 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
     from torch import nn
 
+    from healmpi.api.comparison import Comparison, Run
     from healmpi.finished_runs.model_export import KeptNetwork
+
+_KEPT_BYTES = 2**23
+"""A file up to this size stays in memory, so that it can be plotted after it has been replaced."""
 
 type Runs = Result | Iterable[Result] | pandas.DataFrame
 
@@ -81,9 +86,11 @@ class Result:
         self, path: Path, objects: Objects, is_temporary: bool, is_new: bool, name: str = ""
     ):
         run = overview.read(path, is_new)
-        self._overview = run._replace(title=name or run.title)
+        self._overview = run
+        self._name = name
         self._objects = objects
-        self._image = path.read_bytes() if is_temporary else b""
+        is_kept = is_temporary or path.stat().st_size <= _KEPT_BYTES
+        self._image = path.read_bytes() if is_kept else b""
         self._network: KeptNetwork | None = None
         self.valid = not run.reasons
         self.reasons = run.reasons
@@ -160,7 +167,7 @@ class Result:
                 return network_of(path, node)
 
     def plot(
-        self, *others: Result, x: str = "cycle", y: str | None = None, ax: Axes | None = None
+        self, *others: Result, x: str | None = None, y: str | None = None, ax: Axes | None = None
     ) -> Figure:
         """Draw the learning curve of this run and of `others`. See `healmpi.plot`."""
         return plot([self, *others], x=x, y=y, ax=ax)
@@ -182,15 +189,29 @@ class Result:
     @contextlib.contextmanager
     def _file(self) -> Iterator[Path]:
         """Context manager: a file with these results. Raises ResultsError."""
-        if self.path is not None:
-            if overview.run_id(self.path) != self._overview.run_id:
-                raise ResultsError(f"{self.path} has been replaced by the results of another run")
+        if self.path is None:
+            with self._copy() as path:
+                yield path
+        elif overview.run_id(self.path) == self._overview.run_id:
             yield self.path
-            return
+        else:
+            raise ResultsError(f"{self.path} has been replaced by the results of another run")
+
+    @contextlib.contextmanager
+    def _copy(self) -> Iterator[Path]:
+        """Context manager: a temporary file with the bytes that were kept."""
         with tempfile.TemporaryDirectory(prefix="healmpi-") as folder:
             path = Path(folder, "results.h5")
             path.write_bytes(self._image)
             yield path
+
+    @functools.cached_property
+    def _run(self) -> Run:
+        """The run for `plot` and `intervals`. Raises ResultsError."""
+        from healmpi.api.comparison import read
+
+        with self._copy() if self._image else self._file() as path:
+            return read(path, self._overview, self._name)
 
     def __repr__(self) -> str:
         run = self._overview
@@ -200,17 +221,19 @@ class Result:
         if baseline := baselines.matched_baseline(self.figures):
             facts.append(f"no better than {baseline}")
         verdict = "VALID" if self.valid else f"INVALID: {'; '.join(self.reasons)}"
-        return f"<Result of {labels.title(run)}: {', '.join(facts)}, {verdict}>"
+        title = self._name or without_digests(run.title)
+        return f"<Result of {title}: {', '.join(facts)}, {verdict}>"
 
 
 def plot(
     results: Runs | Mapping[Any, Runs],
     *,
-    x: str = "cycle",
+    x: str | None = None,
     y: str | None = None,
     ax: Axes | None = None,
+    columns: int = 2,
 ) -> Figure:
-    """Draw the learning curves of runs in one matplotlib figure, and mark their crashes.
+    """Draw the main figure of a report: learning curves, with a panel for each fault.
 
     Runs that differ only in their seed make one line: their mean, with its 95 % interval as a band.
     Runs that are not valid are left out of it, unless there are no others. If no line has several
@@ -219,21 +242,18 @@ def plot(
     A notebook shows the figure. In a script, call its `savefig`, or `plt.show()`.
 
     Args:
-        results: The runs, or what `Suite.run` returns. A line is labelled with its names in the
+        results: The runs, or what `Suite.run` returns. A line is labelled with its name in the
             suite, or else its algorithm, and with the options that tell it from the others. In a
             dictionary, each key labels a run, or a list of runs with different seeds.
-        x: The column of `Result.curve` to draw against: "cycle" or "seconds".
+        x: The column of `Result.curve` to draw against: "cycle" or "seconds". By default the axis
+            has the unit in which the length of the runs was given.
         y: The column to draw. By default it is that of `Result.score`. If a file is too old to
             have it, all lines show held models, and the axis says so.
-        ax: Axes to draw into, instead of a new figure.
+        ax: Axes to draw all lines into, instead of a new figure.
+        columns: The width of a new figure in the columns of a paper: 1 or 2.
     """
     require("matplotlib", "plot")
-    from healmpi.api import plotting
-
-    lines = _groups(results)
-    if any(len(line.runs) > 1 for line in lines):
-        require("scipy", "a plot of several seeds")
-    return plotting.draw(lines, x, y, ax)
+    return _compared(results, "plot").plot(x, y, ax, columns)
 
 
 def intervals(
@@ -245,31 +265,34 @@ def intervals(
         results: As for `plot`.
         *figures: Further figures of merit, such as "seconds_to_0.85". If a seed lacks one, because
             it has missed the goal, the mean is NaN.
-        out: A file that gets the table as well, and is replaced if it exists. Its ending selects
-            LaTeX (".tex", for `booktabs`), Markdown (".md") or ".csv".
+        out: A file that is replaced if it exists. For LaTeX (".tex", with `booktabs`) and Markdown
+            (".md") it gets the matrix of a report, with a column for each fault and the winners
+            marked. A ".csv" gets the rows.
 
     Returns:
         A row for each line, indexed by its label. `seeds` counts its valid runs, and `invalid` the
         others, which are left out. The score and each figure have three columns, such as
         `averaged_accuracy_mean`, `averaged_accuracy_mean_low` and `averaged_accuracy_mean_high`.
-        The interval is Student's t, and NaN for one seed. If some rows cannot be judged against
-        the others, the column `no_verdict` says why.
+        The interval is Student's t, and NaN for one seed. `algorithm` and `setting` are its place
+        in the matrix. Its `standing` there is "best", "not clearly behind", "behind" or "no
+        verdict"; the column `no_verdict` then says why.
     """
-    require("pandas", "intervals")
-    require("scipy", "intervals")
-    from healmpi.api import interval_table
-
-    return interval_table.make(_groups(results), figures, call.path_or_none("out", out))
+    return _compared(results, "intervals").intervals(figures, call.path_or_none("out", out))
 
 
-def _groups(results: Runs | Mapping[Any, Runs]) -> list[groups.Group]:
+def _compared(results: Runs | Mapping[Any, Runs], what: str) -> Comparison:
     """Raises UsageError."""
-    if isinstance(results, Mapping) and results:
-        return [groups.named(str(key), _overviews(runs)) for key, runs in results.items()]
-    return groups.by_seeds(_overviews(results))
+    for package in ("pandas", "scipy"):
+        require(package, what)
+    from healmpi.api.comparison import Comparison
+
+    if not (isinstance(results, Mapping) and results):
+        return Comparison(_runs(results))
+    keyed = [(str(key), run) for key, runs in results.items() for run in _runs(runs)]
+    return Comparison([run for _, run in keyed], [key for key, _ in keyed])
 
 
-def _overviews(runs: Any) -> list[overview.Overview]:
+def _runs(runs: Any) -> list[Run]:
     """Raises UsageError."""
     if "result" in getattr(runs, "columns", ()):
         runs = runs["result"]
@@ -282,4 +305,4 @@ def _overviews(runs: Any) -> list[overview.Overview]:
             if result is None:
                 allowed += '; leave out failed experiments with `table.dropna(subset="result")`'
             raise UsageError("results", type(result).__name__, allowed)
-    return [result._overview for result in results]
+    return [result._run for result in results]

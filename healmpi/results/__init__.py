@@ -43,6 +43,7 @@ relative imports and import nothing else from healmpi but `files`.
 
 from __future__ import annotations
 
+import re
 import unicodedata
 
 TYPE_CHECKING = False  # as in `typing`
@@ -77,6 +78,11 @@ class Unreachable(ResultsError):
 
 class TooManyOpen(Unreachable):
     """This process cannot open any more files, so opening others would fail, too."""
+
+
+def without_digests(title: str) -> str:
+    """The title of a run without the digests in the names of objects from a Python session."""
+    return re.sub(r"python:(\w+)@[0-9a-f]{8}", r"\1", title)
 
 
 def printable(text: str | bytes, most: int | None = 300) -> str:

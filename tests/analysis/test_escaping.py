@@ -150,7 +150,8 @@ def hostile(tmp_path_factory):
         title="$x^{$",
     )
     with contextlib.redirect_stdout(io.StringIO()) as printed, contextlib.redirect_stderr(printed):
-        code = main([str(folder), "-o", str(folder / "report"), "-q", "--include-invalid"])
+        options = ["-q", "--include-invalid", "--question", "all"]
+        code = main([str(folder), "-o", str(folder / "report"), *options])
     assert code == 0, printed.getvalue()
     assert_harmless_in_a_terminal(printed.getvalue())
     return folder
@@ -197,7 +198,7 @@ def test_a_legend_shows_a_name_that_means_something_to_matplotlib(name, tmp_path
     picture = next(notebook.pictures([tmp_path], "survive"))
     picture.figure.savefig(io.BytesIO())
     (legend,) = picture.figure.legends
-    assert [text.get_text() for text in legend.get_texts()] == [name]
+    assert [text.get_text() for text in legend.get_texts()] == [name, "fault"]
 
 
 def test_the_numbers_of_a_figure_name_only_the_series_that_have_a_name():

@@ -9,7 +9,6 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 
 import scipy.stats
 from healmpi_analysis.figures.catalogue import makers, styled
-from healmpi_analysis.figures.learning import main_score
 from healmpi_analysis.figures.picture import numbers_of
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.metrics import final_score
@@ -17,6 +16,7 @@ from healmpi_analysis.records import read_record
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.seeds import Curve, mean_curve
 from matplotlib.text import Text
+from support.analysis.studies import main_figure
 from support.runs.simulate import execute
 
 JOB = [
@@ -27,10 +27,7 @@ JOB = [
     *("network.model_mb=1", "faults.crash_cycle=3", "faults.crash_nodes=[0]", "task.goals=[0.1]"),
 ]
 
-OF_SCORES = [
-    *("survive", "costs", "heal", "score_cycles", "score_seconds", "score_bytes"),
-    *("time_to_goals", "recovery", "hub_membership"),
-]
+OF_SCORES = ["survive", "costs", "heal", "hub_membership"]
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +38,7 @@ def runs(tmp_path_factory):
 
 
 def pictures(runs, name):
-    made = styled(makers(group_records(runs))[name])
+    made = [main_figure(runs)] if name == "survive" else styled(makers(group_records(runs))[name])
     assert made
     return made
 
@@ -63,15 +60,16 @@ def test_seeds_that_are_evaluated_in_other_cycles_end_in_their_mean_and_its_inte
     assert len({run.main.index[-1] for run in runs}) > 2
     finals = [final_score(run) for run in runs]
     interval = np.clip(scipy.stats.ttest_1samp(finals, 0).confidence_interval(0.95), 0, 1)
-    (picture,) = pictures(runs, "score_seconds")
-    end = numbers_of(picture.figure).query("series == 'federated (n=4)'").iloc[-1]
+    (picture,) = pictures(runs, "survive")
+    end = numbers_of(picture.figure).query("series == 'federated'").iloc[-1]
     assert end[["x", "y", "low", "high"]].tolist() == pytest.approx(
         [30, np.mean(finals), *interval]
     )
 
 
 def test_repeats_of_a_seed_do_not_narrow_the_interval(runs):
-    assert np.array_equal(main_score([*runs, *runs]), main_score(runs))
+    once, twice = (numbers_of(main_figure(given).figure) for given in (runs, [*runs, *runs]))
+    assert once["low"].notna().any() and once.equals(twice)
 
 
 @pytest.mark.parametrize("name", OF_SCORES)

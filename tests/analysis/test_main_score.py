@@ -18,11 +18,10 @@ import healmpi_analysis as analysis
 from healmpi_analysis import cli, metrics, verdicts
 from healmpi_analysis.cli import main
 from healmpi_analysis.export import export, series
-from healmpi_analysis.figures.by_fault import costs, survival
-from healmpi_analysis.figures.catalogue import makers, styled
+from healmpi_analysis.figures.by_fault import costs
 from healmpi_analysis.figures.learning import on_own_data
 from healmpi_analysis.figures.style import house_style, looks_of
-from healmpi_analysis.groups import group_records, split_tasks
+from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.metrics import cycles_to, final_score
 from healmpi_analysis.records import read_all, read_record
 from healmpi_analysis.recovery import recoveries
@@ -31,6 +30,7 @@ from healmpi_analysis.source import find
 from healmpi_analysis.tables import score_table
 from healmpi_analysis.verdicts import FAILS, HAD_LITTLE, UNHARMED, matrix, sentences
 from support.analysis.analysis_sample import CYCLES, NODES, config, write
+from support.analysis.studies import main_figure, result_of
 from support.results.digests import unseal
 from support.runs.simulate import execute
 
@@ -95,18 +95,16 @@ def test_a_perplexity_that_rises_after_a_fault_is_a_loss(tmp_path):
         run(tmp_path, "heal", seed, (*QUIET[:2], 21, 15, 9, 8 + 0.01 * seed), crash=True)
         run(tmp_path, "federated", seed, (*QUIET[:2], 30, 30, 30, 30 + seed), crash=True)
     (task,) = split_tasks([read_record(path) for path in sorted(tmp_path.iterdir())])
-    cells = {(cell.variant, cell.scenario): cell for cell in matrix(task)}
+    cells = {(cell.variant, cell.scenario): cell for cell in matrix(task).values()}
     assert cells["heal", WORDS].verdict == UNHARMED and cells["federated", WORDS].verdict == FAILS
     assert cells["federated", WORDS].loss == pytest.approx(24)
     # Without the fault, the perplexity is 32 between cycle 1 (40) and 2 (20), at 1.4 of 6 cycles.
     assert cells["federated", WORDS].goodput == pytest.approx(1.4 / 6)
-    (sentence,) = sentences(task, list(cells.values()))
-    assert str(sentence) == (
-        "After the death of all hubs (all hubs crash at 3): heal survives unharmed: final "
-        "perplexity 8.020 [7.995, 8.045], no difference from the fault-free runs found (0.020 above "
-        "on average, 0.029 or more would be detected, n=3); back within 0.080 after 2 cycles. Does "
-        "not survive: federated (32.000 [29.516, 34.484], 24.000 worse, never back)."
-    )
+    assert sentences(cells.values()) == [
+        "All hubs crash at 3: heal survives unharmed; federated does not survive."
+    ]
+    assert verdicts.effect(cells["federated", WORDS]) == "+24.000 [+21.516, +26.484]"
+    assert (cells["heal", WORDS].back, cells["federated", WORDS].back) == (2, np.inf)
 
 
 def test_a_run_has_recovered_when_its_perplexity_has_fallen_again(tmp_path):
@@ -123,10 +121,10 @@ def test_models_that_diverge_only_with_the_fault_do_not_survive(tmp_path):
         run(tmp_path, "gaia", seed, (*QUIET[:5], np.inf))
         run(tmp_path, "gaia", seed, (*QUIET[:5], np.inf), crash=True)
     (task,) = split_tasks([read_record(path) for path in sorted(tmp_path.iterdir())])
-    heal, gaia = (cell for cell in matrix(task) if cell.scenario == WORDS)
+    heal, gaia = (cell for cell in matrix(task).values() if cell.scenario == WORDS)
     assert (heal.verdict, gaia.verdict) == (FAILS, HAD_LITTLE)
-    (sentence,) = sentences(task, [heal])
-    assert "final perplexity infinite; models diverged in 1 of 3 runs" in sentence.text
+    assert (heal.final, heal.diverged) == (np.inf, 1)
+    assert result_of(tmp_path).matrix().rows()[0] == ["heal", "8.000 ± 0.000", "diverged"]
     assert main([str(tmp_path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0
     for name in ("answers", "runs", "score"):
         text = (tmp_path / "out" / "tables" / f"{name}.csv").read_text()
@@ -137,13 +135,11 @@ def test_figures_are_named_after_the_score_and_better_is_down(tmp_path):
     paths = [run(tmp_path, "heal", 1, QUIET, score=("mae", "EUR", False))]
     (task,) = split_tasks([read_record(path) for path in paths])
     with house_style():
-        (over_cycles,) = survival(task.groups, looks_of(task.groups))
+        over_cycles = main_figure(task.records)
         by_cost = list(costs(task.groups, looks_of(task.groups)))
     (axes,) = over_cycles.figure.axes
-    assert (over_cycles.title, axes.get_ylabel()) == (
-        "Mae over cycles by fault",
-        "mae (EUR)\nof held models, logarithmic",
-    )
+    assert (over_cycles.title, axes.get_ylabel()) == ("Mae by fault", "mae (EUR)\nof held models")
+    assert axes.get_yscale() == "log"
     assert axes.get_ylim()[1] > 40
     assert "Better is down and to the left." in by_cost[0].caption
 
@@ -223,8 +219,8 @@ def test_seeds_on_different_numbers_of_ranks_are_one_curve_over_simulated_time(t
         for seed in (1, 2)
     )
     second = replace(second, facts=replace(second.facts, ranks=2))
-    (picture,) = styled(makers(group_records([first, second]))["score_seconds"])
-    assert [text.get_text() for text in picture.figure.legends[0].get_texts()] == ["heal (n=2)"]
+    (legend,) = main_figure([first, second]).figure.legends
+    assert [text.get_text() for text in legend.get_texts()] == ["heal"]
 
 
 GOAL = 0.7
@@ -299,11 +295,10 @@ def test_a_server_that_never_returns_does_not_survive_although_clients_keep_its_
         chosen = [f"run.algorithm={algorithm}", f"run.seed={seed}", *faults]
         execute([*job, *chosen], tmp_path / f"{algorithm}-{seed}-{len(faults)}.h5")
     (task,) = split_tasks(read_all([tmp_path]).records)
-    cells = {one.variant: one for one in verdicts.matrix(task) if one.pairs}
+    cells = {one.variant: one for one in verdicts.matrix(task).values() if one.pairs}
     fixed = cells["fedavg"]
     assert (fixed.gain, fixed.verdict) == (0, verdicts.FAILS)
-    assert "learning ended when the last server died" in verdicts.sentences(task, [fixed])[0].text
-    assert not cells["federated-standby"].frozen
+    assert fixed.frozen and not cells["federated-standby"].frozen
 
 
 def test_the_trials_of_a_tuning_are_read_only_if_their_folder_is_named(new, tmp_path):

@@ -10,12 +10,15 @@ import pytest
 
 pytest.importorskip("pandas", reason="the extra `analysis` is not installed")
 
-from healmpi_analysis import answers, compare, metrics, verdicts
+from healmpi_analysis import compare, metrics
 from healmpi_analysis.contest.results import contest_of
+from healmpi_analysis.formatting import Bold
 from healmpi_analysis.groups import split_tasks
-from healmpi_analysis.paired import differences, texts
 from healmpi_analysis.records import read_all, read_record
 from healmpi_analysis.report import make_report
+from healmpi_analysis.study import matrices
+from healmpi_analysis.study.standings import who_is_best
+from support.analysis.studies import result_of
 from support.runs.simulate import execute
 
 import healmpi
@@ -46,7 +49,7 @@ def race(folder, *options, slow=SLOW):
 def reasons_of(folder) -> dict[str, str]:
     """Why each way of comparing gives no verdict on the runs in a folder."""
     tasks = split_tasks(read_all([folder]).records)
-    (paired,) = differences.comparisons_of(tasks)
+    (paired,) = result_of(folder).comparisons
     (result,) = contest_of(tasks).results
     (pair,) = compare.compare(folder / "fast", folder / "slow").pairs
     table = healmpi.intervals([healmpi.Result.open(one) for one in sorted(folder.rglob("*.h5"))])
@@ -66,7 +69,7 @@ def test_faults_in_cycles_give_no_verdict_if_seconds_are_compared(tmp_path):
         assert reason.startswith("There is no verdict between") and reason.endswith(UNLIKE)
     report = make_report([tmp_path], tmp_path / "report", figures=False)
     assert " ".join(report.answer.split()).split(". ")[0].endswith(UNLIKE[:-1])
-    assert " ends better " not in report.page.read_text()
+    assert " ends best" not in report.page.read_text()
 
 
 def test_faults_at_the_same_seconds_give_verdicts_although_periods_differ(tmp_path):
@@ -80,17 +83,13 @@ def test_an_algorithm_that_has_hardly_averaged_gets_no_verdict(tmp_path):
         assert np.isnan(file["cycles/averaged_s"][-1, 1:]).all(), "no client has got an average"
     for reason in reasons_of(tmp_path).values():
         assert reason.startswith("There is no verdict on") and "has hardly averaged" in reason
-    (task,) = split_tasks(read_all([tmp_path]).records)
-    ((sentence, details),) = texts.answers(differences.comparisons_of([task]))
-    assert sentence.startswith("There is no verdict on federated") and not details
-    assert [cell.variant for cell in verdicts.cheapest_first(verdicts.matrix(task), True)] == [
-        "epidemic"
-    ]
+    result = result_of(tmp_path)
+    assert who_is_best(result.standings).startswith("There is no verdict on federated")
+    sent = dict(matrices.costs(result.settings, result.cells).rows())
+    assert [name for name, text in sent.items() if isinstance(text, Bold)] == ["epidemic"]
 
     race(tmp_path, *narrow, IN_SECONDS, slow=[*SLOW, "network.server_mbit=0.5"])
-    (task,) = split_tasks(read_all([tmp_path]).records)
-    cells = verdicts.matrix(task)
-    assert answers.survival(task, cells, "node 5 crash at 4 s") == sentence
+    assert result_of(tmp_path).cells["federated, node 5 crash at 4 s"].verdict == "no verdict"
 
 
 def test_averages_are_counted_also_if_rounds_outlast_their_cycles(tmp_path):
@@ -152,8 +151,9 @@ def test_a_run_without_nodes_has_no_score_and_does_not_survive(tmp_path):
     dead = tmp_path / "fast" / "1-1.h5"
     assert math.isnan(healmpi.Result.open(dead).score)
     assert math.isnan(metrics.final_score(read_record(dead)))
-    (task,) = split_tasks(read_all([tmp_path]).records)
-    (sentence,) = verdicts.sentences(task, verdicts.matrix(task))
-    assert sentence.text == "federated does not survive: no node is left in 3 of 3 runs."
-    assert sentence.others == "Does not survive: epidemic (no node is left)."
-    assert differences.comparisons_of([task])[1].verdict == "no verdict"
+    result = result_of(tmp_path)
+    assert matrices.survival(result.settings, result.cells).rows() == [
+        [name, "does not survive: no node is left"] for name in ("federated", "epidemic")
+    ]
+    assert result.comparisons[1].verdict == "no verdict"
+    assert not result.standings[1].names("best")

@@ -7,12 +7,10 @@ import numpy as np
 import pandas as pd
 import pytest
 import scipy.stats
-from healmpi_analysis.groups import split_tasks
 from healmpi_analysis.paired import differences, texts
-from healmpi_analysis.records import read_all
 from healmpi_analysis.report import make_report
 from healmpi_analysis.results.scores import StoredScore
-from support.analysis.analysis_sample import CYCLES, NODES, config, write
+from support.analysis.studies import result_of, write_runs
 
 FINALS = {
     "heal": (0.70, 0.80, 0.90),
@@ -24,17 +22,8 @@ FINALS = {
 """By seed. The seeds differ by more than the algorithms, so unpaired intervals all overlap."""
 
 
-def write_runs(folder, algorithm, finals, first_seed=1, **options):
-    for seed, final in enumerate(finals, first_seed):
-        settings = config(
-            run__algorithm=algorithm, run__seed=seed, faults__crash_hubs="none", **options
-        )
-        accuracy = np.full((CYCLES, NODES), final, np.float32)
-        write(folder / f"{algorithm}-{seed}.h5", settings, accuracy=accuracy, scenario="no faults")
-
-
 def compared(folder):
-    return differences.comparisons_of(split_tasks(read_all([folder]).records))
+    return result_of(folder).comparisons
 
 
 @pytest.fixture(scope="module")
@@ -57,23 +46,11 @@ def test_the_intervals_are_those_of_a_paired_t_test(against):
         assert (comparison.low, comparison.high) == pytest.approx(expected, abs=1e-6)
 
 
-def test_each_opponent_gets_a_sentence(against):
-    answers = texts.answers(list(against.values()))
-    assert [answer.sentence for answer in answers] == [
-        "heal ends level with federated.",
-        "heal ends better than gossip.",
-        "These runs do not tell whether heal ends better than epidemic.",
-        "heal ends worse than ring.",
-    ]
-    assert answers[1].details.startswith("The difference is +3.0 [+2.5, +3.5] points (no faults).")
-
-
-def test_a_sentence_on_several_settings_hides_no_loss(against):
-    names = "gossip", "gossip", "ring", "epidemic"
-    duels = [dataclasses.replace(against[name], opponent="x", setting=name) for name in names]
-    ((sentence, details),) = texts.answers(duels)
-    assert sentence == "heal ends better than x in 2 of 4 settings and worse in 1."
-    assert re.match(r"At worst: -5.0 .* \(ring\)\. At best: \+3.0 .* needed in 1 of 4\.", details)
+def test_each_opponent_gets_a_row_with_its_verdict(against):
+    rows = dict(texts.matrix(list(against.values())).rows())
+    verdicts = [text.rpartition(" ")[2] for text in rows.values()]
+    assert verdicts == ["level", "better", "undecided", "worse"]
+    assert rows["heal minus gossip"] == "+3.0 [+2.5, +3.5] better"
 
 
 def test_a_higher_error_is_worse(against):
@@ -87,7 +64,7 @@ def test_a_seed_that_diverged_is_not_left_out_of_the_mean(folder, monkeypatch):
     )
     comparisons = compared(folder)
     assert {comparison.verdict for comparison in comparisons} == {"diverged"}
-    assert texts.answers(comparisons)[0].details.startswith("Models diverged in 1 of 1.")
+    assert texts.matrix(comparisons).rows()[0] == ["heal minus federated", "diverged"]
 
 
 def test_only_runs_with_the_same_seed_and_setting_are_paired(tmp_path):
@@ -103,7 +80,7 @@ def test_only_runs_with_the_same_seed_and_setting_are_paired(tmp_path):
 def test_the_page_and_the_terminal_begin_with_the_differences(folder, tmp_path):
     report = make_report([folder], tmp_path / "all", figures=False)
     assert re.search(r'<h2 id="(\w+)"', report.page.read_text())[1] == "paired"
-    assert report.answer.startswith("heal ends level with federated.")
+    assert re.search(r"heal minus federated +-0.1 \[-0.4, \+0.3\] level", report.answer)
     make_report([folder], tmp_path / "one", questions=["paired"])
     drawn = pd.read_csv(tmp_path / "one/figures/paired.csv")
     assert drawn["verdict"].tolist() == ["level", "better", "undecided", "worse"]

@@ -20,29 +20,27 @@ from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures.picture import numbers_of
 from healmpi_analysis.figures.style import looks_of
-from healmpi_analysis.formatting import size, span
+from healmpi_analysis.formatting import Bold, span
 from healmpi_analysis.groups import Task, chosen, split_tasks
 from healmpi_analysis.records import read_record
 from healmpi_analysis.recovery import NEVER
 from healmpi_analysis.results.curves import Attacks
 from healmpi_analysis.results.hosting import threads_and_cores
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels, summary
-from healmpi_analysis.sections import matrix_table
+from healmpi_analysis.study import matrices
+from healmpi_analysis.study.settings import settings_of, subject_of
 from healmpi_analysis.timing import warnings
 from healmpi_analysis.verdicts import (
     FAILS,
     FEW,
     HAD_LITTLE,
-    LEVEL,
     NOTHING,
     OPEN,
     SURVIVES,
     UNHARMED,
     Cell,
-    cost_sentences,
     matrix,
     plain,
-    scenarios,
     sentences,
 )
 from hypothesis import given
@@ -104,13 +102,18 @@ def task(tmp_path_factory) -> Task:
 
 
 def cell_of(task: Task, variant: str, scenario: str) -> Cell:
-    return next(
-        cell for cell in matrix(task) if (cell.variant, cell.scenario) == (variant, scenario)
-    )
+    cells = matrix(task).values()
+    return next(cell for cell in cells if (cell.variant, cell.scenario) == (variant, scenario))
+
+
+def shown(make, task: Task, cells=None) -> dict[str, list[str]]:
+    """The rows of one of the page's matrices."""
+    table = make(settings_of(task, subject_of(task.records)), cells or matrix(task))
+    return {name: texts for name, *texts in table.rows()}
 
 
 def test_losses_are_paired_by_seed(task):
-    assert task.name == "spambase, mlp" and scenarios(matrix(task)) == [FAULT_FREE, WORDS]
+    assert task.name == "spambase, mlp"
     heal = cell_of(task, "heal", WORDS)
     assert (heal.n, heal.pairs, heal.hubs_died) == (3, 3, True)
     # Student's t with two degrees of freedom is 4.3027.
@@ -143,41 +146,28 @@ def test_a_run_has_recovered_when_it_stays_within_one_point(task):
     assert (federated.back, federated.came_back) == (NEVER, 0)
 
 
-def test_the_sentence_says_who_survives_and_what_it_cost(task):
-    (sentence,) = sentences(task, matrix(task))
-    assert str(sentence) == (
-        "After the death of all hubs (all hubs crash at 3): heal survives unharmed: final "
-        "accuracy 0.898 [0.893, 0.903], no difference from the fault-free runs found (0.2 points "
-        "below on average, 0.5 points or more would be detected, n=3); back within 1 point after "
-        "2 cycles. Does not survive: federated (0.200 [0.175, 0.225], 70.0 points lost, never "
-        "back)."
-    )
+def test_the_tables_say_who_survives_and_how_soon_it_is_back(task):
+    assert shown(matrices.survival, task) == {
+        "heal": ["-0.2 [-0.7, +0.3] survives unharmed"],
+        "federated": ["-70.0 [-72.5, -67.5] does not survive"],
+    }
+    assert shown(matrices.recovery, task) == {"heal": ["2"], "federated": ["never"]}
+    assert sentences(matrix(task).values()) == [
+        "All hubs crash at 3: heal survives unharmed; federated does not survive."
+    ]
 
 
 def test_costs_are_compared_with_the_cheapest_surviving_algorithm(task):
     cells = matrix(task)
-    assert cost_sentences(task, cells) == [
-        f"All hubs crash at 3: heal sends {_bytes(cells, 'heal')} and 65 models (accuracy 0.898), "
-        "and is the only one shown to survive."
-    ]
-    cheap = dataclasses.replace(
-        next(cell for cell in cells if (cell.variant, cell.scenario) == ("heal", WORDS)),
-        variant="mine",
-    )
-    cheap = dataclasses.replace(cheap, bytes=cheap.bytes / 4, models=12.0)
-    (sentence,) = cost_sentences(task, [*cells, cheap])
-    assert sentence.endswith(
-        "The cheapest algorithm that survives is mine with 6.62 kB and 12 models (accuracy "
-        "0.898); heal sends 4.0 times as many bytes."
-    )
-    (free,) = cost_sentences(task, [cell for cell in cells if cell.scenario == FAULT_FREE])
-    assert free.startswith("No faults: heal sends ")
-
-
-def _bytes(cells: list[Cell], variant: str) -> str:
-    return size(
-        next(cell.bytes for cell in cells if (cell.variant, cell.scenario) == (variant, WORDS))
-    )
+    label = f"federated, {WORDS}"
+    # 20 live node-cycles of 12 messages and 5 hub-cycles of 5, each of 100 bytes
+    cells[label] = dataclasses.replace(cells[label], bytes=26_500 / 4)
+    rows = shown(matrices.costs, task, cells)
+    assert (rows["heal"][1], rows["federated"][1]) == ("26.5 kB", "6.62 kB (0.25×)")
+    assert isinstance(rows["heal"][1], Bold)
+    cells[label] = dataclasses.replace(cells[label], loss_high=0.0)
+    rows = shown(matrices.costs, task, cells)
+    assert rows["heal"][1] == "26.5 kB (4.0×)" and isinstance(rows["federated"][1], Bold)
 
 
 def test_algorithms_that_no_fault_hit_are_neither_survivors_nor_a_baseline_for_costs(tmp_path):
@@ -193,16 +183,9 @@ def test_algorithms_that_no_fault_hit_are_neither_survivors_nor_a_baseline_for_c
             with h5py.File(path, "r+") as file:
                 file["faults/kind"][:], file["faults/node"][:] = b"none", -1
     (task,) = split_tasks([read_record(path) for path in paths])
-    cells = matrix(task)
-    (sentence,) = sentences(task, cells)
-    assert sentence.others == "Not hit: gossip (0.900 in all 3 runs)."
-    (cost,) = cost_sentences(task, cells)
-    assert cost.endswith("and is the only one shown to survive.")
-    (alone,) = sentences(task, [cell for cell in cells if cell.variant == "gossip"])
-    assert alone.text == (
-        "gossip was not hit: final accuracy 0.900 in all 3 runs (n=3); the fault matched no node."
-    )
-    assert "not hit, n=3" in matrix_table(cells, "spambase")
+    assert shown(matrices.survival, task)["gossip"] == ["not hit"]
+    costs = shown(matrices.costs, task)
+    assert isinstance(costs["heal"][1], Bold) and not isinstance(costs["gossip"][1], Bold)
 
 
 def test_a_difference_that_rounds_to_zero_is_not_reported(tmp_path):
@@ -215,12 +198,9 @@ def test_a_difference_that_rounds_to_zero_is_not_reported(tmp_path):
         for seed in (1, 2, 3)
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
-    cell, (sentence,) = cell_of(task, "heal", WORDS), sentences(task, matrix(task))
+    cell = cell_of(task, "heal", WORDS)
     assert cell.loss_low > 0 and not cell.seen and cell.p == 1
-    assert (
-        "no difference from the fault-free runs found (0.1 points or more would be detected, n=3)"
-        in sentence.text
-    )
+    assert shown(matrices.survival, task) == {"heal": ["+0.0 [-0.1, +0.0] survives unharmed"]}
 
 
 @pytest.mark.parametrize("accuracy", [0.0, 0.5, 1.0])
@@ -228,9 +208,9 @@ def test_equal_runs_are_reported_as_such(tmp_path, accuracy):
     paths = [run(tmp_path, name, seed, (accuracy,) * CYCLES, crash=crash) for name in ("heal", "gaia") for seed in (1, 2, 3)
              for crash in (False, True)]  # fmt: skip
     (task,) = split_tasks([read_record(path) for path in paths])
-    (sentence,) = sentences(task, matrix(task))
-    assert f"final accuracy {accuracy:.3f} in all 3 runs, no difference from" in sentence.text
-    assert sentence.verdict == (UNHARMED if accuracy else HAD_LITTLE)
+    cell = cell_of(task, "heal", WORDS)
+    assert (cell.low, cell.high, cell.loss, cell.seen) == (accuracy, accuracy, 0, False)
+    assert cell.verdict == (UNHARMED if accuracy else HAD_LITTLE)
 
 
 def test_a_final_accuracy_below_that_before_the_fault_is_reported_with_its_interval(tmp_path):
@@ -241,11 +221,13 @@ def test_a_final_accuracy_below_that_before_the_fault_is_reported_with_its_inter
         for seed in (1, 2, 3)
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
-    (sentence,) = sentences(task, matrix(task))
-    assert "; change since before the fault: −3.0 points (−5.5 to −0.5)" in sentence.text
+    cell = cell_of(task, "heal", WORDS)
+    assert (cell.gain, cell.gain_low, cell.gain_high) == pytest.approx(
+        (-0.03, -0.055, -0.005), abs=2e-4
+    )
 
 
-def test_a_fault_before_the_algorithm_has_learnt_is_explained(tmp_path):
+def test_a_fault_before_the_algorithm_has_learnt_is_survived(tmp_path):
     paths = [
         run(tmp_path, name, seed, means, crash=crash)
         for name in ("heal", "gaia")
@@ -253,13 +235,10 @@ def test_a_fault_before_the_algorithm_has_learnt_is_explained(tmp_path):
         for crash, means in ((False, QUIET), (True, (0.5, 0.6, 0.5, 0.6, 0.7, 0.7)))
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
-    (sentence,) = sentences(task, matrix(task))
-    words = "; the fault came early: without it, accuracy rose by 30.0 points after that cycle"
-    assert "heal survives with a loss" in sentence.text and words in sentence.text
-    assert "gaia (0.700 in all 3 runs, 20.0 points lost, fault came early" in sentence.others
+    assert shown(matrices.survival, task)["heal"] == ["-20.0 [-20.0, -20.0] survives"]
 
 
-def test_an_open_verdict_says_what_is_missing(tmp_path):
+def test_seeds_that_disagree_leave_survival_undecided(tmp_path):
     paths = [
         run(tmp_path, name, seed, means, crash=crash)
         for name in ("heal", "gaia")
@@ -267,10 +246,7 @@ def test_an_open_verdict_says_what_is_missing(tmp_path):
         for crash, means in ((False, QUIET), (True, (0.5, 0.6, 0.5, 0.5, 0.5, 0.3 * seed)))
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
-    (sentence,) = sentences(task, matrix(task))
-    assert sentence.text.startswith("it is undecided whether heal survives")
-    assert sentence.text.endswith("; more seeds are needed for a verdict.")
-    assert sentence.others.startswith("Undecided, more seeds are needed for a verdict: gaia")
+    assert shown(matrices.survival, task)["heal"] == ["-30.0 [-104.5, +44.5] undecided"]
 
 
 def test_tasks_are_named_after_the_data_file_and_the_custom_model(tmp_path):
@@ -289,20 +265,12 @@ def test_too_few_runs_are_reported_as_such(tmp_path):
         for crash in (False, True)
     ]
     (task,) = split_tasks([read_record(path) for path in paths])
-    (sentence,) = sentences(task, matrix(task))
-    assert (
-        sentence.verdict == FEW
-        and "only 2 of the 3 pairs of runs needed for a verdict" in sentence.text
-    )
+    assert cell_of(task, "heal", WORDS).verdict == FEW
 
 
 def test_without_fault_free_runs_no_loss_is_reported(tmp_path):
     (task,) = split_tasks([read_record(run(tmp_path, "heal", 1, QUIET, crash=True))])
-    (sentence,) = sentences(task, matrix(task))
-    assert (
-        "there is no fault-free run to compare with" in sentence.text
-        and "survives" not in sentence.text
-    )
+    assert shown(matrices.survival, task) == {"heal": ["no run without faults"]}
 
 
 @pytest.mark.parametrize(
@@ -310,7 +278,7 @@ def test_without_fault_free_runs_no_loss_is_reported(tmp_path):
     [
         ((0.0, 0.009), (-0.2, -0.1), 0.001, UNHARMED),
         ((0.03, 0.1), (-0.04, 0.1), 0.001, SURVIVES),
-        ((-0.01, 0.1), (-0.04, 0.1), 0.1, LEVEL),
+        ((-0.01, 0.1), (-0.04, 0.1), 0.1, SURVIVES),
         ((0.5, 0.6), (-0.5, -0.4), 0.001, FAILS),
         ((0.5, 0.6), (-0.5, -0.4), 0.06, OPEN),
         ((0.0, 0.2), (-0.1, 0.1), 0.001, OPEN),
@@ -363,9 +331,7 @@ def test_the_python_interface_gives_the_same_answers(tmp_path):
         ["heal", WORDS, 1],
     ]
     (sentence,) = analysis.sentences(tmp_path, algorithms=["gaia"])
-    assert sentence.startswith(
-        "mnist, mlp. After the death of all hubs (all hubs crash at 3): gaia: final accuracy 0.900"
-    )
+    assert sentence == "mnist, mlp. All hubs crash at 3: gaia (too few runs)."
     (picture,) = analysis.pictures(tmp_path, "survive", task="spam")
     assert picture.csv().decode().splitlines()[:2] == [
         "panel,series,row,x,y,low,high",
@@ -412,7 +378,7 @@ def test_a_page_contains_the_chosen_questions(tmp_path, capsys):
         and 'id="cost"' not in text
         and 'id="all"' not in text
     )
-    assert "Too few runs for a verdict: 1 of 1 scenarios" in text
+    assert ">too few runs<" in text
     assert "heal" not in (tmp_path / "out" / "tables" / "answers.csv").read_text()
     assert {path.stem.partition("-")[0] for path in (tmp_path / "out" / "figures").iterdir()} == {
         "survive",

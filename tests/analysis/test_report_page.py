@@ -22,18 +22,17 @@ from packaging.version import Version
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 from healmpi_analysis.cli import main
-from healmpi_analysis.figures import learning, time_until
 from healmpi_analysis.figures.catalogue import makers, styled
-from healmpi_analysis.figures.style import Palette, house_style
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.hubs.section import script
 from healmpi_analysis.records import read_record, read_records
 from healmpi_analysis.report import make_report
 from healmpi_analysis.scenario import FAULT_FREE
-from healmpi_analysis.sections import HEADINGS, HUBS, QUESTIONS
+from healmpi_analysis.sections import HEADINGS
 from healmpi_analysis.source import find_sources
 from support.analysis.analysis_browser import browser, look
 from support.analysis.analysis_sample import CYCLES, NODES, config, tables, write
+from support.analysis.studies import main_figure, result_of
 from support.launch import ROOT, finish, healmpi_mpi, python, sets, start_forked, wait_until
 from support.runs.simulate import execute
 
@@ -63,30 +62,21 @@ EVERY_FIGURE = {
     "heal",
     "accuracy_classes",
     "accuracy_own",
-    "accuracy_cycles",
-    "accuracy_scenarios",
-    "accuracy_seconds",
-    "accuracy_bytes",
-    "time_to_accuracy",
-    "recovery",
     "hub_membership",
     "overlay",
     "topology",
     "in_degree",
-    "traffic_cycles",
     "traffic_kinds",
     "load",
     "time_ranks",
     "time_strong",
-    "scaling_strong",
-    "distinct_models",
 }
 
 
 def all_pictures(groups):
     """Yield the figures of a report, except those that compare the faults of one task."""
     for name, make in makers(groups).items():
-        if name not in ("survive", "costs", "heal"):
+        if name not in ("costs", "heal"):
             yield from styled(make)
 
 
@@ -105,7 +95,7 @@ def folder(tmp_path_factory) -> Path:
 def report(folder, tmp_path_factory) -> Path:
     """Write the report of these runs."""
     out = tmp_path_factory.mktemp("out") / "a report"
-    assert main([str(folder), "-o", str(out), "-q", "--detailed", "1"]) == 0
+    assert main([str(folder), "-o", str(out), "-q", "--detailed", "1", "--question", "all"]) == 0
     return out
 
 
@@ -152,7 +142,12 @@ def test_the_page_is_complete_and_readable_in_a_browser(report, tmp_path):
         assert seen["smallest_px"] >= 12
         # Figures are 5.2 in wide with text of 9 pt. At this width a letter is still about 8 px high.
         assert seen["narrowest_image"] >= 340
-        assert seen["headings"] == [HEADINGS[HUBS], *QUESTIONS.values(), "Runs in this report"]
+        assert seen["headings"] == [
+            *(HEADINGS[name] for name in ("survive", "cost", "hubs", "heal", "machine")),
+            "For your paper",
+            "All tables",
+            "Runs in this report",
+        ]
         assert seen["early"] == 0, "folded figures are loaded only when they are unfolded"
 
 
@@ -160,9 +155,10 @@ def test_the_page_needs_nothing_from_outside(report):
     text = (report / "index.html").read_text()
     # The only script is the animation of the package, inside the page.
     assert re.findall(r"<script.*?</script>", text, re.DOTALL) == [f"<script>{script()}</script>"]
-    assert not re.search(r'(?:src|href)="(?!data:|#|figures/)', text)
+    assert not re.search(r'(?:src|href)="(?!data:|#|figures/|paper/)', text)
     assert all(
-        (report / name).is_file() for name in re.findall(r'(?:src|href)="(figures/[^"]*)', text)
+        (report / name).is_file()
+        for name in re.findall(r'(?:src|href)="((?:figures|paper)/[^"]*)', text)
     )
 
 
@@ -235,7 +231,7 @@ def test_a_run_that_was_killed_is_reported(tmp_path):
     made = make_report([tmp_path], tmp_path / "report", figures=False)
     assert (
         made.used == 1
-        and "No run is VALID" in made.page.read_text()
+        and "1 of 1 runs are not VALID and are included" in made.page.read_text()
         and "not merged, so there is no verdict" in made.page.read_text()
     )
 
@@ -247,15 +243,8 @@ def test_without_hubs_there_are_no_figures_of_hubs(tmp_path):
     settings = config(run__algorithm="gossip", faults__crash_hubs="none", run__seed=1)
     path = write(tmp_path / "gossip.h5", settings, hubs=False, hub_count=0, recorded=[0])
     names = {picture.name for picture in all_pictures(group_records([read_record(path)]))}
-    assert names >= {
-        "accuracy_cycles",
-        "overlay",
-        "topology",
-        "in_degree",
-        "traffic_cycles",
-        "time_ranks",
-    }
-    assert not names & {"hub_membership", "load", "recovery"}
+    assert names >= {"overlay", "topology", "in_degree", "traffic_kinds", "time_ranks"}
+    assert not names & {"hub_membership", "load"}
 
 
 def test_without_views_there_is_no_graph_and_without_accuracy_no_learning(tmp_path):
@@ -267,14 +256,7 @@ def test_without_views_there_is_no_graph_and_without_accuracy_no_learning(tmp_pa
         model_crc32=np.zeros((6, NODES), np.uint32),
     )
     names = {picture.name for picture in all_pictures(group_records([read_record(path)]))}
-    assert names == {
-        "recovery",
-        "hub_membership",
-        "traffic_cycles",
-        "traffic_kinds",
-        "load",
-        "time_ranks",
-    }
+    assert names == {"hub_membership", "traffic_kinds", "load", "time_ranks"}
 
 
 def test_many_groups_are_spread_over_figures(tmp_path):
@@ -282,9 +264,7 @@ def test_many_groups_are_spread_over_figures(tmp_path):
         write(tmp_path / f"{fanout}.h5", config(rule__fanout=fanout))
     records, _ = read_records(find_sources([tmp_path]))
     figures = makers(group_records(records), detailed=1)
-    assert [picture.name for picture in styled(figures["score_cycles"])] == [
-        f"accuracy_cycles-{place}" for place in (1, 2, 3)
-    ]
+    assert [picture.name for picture in styled(figures["heal"])] == ["heal-1", "heal-2", "heal-3"]
     assert [picture.name for picture in styled(figures["overlay"])] == ["overlay"]
 
 
@@ -376,7 +356,7 @@ def test_the_style_of_the_calling_program_does_not_change_figures_and_is_restore
     (group,) = group_records([read_record(write(tmp_path / "a.h5"))])
 
     def first() -> bytes:
-        return next(all_pictures([group])).svg()
+        return main_figure(group.runs).svg()
 
     plain = first()
     with matplotlib.rc_context(
@@ -398,60 +378,10 @@ def lines_of(picture) -> dict[str, np.ndarray]:
     }
 
 
-def made(maker, groups) -> list:
-    with house_style():
-        return list(maker(groups, Palette(tuple(group.variant for group in groups))))
-
-
-def test_the_share_of_distinct_models_refers_to_the_evaluated_nodes(tmp_path):
-    crc = tables()["model_crc32"]
-    crc[:, 2:] = 0
-    (picture,) = made(
-        learning.distinct_models,
-        group_records([read_record(write(tmp_path / "a.h5", model_crc32=crc))]),
-    )
-    assert lines_of(picture)["heal (n=1)"][:, 1].tolist() == [100.0] * CYCLES
-    assert "only a sample of the nodes was evaluated" in picture.caption
-
-
 def test_a_crash_at_the_start_of_a_cycle_is_drawn_before_the_values_of_this_cycle(tmp_path):
-    group = group_records([read_record(write(tmp_path / "a.h5"))])
-    (picture,) = made(learning.over_cycles, group)
-    (mark,) = [
-        line.get_xdata()[0]
-        for line in picture.figure.axes[0].get_lines()
-        if len(set(line.get_xdata())) == 1
-    ]
+    (axes,) = main_figure([read_record(write(tmp_path / "a.h5"))]).figure.axes
+    (mark,) = [line.get_xdata()[0] for line in axes.get_lines() if line.get_gid() == "fault"]
     assert 2 < mark < 2.5
-    (picture,) = made(learning.over_bytes, group)
-    (mark,) = [
-        line.get_xydata()[0]
-        for line in picture.figure.axes[0].get_lines()
-        if len(line.get_xdata()) == 1
-    ]
-    sent = np.array([0, 53, 106, 142]) / 1e4  # MB at the ends of cycles 0 to 3
-    assert sent[2] < mark[0] < sent[3] and 0.7 < mark[1] < 0.9
-
-
-def test_never_has_a_column_of_its_own(tmp_path):
-    hub = np.zeros((CYCLES, NODES), np.int8)
-    hub[:2, 0] = 1
-    paths = [write(tmp_path / "1.h5", is_hub=hub), write(tmp_path / "2.h5", config(run__seed=2))]
-    with house_style():
-        (picture,) = time_until.recovery(group_records([read_record(path) for path in paths]))
-    axes = picture.figure.axes[0]
-    (never,) = [
-        tick
-        for tick, label in zip(axes.get_xticks(), axes.get_xticklabels(), strict=True)
-        if label.get_text() == "never"
-    ]
-    marks = [
-        line.get_xdata()[0]
-        for line in axes.get_lines()
-        if line.get_marker() == "D" and len(line.get_xdata()) == 1
-    ]
-    assert sorted(marks) == [1, never] and "1 of 2" in [text.get_text() for text in axes.texts]
-    assert "last accuracy before the fault" in picture.figure.legends[0].get_texts()[1].get_text()
 
 
 def central(path: Path) -> Path:
@@ -485,28 +415,18 @@ def test_centralized_training_is_a_line_in_every_figure_of_accuracy(tmp_path):
         write(tmp_path / "b.h5", config(faults__crash_hubs="none")),
         central(tmp_path / "c.h5"),
     ]
-    pictures = list(all_pictures(group_records([read_record(path) for path in paths])))
-    for picture in pictures:
-        name, lines = re.sub(r"-\d+$", "", picture.name), lines_of(picture)
-        if name in ("accuracy_cycles", "accuracy_scenarios", "accuracy_seconds", "accuracy_bytes"):
-            (upper,) = [
-                line
-                for label, line in lines.items()
-                if label.startswith("upper") and label.endswith("all data (n=1)")
-            ]
-            assert upper[:, 1].tolist() == pytest.approx([0.97] * len(upper), abs=1e-6)
-            assert "one node with all data" in picture.caption
-        elif name.startswith(("traffic", "distinct")):
-            assert not any("upper" in label for label in lines)
-    assert sum("all data (n=1)" in str(lines_of(picture)) for picture in pictures) == 7
+    records = [read_record(path) for path in paths]
+    for axes in main_figure(records).figure.axes:
+        (upper,) = [line for line in axes.lines if line.get_label() == "upper, all data"]
+        assert upper.get_ydata() == pytest.approx([0.97] * CYCLES, abs=1e-6)
+    for picture in styled(makers(group_records(records))["costs"]):
+        assert lines_of(picture)["upper, all data (n=1)"][:, 1] == pytest.approx(0.97)
+        assert "one node with all data" in picture.caption
+    assert result_of(tmp_path).matrix().rows()[-1] == ["upper", "0.970", "-"]
 
 
-def test_a_report_of_centralized_training_alone_has_figures(tmp_path):
-    names = {
-        picture.name
-        for picture in all_pictures(group_records([read_record(central(tmp_path / "c.h5"))]))
-    }
-    assert "accuracy_cycles" in names and "accuracy_bytes" not in names
+def test_a_report_of_centralized_training_alone_has_a_figure(tmp_path):
+    assert "upper" in lines_of(main_figure([read_record(central(tmp_path / "c.h5"))]))
 
 
 def test_figures_of_skew_appear_if_it_was_recorded(tmp_path):
@@ -520,19 +440,6 @@ def test_figures_of_skew_appear_if_it_was_recorded(tmp_path):
         np.array([[0, 15 / 17], [1, 16 / 17], [2, 1]])
     )
     assert "accuracy_own" in pictures
-
-
-def test_different_data_sets_have_separate_figures(tmp_path):
-    paths = [
-        write(tmp_path / f"{data}.h5", config(data__dataset=data))
-        for data in ("spambase", "mnist10k")
-    ]
-    pictures = made(learning.over_cycles, group_records([read_record(path) for path in paths]))
-    titles = [picture.figure.axes[0].get_title(loc="left") for picture in pictures]
-    assert titles == [
-        "mnist10k: crash_hubs=all, crash_cycle=3",
-        "spambase: crash_hubs=all, crash_cycle=3",
-    ]
 
 
 # Installation.

@@ -43,13 +43,12 @@ def test_the_rules_of_survival_are_listed_in_the_order_in_which_they_decide():
         ({"diverged": 0}, "less than 50%"),
         ({"learnt": 0.51}, "loss is below 1 point"),
         ({"loss_high": 0.011}, "no server is left"),
-        ({"frozen": False}, "below 5 points, and the loss is significant"),
-        ({"p": 0.06}, "below 5 points, and the loss is not significant"),
-        ({"p": 0.01, "gain": np.nan, "gain_low": np.nan}, "decline is unknown"),
+        ({"frozen": False}, "decline is below 5 points"),
+        ({"gain": np.nan, "gain_low": np.nan}, "decline is unknown"),
         ({"gain": -0.1, "gain_low": -0.2}, "above 5 points"),
         ({"gain_high": -0.049}, "No other rule"),
     ]
-    for (changes, words), (_, name, rule) in zip(steps, verdict_rules.OF_SURVIVAL, strict=True):
+    for (changes, words), (name, rule) in zip(steps, verdict_rules.OF_SURVIVAL, strict=True):
         cell = replace(cell, **changes)
         assert cell.verdict == name and words in rule
 
@@ -78,7 +77,7 @@ def test_the_rules_of_survival_stand_below_the_answers_on_faults_and_only_there(
     assert with_rules(sections) == ["survive"]
     text = sections["survive"]
     places = [text.index(rule) for *_, rule in verdict_rules.OF_SURVIVAL]
-    assert text.index('class="answer') < places[0] and places[-1] < text.index('class="matrix"')
+    assert text.index('class="matrix"') < places[0] < places[-1]
     assert "docs/" not in "".join(sections.values())
 
 

@@ -10,9 +10,12 @@ import h5py
 import healmpi_analysis
 import matplotlib.pyplot as plt
 import numpy as np
+import pandas
 import pytest
 import scipy.stats
+from healmpi_analysis.figures.picture import numbers_of
 from healmpi_analysis.metrics import final_score
+from healmpi_analysis.report import make_report
 from support.docs.documents import ROOT
 
 import healmpi
@@ -34,7 +37,7 @@ def run(options, more=None, out=None) -> healmpi.Result:
 
 
 def legend(axes) -> list[str]:
-    return [text.get_text() for text in axes.get_legend().get_texts()]
+    return [text.get_text() for text in axes.figure.legends[0].get_texts()]
 
 
 def band_at_the_end(band) -> list[float]:
@@ -72,8 +75,9 @@ def test_the_curve_and_the_plot_have_the_averaged_scores_of_the_file(here):
 
     (axes,) = result.plot().axes
     assert axes.lines[0].get_ydata() == pytest.approx(healmpi_analysis.read_record("a.h5").main)
-    assert axes.get_ylabel() == "accuracy of averaged models,\nmean of live nodes"
-    assert axes.get_legend().get_title().get_text() == "bands: worst to best node"
+    assert axes.get_ylabel() == "accuracy"
+    extremes = [curve[f"averaged_accuracy_{end}"].iloc[-1] for end in ("min", "max")]
+    assert band_at_the_end(axes.collections[0]) == pytest.approx(extremes)
     (axes,) = result.plot(y="accuracy_mean").axes
     assert axes.lines[0].get_ydata()[-1] == result.figures["accuracy_mean"]
     assert axes.get_ylabel().startswith("accuracy of held models")
@@ -101,10 +105,10 @@ def test_byzantine_nodes_count_as_little_as_in_the_report(here):
     quiet = run(options)
     record = healmpi_analysis.read_record("a.h5")
     assert final_score(record) != pytest.approx(attacked.figures[SCORE])
-    (axes,) = attacked.plot(quiet).axes
-    assert axes.lines[0].get_ydata() == pytest.approx(record.main)
-    assert axes.lines[1].get_ydata()[-1] == quiet.figures[SCORE]
-    assert axes.get_ylabel().endswith("mean of honest nodes")
+    without, under_attack = attacked.plot(quiet).axes
+    assert under_attack.lines[0].get_ydata() == pytest.approx(record.main)
+    assert without.lines[0].get_ydata()[-1] == quiet.figures[SCORE]
+    assert without.get_ylabel().endswith("mean of honest nodes")
     finals = healmpi.intervals([attacked, quiet])[f"honest_{SCORE}"]
     assert finals.tolist() == pytest.approx([final_score(record), quiet.figures[SCORE]])
     honest = "honest_accuracy_mean"
@@ -117,10 +121,10 @@ def test_with_a_run_from_before_averaged_scores_all_show_held_models_and_say_so(
     dispatch.main(["merge", "fedbuff.h5"])
     old = healmpi.Result.open("fedbuff.h5")
     assert SCORE not in old.curve and not healmpi_analysis.read_record("fedbuff.h5").is_averaged
-    (axes,) = seeds[0].plot(old).axes
-    assert axes.get_ylabel().startswith("accuracy of held models")
-    for line, result in zip(axes.lines, (seeds[0], old), strict=True):
-        assert line.get_ydata()[-1] == result.figures["accuracy_mean"]
+    panels = seeds[0].plot(old).axes
+    assert panels[0].get_ylabel().startswith("accuracy of held models")
+    for axes, result in zip(panels, (seeds[0], old), strict=True):
+        assert axes.lines[0].get_ydata()[-1] == result.figures["accuracy_mean"]
     assert "accuracy_mean" in healmpi.intervals([seeds[0], old])
 
 
@@ -128,9 +132,8 @@ def test_seeds_become_a_mean_with_students_interval(seeds):
     other = run(SERVER_DIES, {"learner.learning_rate": 0.5, "run.seed": 9})
     (axes,) = healmpi.plot([*seeds, other]).axes
     rate = seeds[0].options["learner.learning_rate"]
-    labels = [f"federated, learning_rate = {rate}", "federated, learning_rate = 0.5"]
-    assert legend(axes) == [f"{labels[0]} (n=5)", f"{labels[1]} (n=1)", "crash"]
-    assert axes.get_legend().get_title().get_text() == "bands: 95 % intervals over n seeds"
+    labels = [f"federated learning_rate={rate}", "federated learning_rate=0.5"]
+    assert legend(axes) == [*labels, "fault"]
     scores = np.array([result.curve[SCORE] for result in seeds])
     assert axes.lines[0].get_ydata() == pytest.approx(scores.mean(axis=0))
     assert band_at_the_end(axes.collections[0]) == pytest.approx(interval(scores[:, -1]))
@@ -147,7 +150,7 @@ def test_seeds_become_a_mean_with_students_interval(seeds):
 
 
 def test_the_same_seed_twice_is_no_further_sample(seeds):
-    assert healmpi.intervals([*seeds, seeds[0]])["seeds"].tolist() == [5, 1]
+    assert healmpi.intervals([*seeds, seeds[0]])["seeds"].tolist() == [5]
     with pytest.raises(healmpi.UsageError, match="expected runs with different seeds"):
         healmpi.plot({"mine": [seeds[0], seeds[0]]})
 
@@ -168,9 +171,9 @@ def test_invalid_runs_are_left_out_and_counted(seeds):
     assert not invalid.valid
     results = {"some": [*seeds, invalid], "all": invalid}
     (axes,) = healmpi.plot(results).axes
-    assert legend(axes)[:2] == ["some (n=5, 1 INVALID left out)", "all (n=1, INVALID)"]
+    assert legend(axes)[:2] == ["all (INVALID)", "some"]
     mean = np.mean([result.figures[SCORE] for result in seeds])
-    assert axes.lines[0].get_ydata()[-1] == pytest.approx(mean)
+    assert axes.lines[1].get_ydata()[-1] == pytest.approx(mean)
     table = healmpi.intervals(results)
     assert table[["seeds", "invalid"]].to_numpy().tolist() == [[5, 1], [0, 1]]
     assert table[SCORE].tolist() == pytest.approx([mean, np.nan], nan_ok=True)
@@ -196,7 +199,7 @@ def test_any_text_names_a_value_in_a_suite_its_table_and_its_figure(here):
 
     assert healmpi.intervals(runs, out="a.tex").index.tolist() == NAMES
     latex = Path("a.tex").read_text(encoding="utf-8")
-    assert r"\$\textbackslash{}alpha\$ \& 5 \% \#1 & 2 &" in latex
+    assert r"\$\textbackslash{}alpha\$ \& 5 \% \#1 & " in latex
     table = healmpi.intervals(runs, out="a.csv")
     rows = list(csv.DictReader(Path("a.csv").read_text(encoding="utf-8").splitlines()))
     assert [float(row[SCORE]) for row in rows] == table[SCORE].tolist()
@@ -218,3 +221,44 @@ def test_a_table_that_cannot_be_made_gets_a_sentence(here, seeds, figures, out, 
 def test_a_failed_experiment_is_not_dropped_silently(seeds):
     with pytest.raises(healmpi.UsageError, match="leave out failed experiments"):
         healmpi.plot([seeds[0], None])
+
+
+def test_the_figure_and_the_matrix_are_those_of_the_report(here):
+    faults = {"none": {}, "crash": {"faults.crash_cycle": 3, "faults.crash_nodes": [0]}}
+    algorithms = {"Gossip": {"run.algorithm": "gossip"}, "Server": {"run.algorithm": "federated"}}
+    axes = {"algorithm": algorithms, "scenario": faults, "seed": [1, 2, 3]}
+    runs = healmpi.Suite({"base": SMALL, "axes": axes}).run("out", progress=False)
+    make_report([Path("out")], Path("report"))
+
+    table = healmpi.intervals(runs, out="matrix.tex")
+    assert Path("matrix.tex").read_text() == Path("report/paper/table.tex").read_text()
+    assert table.index.tolist() == [f"{name}, {fault}" for name in algorithms for fault in faults]
+    best = table.loc[table.groupby("setting")[SCORE].idxmax()]
+    assert set(best.index) == set(table.index[table["standing"] == "best"])
+
+    figure = healmpi.plot(runs)
+    drawn = pandas.read_csv("report/figures/survive.csv").dropna(subset="series")
+    ours = numbers_of(figure).query("series != ''")
+    names, numbers = ["panel", "series"], ["x", "y", "low", "high"]
+    assert ours[names].values.tolist() == drawn[names].values.tolist()
+    assert ours[numbers].values == pytest.approx(drawn[numbers].values)
+    assert (figure.get_figwidth(), healmpi.plot(runs, columns=1).get_figwidth()) == (6.75, 3.25)
+    figure.savefig("a.pdf")
+    assert b"/Type3" not in Path("a.pdf").read_bytes()
+
+
+def test_in_given_axes_an_algorithm_keeps_its_colour_under_each_fault(seeds):
+    quiet = run(SERVER_DIES, {"faults.crash_nodes": []})
+    axes = plt.figure().subplots()
+    healmpi.plot([seeds[0], quiet], ax=axes)
+    first, second = (line for line in axes.lines if line.get_label().startswith("federated, "))
+    assert first.get_color() == second.get_color()
+    assert first.get_linestyle() != second.get_linestyle()
+
+
+def test_results_can_be_compared_after_their_file_has_been_replaced(here):
+    results = [
+        healmpi.Experiment(SMALL, {"run.algorithm": name}).run("a.h5", force=True, progress=False)
+        for name in ("gossip", "epidemic")
+    ]
+    assert healmpi.intervals(results)[SCORE].tolist() == [result.score for result in results]

@@ -220,12 +220,12 @@ def test_a_plot_tells_runs_apart_and_marks_crashes():
     crash = {"faults.crash_nodes": [1], "faults.crash_cycle": 2}
     results = [run(SMALL | crash, {"learner.learning_rate": rate}) for rate in (0.1, 0.01)]
     results.append(run(SMALL, {"run.algorithm": "gossip"}))
-    (axes,) = results[0].plot(*results[1:]).axes
-    labels = ["heal, learning_rate = 0.1", "heal, learning_rate = 0.01", "gossip", "crash"]
-    assert [one.get_text() for one in axes.get_legend().get_texts()] == labels
-    score = "averaged_accuracy_mean"
-    assert list(axes.lines[2].get_ydata()) == list(results[2].curve[score])
-    assert axes.collections[1].get_offsets().tolist() == [[2, results[0].curve[score][2]]]
+    figure = results[0].plot(*results[1:])
+    labels = ["gossip", "heal learning_rate=0.01", "heal learning_rate=0.1", "fault"]
+    assert [one.get_text() for one in figure.legends[0].get_texts()] == labels
+    quiet, crashed = figure.axes
+    assert list(quiet.lines[0].get_ydata()) == list(results[2].curve["averaged_accuracy_mean"])
+    assert 1 < crashed.lines[-1].get_xdata()[0] < 2
     assert healmpi.plot({"mine": results[2]}, y="live").axes[0].lines[0].get_label() == "mine"
     with pytest.raises(healmpi.UsageError, match="expected a column that gossip has"):
         results[2].plot(x="seconds")

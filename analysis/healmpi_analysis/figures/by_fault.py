@@ -1,4 +1,4 @@
-"""Figures of one task with one panel per fault and one line per algorithm: score, cost, recovery.
+"""Figures of one task with one panel per fault and one line per algorithm: cost and recovery.
 
 All panels have the same axes. In figures that are aligned at a fault, x = 0 is the last cycle
 before it.
@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator, Sequence
 import numpy as np
 import pandas as pd
 from matplotlib.axes import Axes
-from matplotlib.ticker import MaxNLocator
 
 from healmpi_analysis import metrics, statistics
 from healmpi_analysis.figures import style
@@ -21,7 +20,6 @@ from healmpi_analysis.figures.learning import (
     label_score,
     line,
     main_score,
-    mark_faults,
     over_seeds,
 )
 from healmpi_analysis.figures.picture import Picture, pictures
@@ -49,14 +47,11 @@ def _one_panel_per_fault(
     draw: Draw,
     labels: tuple[str, str],
     caption: str,
-    *,
-    cost: bool = False,
 ) -> Iterator[Picture]:
-    """Draw figures with a limited number of panels and lines.
+    """Draw figures over a cost, with a limited number of panels and lines.
 
     - labels: labels of the x and y axes; {} is replaced by the name of the score
     - caption: {seeds} is replaced by the number of seeds, {notes} by the results of `draw`
-    - cost: whether the horizontal axis is a cost
     """
 
     def drawn(piece: tuple[list[str], list[Group]]) -> Picture:
@@ -67,8 +62,7 @@ def _one_panel_per_fault(
         for axes, scenario in zip(panels, scenarios, strict=True):
             notes |= draw(axes, [group for group in mine if group.scenario == scenario])
             axes.set_title(style.wrapped(scenario, 34 if columns > 1 else 60))
-        if cost:
-            _cost_scale(panels)
+        _cost_scale(panels)
         style.label_below(panels, columns, labels[0])
         label_score(panels, mine, labels[1])
         for place, axes in enumerate(panels):
@@ -125,32 +119,6 @@ def _band(groups: Sequence[Group]) -> float:
     return 0.15 if len(groups) <= 4 else 0.06
 
 
-# Does it survive?
-
-
-def survival(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """The score over cycles."""
-
-    def draw(axes: Axes, mine: list[Group]) -> set[str]:
-        for group in mine:
-            look = looks[group.variant]
-            line(axes, main_score(group.one_of_each_seed), group.variant, look, band=_band(mine))
-        baselines = baseline_lines(axes, mine, groups)
-        mark_faults(axes, mine)
-        axes.xaxis.set_major_locator(MaxNLocator(integer=True))
-        return {baselines}
-
-    return _one_panel_per_fault(
-        "survive",
-        "{} over cycles by fault",
-        groups,
-        draw,
-        ("cycle", "{}"),
-        "Mean over live nodes and seeds ({seeds}); bands: 95 % intervals over seeds. Red: "
-        "the fault.{notes} All panels have the same axes.",
-    )
-
-
 # At what cost?
 
 
@@ -201,7 +169,7 @@ def _over(
             elif len(curve.x):
                 silent = _SILENT.format(score_of(mine).name)
                 _mark(axes, (0.0, curve.mean[-1]), group, looks)
-        return {silent, baseline_lines(axes, mine, groups, level=True)}
+        return {silent, baseline_lines(axes, mine, groups)}
 
     better = "up" if score_of(groups).higher_is_better else "down"
     return _one_panel_per_fault(
@@ -212,7 +180,6 @@ def _over(
         (f"{unit}, logarithmic", "{}"),
         "Mean over seeds ({seeds}) with its 95 % interval; one point per evaluated cycle; "
         f"logarithmic horizontal axis.{{notes}} Better is {better} and to the left.",
-        cost=True,
     )
 
 
@@ -240,7 +207,7 @@ def _pareto_front(groups: Sequence[Group], looks: style.Palette) -> Iterator[Pic
             *best.T, where="post", color=style.GREY, linewidth=1.2, linestyle=dashes, zorder=2
         )
         silent = _SILENT.format(score.name) if any(not sent for sent, _ in points) else ""
-        return {silent, baseline_lines(axes, mine, groups, level=True)}
+        return {silent, baseline_lines(axes, mine, groups)}
 
     return _one_panel_per_fault(
         "cost_front",
@@ -250,7 +217,6 @@ def _pareto_front(groups: Sequence[Group], looks: style.Palette) -> Iterator[Pic
         ("MB sent by all nodes in the whole run, logarithmic", "final {}"),
         f"Means over seeds ({{seeds}}). Dashed grey: the Pareto front. For each algorithm {below} it, "
         f"one on the front is at least as {better} and sends no more.{{notes}}",
-        cost=True,
     )
 
 

@@ -1,4 +1,4 @@
-"""All figures of a report.
+"""The figures that a report draws on request. Its main figure is curves.py.
 
 `makers` lists them by name. Each maker draws those for which the runs have data. Figures of single
 nodes, such as the overlay graph, show the first seed of a limited number of groups,
@@ -7,10 +7,9 @@ preferring groups whose hubs were hit.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from healmpi_analysis.figures import by_fault, learning, network, privacy, time, time_until, traffic
+from healmpi_analysis.figures import by_fault, learning, network, privacy, time, traffic
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.scaling_phases import scaling_phases
 from healmpi_analysis.figures.style import house_style, looks_of
@@ -20,9 +19,8 @@ from healmpi_analysis.hubs.timeline import dullness
 
 ANSWERS = {
     "hubs": ("hub_membership",),
-    "survive": ("survive",),
     "cost": ("costs", "load"),
-    "heal": ("heal", "recovery", "topology"),
+    "heal": ("heal", "topology"),
     "machine": ("time_scaling", "time_ranks"),
 }
 """Question -> names of the figures that answer it."""
@@ -42,39 +40,26 @@ def makers(
     algorithms: those of the whole report, which all get different colours
     """
     timed = by_ranks(groups)
-    looks, timed_looks = looks_of(groups, algorithms), looks_of(timed, algorithms)
+    looks = looks_of(groups, algorithms)
     # The central baseline sends nothing, so it is left out of figures about communication.
     networks = [group for group in groups if not is_central(group)] or list(groups)
     detailed_groups = _hit_first(networks, detailed)
     complete = of_full_length(groups)
     return {
-        "survive": lambda: by_fault.survival(groups, looks),
         "costs": lambda: by_fault.costs(groups, looks),
         "heal": lambda: by_fault.around_the_fault(groups, looks),
-        "score_cycles": lambda: learning.over_cycles(groups, looks),
-        "score_scenarios": lambda: learning.over_scenarios(groups),
-        "score_seconds": lambda: itertools.chain(
-            learning.over_seconds(timed, timed_looks),
-            learning.over_simulated_seconds(groups, looks),
-        ),
-        "score_bytes": lambda: learning.over_bytes(groups, looks),
         "score_epsilon": lambda: privacy.over_epsilon(complete, algorithms),
         "score_own": lambda: learning.on_own_data(complete, looks),
         "accuracy_classes": lambda: learning.by_class(complete, looks),
-        "time_to_goals": lambda: time_until.time_to_goals(timed),
-        "recovery": lambda: time_until.recovery(timed),
         "simulated_time": lambda: time.simulated_time(groups),
         "hub_membership": lambda: hub_membership(detailed_groups),
         "overlay": lambda: network.graphs(detailed_groups),
         "topology": lambda: network.measures(detailed_groups, looks),
         "in_degree": lambda: network.in_degrees(detailed_groups, looks),
-        "traffic_cycles": lambda: traffic.per_cycle(networks, looks),
         "traffic_kinds": lambda: traffic.by_kind(networks),
         "load": lambda: traffic.load(groups),
         "time_scaling": lambda: scaling_phases(timed),
         "time_ranks": lambda: time.per_rank(timed, detailed),
-        "scaling": lambda: time.scaling(timed, algorithms),
-        "distinct_models": lambda: learning.distinct_models(networks, looks),
     }
 
 

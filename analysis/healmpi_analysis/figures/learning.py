@@ -1,7 +1,4 @@
-"""Figures of the main score and of the number of different models.
-
-The score (accuracy, for classification) is shown over cycles, seconds and bytes, on each node's own
-data, and by class.
+"""Lines of the main score, and its figures on each node's own data and by class.
 
 A line is the mean over seeds, and its band the 95 % interval of that mean (seeds.py).
 The central baseline with the same data, model and seeds is a dashed line.
@@ -15,22 +12,18 @@ from typing import Any
 import numpy as np
 import pandas as pd
 from matplotlib.axes import Axes
+from matplotlib.lines import Line2D
 
 from healmpi_analysis import metrics
 from healmpi_analysis.figures import style
 from healmpi_analysis.figures.picture import BAND, Picture, by_scenario, one_panel_each
 from healmpi_analysis.formatting import file_name, heading, with_unit
 from healmpi_analysis.groups import Group, baselines_of, is_central, score_of
-from healmpi_analysis.records import Record, by
+from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.results.scores import StoredScore
 from healmpi_analysis.seeds import Curve, MeanCurve, mean_curve
 
-_MEANS = "Lines: mean over live nodes, then over seeds. Bands: 95 % intervals over seeds."
-_FAULTS = (
-    "Dashed red line: crash. Red shading: churn or another lasting fault. Values are those at "
-    "the end of a cycle."
-)
 _THIN: dict[str, Any] = {"linewidth": 1.0, "linestyle": (0, (1, 1.2))}
 _BASELINE_DASHES = ((0, (6, 3)), (0, (2, 2)), (0, (6, 2, 1, 2)))
 
@@ -49,7 +42,7 @@ def evaluated(groups: Sequence[Group]) -> list[Group]:
 
     Baselines get separate lines.
     """
-    found = [group for group in groups if any(len(run.main) for run in group.runs)]
+    found = [group for group in groups if group.is_scored]
     return [group for group in found if not is_central(group)] or found
 
 
@@ -62,31 +55,26 @@ def over_seeds(series: Sequence[pd.Series], score: StoredScore | None) -> MeanCu
 def main_score(
     runs: Sequence[Record], cost_of: Callable[[Record], pd.Series] | None = None
 ) -> MeanCurve:
-    """Return the main score over cycles, or over a cumulative cost with the index `cycle`.
-
-    Runs with the same seed are no independent samples, so together they count as one.
-    """
-
-    def curve_of(run: Record) -> Curve:
-        x = run.main.index if cost_of is None else cost_of(run)[run.main.index]
-        return Curve(x.to_numpy(), run.main.to_numpy())
-
-    score = runs[0].score
+    """Return the main score of a run for each seed, over cycles or a cost with the index `cycle`."""
     curves = []
-    for repeats in by(runs, lambda run: run.seed).values():
-        of_seed = mean_curve([curve_of(run) for run in repeats], score)
-        curves.append(Curve(of_seed.x, of_seed.mean))
-    return mean_curve(curves, score)
+    for run in runs:
+        scores = run.main
+        x = scores.index if cost_of is None else cost_of(run)[scores.index]
+        curves.append(Curve(x.to_numpy(), scores.to_numpy()))
+    return mean_curve(curves, runs[0].score)
 
 
-def line(axes: Axes, curve: MeanCurve, label: str, look: style.Look, *, band: float = 0.15) -> None:
+def line(
+    axes: Axes, curve: MeanCurve, label: str, look: style.Look, *, band: float = 0.15
+) -> Line2D:
     """Draw a mean and its interval. band: opacity of the interval."""
     few: dict[str, Any] = {"marker": look.marker, "markersize": 3.5} if len(curve.x) <= 15 else {}
-    axes.plot(curve.x, curve.mean, label=label, **look.line, **few)
-    if not np.isnan(curve.low).all():
+    (drawn,) = axes.plot(curve.x, curve.mean, label=label, **look.line, **few)
+    if band and not np.isnan(curve.low).all():
         edge = 8 if len(curve.x) == 1 else 0  # the band of a single point is only its edge
         fill: dict[str, Any] = {"color": look.colour, "alpha": band, "linewidth": edge}
         axes.fill_between(curve.x, curve.low, curve.high, label=f"{BAND}{label}", **fill)
+    return drawn
 
 
 def seeds_of(name: str, group: Group) -> str:
@@ -103,52 +91,42 @@ def _baseline_look(index: int) -> dict[str, Any]:
     return {"color": "#222222", "linestyle": dashes, "linewidth": 1.3, "zorder": 1.8}
 
 
-def baseline_lines(
-    axes: Axes, groups: Sequence[Group], everything: Sequence[Group], *, level: bool = False
-) -> str:
-    """Draw the central baselines for these groups, and return a sentence about them.
-
-    level: draw a horizontal line at the final score, because the x axis does not apply to a
-    single node: it sends nothing.
-    """
-    if all(is_central(group) for group in groups):
-        return ""
-    found = baselines_of(groups, everything)
-    for index, one in enumerate(found):
-        if level:
-            final, _ = metrics.mean_final_score(one.runs)
-            axes.axhline(final, label=one.label, **_baseline_look(index))
-        else:
-            # Stop where the other runs end; a longer baseline would compress them.
-            last = max(run.cycles[-1] for group in groups for run in group.runs if len(run.cycles))
-            curve = main_score(one.runs)
-            curve = curve.where(curve.x <= last)
-            axes.plot(curve.x, curve.mean, label=one.label, **_baseline_look(index))
-    ending = f", final {score_of(groups).name}." if level else "."
-    return f" Dashed black: one node with all data{ending}" if found else ""
+def baseline_lines(axes: Axes, groups: Sequence[Group], everything: Sequence[Group]) -> str:
+    """Draw the final scores of the central baselines across a panel, and return a sentence on them."""
+    baselines = [] if all(map(is_central, groups)) else baselines_of(groups, everything)
+    for index, baseline in enumerate(baselines):
+        final, _ = metrics.mean_final_score(baseline.runs)
+        axes.axhline(final, label=baseline.label, **_baseline_look(index))
+    sentence = f" Dashed black: one node with all data, final {score_of(groups).name}."
+    return sentence if baselines else ""
 
 
 def label_score(
     panels: Sequence[Axes], groups: Sequence[Group], text: str = "{}", *, held: bool = False
 ) -> None:
-    """Label the vertical axes with the score of these groups. The panels share that axis.
-
-    An error or a perplexity often falls from a large value to a small one. Its axis is then
-    logarithmic.
+    """Label and scale the vertical axes, which the panels share, for the score of these groups.
 
     held: whether the figure shows held models even for runs that have scores of averaged ones.
     """
     score = score_of(groups)
     runs = [run.held if held else run for group in groups for run in group.runs]
+    label = text.format(with_unit(score)) + metrics.of_held_models(runs, "\n")
+    if scale_score(panels, score):
+        label += ", logarithmic"
     for axes in panels:
-        axes.set_ylabel(text.format(with_unit(score)) + metrics.of_held_models(runs, "\n"))
+        axes.set_ylabel(label)
+
+
+def scale_score(panels: Sequence[Axes], score: StoredScore) -> bool:
+    """Make the axis logarithmic if an error or a perplexity falls far. Returns whether it is."""
     low = float(np.min([axes.dataLim.ymin for axes in panels]))
     high = float(np.max([axes.dataLim.ymax for axes in panels]))
-    if not score.higher_is_better and low > 0 and LOGARITHMIC_FROM * low < high < np.inf:
-        for axes in panels:
-            axes.set_yscale("log")
-            axes.set_ylabel(f"{axes.get_ylabel()}, logarithmic")
-            style.few_numbers(axes.yaxis, low, high)
+    if score.higher_is_better or not 0 < LOGARITHMIC_FROM * low < high < np.inf:
+        return False
+    for axes in panels:
+        axes.set_yscale("log")
+        style.few_numbers(axes.yaxis, low, high)
+    return True
 
 
 def mark_faults(axes: Axes, groups: Sequence[Group]) -> None:
@@ -162,146 +140,6 @@ def mark_faults(axes: Axes, groups: Sequence[Group]) -> None:
             axes.axvspan(begins, ends, color=style.FAULT, alpha=0.08, linewidth=0, zorder=0)
         else:
             axes.axvline(begins, color=style.FAULT, linewidth=1.0, linestyle=(0, (4, 2)), zorder=1)
-
-
-# The score over cycles.
-
-
-def over_cycles(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario."""
-    pieces = by_scenario(evaluated(groups))
-    return _over_cycles("{}_cycles", "{} over cycles", groups, pieces, looks, "variant")
-
-
-def over_scenarios(groups: Sequence[Group]) -> Iterator[Picture]:
-    """One figure per algorithm that was run in several scenarios."""
-    known = evaluated(groups)
-    variants = by(known, lambda group: group.variant).items()
-    several = [(name, mine) for name, mine in variants if len(mine) > 1]
-    pieces = [(name, piece) for name, mine in several for piece in style.chunks(mine)]
-    looks, title = style.Palette([group.scenario for group in known]), "{} over cycles, by scenario"
-    return _over_cycles("{}_scenarios", title, groups, pieces, looks, "scenario")
-
-
-def _over_cycles(
-    name: str,
-    title: str,
-    groups: Sequence[Group],
-    pieces: Sequence[tuple[str, Sequence[Group]]],
-    looks: style.Palette,
-    what: str,
-) -> Iterator[Picture]:
-    """what: the attribute of a group that names its line, 'variant' or 'scenario'."""
-
-    def draw(axes: Axes, mine: Sequence[Group]) -> str:
-        for group in mine:
-            label = getattr(group, what)
-            line(axes, main_score(group.one_of_each_seed), seeds_of(label, group), looks[label])
-        baselines = baseline_lines(axes, mine, groups)
-        mark_faults(axes, mine)
-        style.label_cycles(axes)
-        label_score([axes], mine)
-        return f"{_MEANS}{baselines} {_FAULTS}"
-
-    score = score_of(groups)
-    return one_panel_each(file_name(name, score), heading(title, score), pieces, draw)
-
-
-# The score over seconds and bytes.
-
-
-def over_seconds(timed: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario over real seconds. timed: the groups, split by number of ranks."""
-    real = [group for group in timed if not group.runs[0].simulated]
-    yield from _over_cost(
-        "{}_seconds",
-        "{} over seconds",
-        real,
-        looks,
-        lambda run: run.series["elapsed"],
-        "seconds of the algorithm",
-        "Seconds without evaluation and recording, mean over runs.",
-        all_runs=True,
-    )
-
-
-def over_simulated_seconds(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario. Simulated time does not depend on the number of ranks."""
-    yield from _over_cost(
-        "{}_simulated_seconds",
-        "{} over simulated seconds",
-        [group for group in groups if group.runs[0].simulated],
-        looks,
-        lambda run: run.series["elapsed"],
-        "simulated seconds",
-        "Simulated time: the durations of messages and training follow from the network and "
-        "machine profiles.",
-    )
-
-
-def over_bytes(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario, for groups that sent anything."""
-    sending = [group for group in groups if any(run.series["bytes"].any() for run in group.runs)]
-    central = [group for group in groups if is_central(group)] if sending else []
-    return _over_cost(
-        "{}_bytes",
-        "{} over bytes sent",
-        [*sending, *central],
-        looks,
-        lambda run: metrics.link_bytes(run) / 1e6,
-        "MB sent by all nodes together",
-        "Sent by all nodes until the end of the cycle, including headers; mean over seeds.",
-    )
-
-
-def _over_cost(
-    name: str,
-    title: str,
-    groups: Sequence[Group],
-    looks: style.Palette,
-    cost_of: Callable[[Record], pd.Series],
-    label: str,
-    note: str,
-    *,
-    all_runs: bool = False,
-) -> Iterator[Picture]:
-    """One figure per scenario of the score over a cumulative cost.
-
-    - cost_of: returns a series with the index `cycle`
-    - all_runs: use all runs and not one per seed, because times differ between runs with the same
-      seed
-    """
-
-    def draw(axes: Axes, mine: Sequence[Group]) -> str:
-        for group in mine:
-            runs = group.runs if all_runs else group.one_of_each_seed
-            curve = main_score(runs, cost_of)
-            line(axes, curve, seeds_of(group.variant, group), looks[group.variant])
-            _mark_faults_on_line(axes, runs, cost_of, curve)
-        baselines = baseline_lines(axes, mine, groups, level=True)
-        axes.set(xlabel=label)
-        label_score([axes], mine)
-        return f"{_MEANS}{baselines} {note} Red triangles: start of a fault."
-
-    score, pieces = score_of(groups), by_scenario(evaluated(groups))
-    return one_panel_each(file_name(name, score), heading(title, score), pieces, draw)
-
-
-def _mark_faults_on_line(
-    axes: Axes, runs: Sequence[Record], cost_of: Callable[[Record], pd.Series], curve: MeanCurve
-) -> None:
-    """Mark the start of each fault on a line, at the mean of what the runs had spent by then."""
-    starts = []
-    for run in runs:
-        cost = cost_of(run)
-        ends = np.concatenate([[cost.index[0] - 1.0], cost.index.to_numpy(np.float64)])
-        spent = np.concatenate([[0.0], cost.to_numpy()])
-        starts.append([np.interp(episode.begins, ends, spent) for episode in episodes(run)])
-    # A run with a long period can end before a fault.
-    for x in pd.DataFrame([dict(enumerate(of_run)) for of_run in starts]).mean():
-        if (curve.x >= x).any():
-            y = np.interp(x, curve.x, curve.mean)
-            axes.plot(x, y, marker="v", markersize=6, color=style.FAULT, linestyle="none", zorder=4)
 
 
 # Non-IID data. These figures need the tables own_accuracy and class_accuracy of /cycles, which
@@ -365,39 +203,3 @@ def by_class(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]
 
     pieces = by_scenario([group for group in evaluated(groups) if group.label in found])
     return one_panel_each("accuracy_classes", "Accuracy by class", pieces, draw, 2.9)
-
-
-# Different models.
-
-
-def distinct_models(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario: the number of different models, as a proxy for their distance.
-
-    Results files contain only checksums of models. Models that differ in a single bit count as
-    different. The figure shows whether nodes agree, not how far apart their models are.
-    """
-
-    def draw(axes: Axes, mine: Sequence[Group]) -> str:
-        for group in mine:
-            # If only a sample of nodes was evaluated, only these have checksums.
-            shares = [
-                run.series["distinct_models"] / run.series["models_seen"].replace(0, np.nan)
-                for run in group.one_of_each_seed
-            ]
-            curve = over_seeds([100 * share.dropna() for share in shares], None)
-            label = seeds_of(group.variant, group)
-            axes.plot(curve.x, curve.mean, label=label, **looks[group.variant].line)
-        style.label_cycles(axes)
-        axes.set(ylabel="different models,\n% of evaluated models", ylim=(0, 105))
-        series = [run.series for group in mine for run in group.one_of_each_seed]
-        sampled = any(one["models_seen"].between(1, one["live"] - 1).any() for one in series)
-        note = " In some runs only a sample of the nodes was evaluated (evaluation.nodes)."
-        return (
-            "Percentage of different checksums among the evaluated models of live nodes at the end "
-            "of the cycle. It shows whether models are equal, not how far apart they are."
-            f"{note * sampled}"
-        )
-
-    known = [group for group in groups if group.runs[0].series["distinct_models"].notna().any()]
-    title = "Different models (a proxy of consensus)"
-    return one_panel_each("distinct_models", title, by_scenario(known), draw, 2.6)

@@ -1,4 +1,4 @@
-"""A figure with its title and caption, as PNG, SVG and CSV.
+"""A figure with its title and caption, as PNG, SVG, PDF and CSV.
 
 The numbers in the CSV are extracted from what was drawn. Columns: panel (its title or vertical
 axis), series (name in the legend), row (if rows have names), x, y, and the limits of a band, low
@@ -78,6 +78,9 @@ class Picture:
         Equal figures give equal bytes.
         """
         return self._saved("svg", metadata={"Date": None, "Creator": None})
+
+    def pdf(self) -> bytes:
+        return self._saved("pdf", metadata={"CreationDate": None, "Creator": None})
 
     def _saved(self, kind: str, **options) -> bytes:
         buffer = io.BytesIO()

@@ -4,21 +4,17 @@ Figures are as wide as a column of a paper or the screen of a phone, so the text
 both. Figures with more content are taller, not wider. Names of groups are above their rows, or
 below the axes.
 
-An algorithm has the same colour, dash and marker in all figures and reports. They come from
-algorithms.toml or, for other algorithms, from a hash of the name; such a colour is replaced in a
-report that has a similar one. Variants of an algorithm have the same colour in
-other shades and with other dashes. If all groups use one algorithm, its variants get different
-colours.
+An algorithm has one colour, dash and marker in all figures. They come from algorithms.toml; the
+user's own algorithm is black and solid. Variants of an algorithm have its colour in other shades,
+and other dashes. If all groups use one algorithm, its variants get different colours.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import re
 import textwrap
 import warnings
-import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
@@ -36,7 +32,6 @@ from matplotlib.patches import Patch
 from matplotlib.ticker import LogFormatter, LogLocator, MaxNLocator, NullLocator
 
 from healmpi_analysis.figures.colours import farthest, first_visible, is_visible, mixed
-from healmpi_analysis.formatting import NEVER
 from healmpi_analysis.groups import Group, is_central, known_algorithms
 
 WIDTH_IN = 5.2
@@ -59,6 +54,8 @@ RC: Any = {
     "axes.grid": True, "grid.color": "#e4e4e4", "grid.linewidth": 0.6, "axes.axisbelow": True, "lines.linewidth": 1.6,
     "axes.titlelocation": "left", "legend.frameon": False, "figure.dpi": 100, "svg.hashsalt": "healmpi",
     "svg.fonttype": "path", "axes.formatter.useoffset": False, "path.simplify": True, "image.interpolation": "none",
+    # Many publishers refuse Type 3 fonts.
+    "pdf.fonttype": 42,
     # Names and scenarios come from files; a dollar sign in them does not start a formula.
     "text.parse_math": False,
 }
@@ -175,37 +172,27 @@ def palette_of(
 
 
 def _of_algorithms(algorithms: Set[str]) -> dict[str, Look]:
-    """Return the looks of the algorithms of a report. One with a colour too like another's changes it."""
+    """Return the looks of the algorithms of a report. Those without a fixed one get free colours."""
     looks = {name: look_of(name) for name in known_algorithms() if name in algorithms}
-    for name in sorted(algorithms - looks.keys()):
-        look, taken = look_of(name), [FAULT, *(other.colour for other in looks.values())]
-        looks[name] = (
-            look if is_visible(look.colour, taken) else look._replace(colour=farthest(taken))
-        )
+    # The title of a user's own algorithm names its class after a colon.
+    others = sorted(algorithms - looks.keys(), key=lambda name: (":" not in name, name))
+    if others:
+        looks[others.pop(0)] = _OWN
+    free = _distinct_looks(len(others), [FAULT, *(look.colour for look in looks.values())])
+    for place, (name, look) in enumerate(zip(others, free, strict=True)):
+        # These dashes do not occur in algorithms.toml.
+        looks[name] = look._replace(dash=(0, (3 + place % 5, 1.2, 1, 1.2, 1, 1.2, 1, 1.2)))
     return looks
 
 
+_OWN = Look("#000000", "-", "*")
+
+
 def look_of(algorithm: str) -> Look:
-    """Return the usual look of an algorithm."""
-    if known := known_algorithms().get(algorithm):
-        dash = (0, tuple(known["dash"])) if known["dash"] else "-"
-        return Look(known["colour"], dash, known["marker"])
-    number, spare = zlib.crc32(algorithm.encode()), _spare_colours()
-    # These dashes do not occur in algorithms.toml.
-    dash = (0, (3 + number % 5, 1.2, 1, 1.2, 1, 1.2, 1, 1.2))
-    return Look(spare[number // 7 % len(spare)], dash, MARKERS[number // 64 % len(MARKERS)])
-
-
-_SPARE = 7
-
-
-@functools.cache
-def _spare_colours() -> list[str]:
-    """Return the colours for algorithms that algorithms.toml does not list."""
-    found = [FAULT, *(known["colour"] for known in known_algorithms().values())]
-    for _ in range(_SPARE):
-        found.append(farthest(found))
-    return found[-_SPARE:]
+    """Return the look of an algorithm in algorithms.toml."""
+    known = known_algorithms()[algorithm]
+    dash = (0, tuple(known["dash"])) if known["dash"] else "-"
+    return Look(known["colour"], dash, known["marker"])
 
 
 _SHADES = ((0.0,), (0.45, 0.6, 0.3), (-0.45, -0.6, -0.3, 0.7))
@@ -397,22 +384,6 @@ def few_numbers(axis: Axis, low: float, high: float) -> None:
     axis.set_major_locator(LogLocator(subs=steps))
     axis.set_major_formatter(lambda value, _: f"{value:,.10g}")
     axis.set_minor_locator(NullLocator())
-
-
-def never_column(axes: Axes, whole: bool) -> float:
-    """Add a column on the right for events that never happened, and return its x coordinate.
-
-    whole: whether the other ticks are whole numbers.
-    """
-    # Only finite values were drawn so far. They keep their scale.
-    most = axes.dataLim.xmax if np.isfinite(axes.dataLim.xmax) and axes.dataLim.xmax > 0 else 1.0
-    locator = MaxNLocator(nbins=6, integer=whole)
-    ticks = [tick for tick in locator.tick_values(0, most) if -1e-9 <= tick <= 1.02 * most]
-    place = 1.14 * most
-    axes.axvline(1.06 * most, color=GREY, linewidth=0.8, linestyle=(0, (1, 2)), zorder=0)
-    axes.set_xticks([*ticks, place], [*(f"{tick:g}" for tick in ticks), NEVER])
-    axes.set_xlim(-0.03 * most, 1.22 * most)
-    return place
 
 
 # Selections.

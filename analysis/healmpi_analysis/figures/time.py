@@ -1,22 +1,17 @@
-"""Figures of time: per rank and phase, by number of ranks, and in simulated time."""
+"""Figures of time: per rank and phase, and in simulated time."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 
 from healmpi_analysis import statistics
 from healmpi_analysis.figures import style
 from healmpi_analysis.figures.picture import Picture, pictures
-from healmpi_analysis.formatting import bars
 from healmpi_analysis.groups import Group
-from healmpi_analysis.records import by
-from healmpi_analysis.timing import Point
-from healmpi_analysis.timing import scaling as points_of
 
 MOST_RANKS = 32
 """Maximum number of ranks shown. If there are more, an evenly spaced sample is shown."""
@@ -60,74 +55,6 @@ def _draw_ranks(axes: Axes, group: Group, ranks: np.ndarray) -> None:
     axes.set_title(style.wrapped(group.label))
     axes.grid(axis="y", visible=False)
     axes.set_yticks(range(len(ranks)), [f"rank {rank}" for rank in ranks], fontsize=8)
-
-
-# Scaling.
-
-
-def scaling(timed: Sequence[Group], algorithms: Collection[str] = ()) -> Iterator[Picture]:
-    """Strong, then weak scaling; nothing if only one number of ranks was run.
-
-    The ideal line starts at the measured time of the fewest ranks, which need not be one.
-
-    algorithms: those of the whole report
-    """
-    yield from _scaling("strong", "The same nodes on more ranks", timed, algorithms)
-    yield from _scaling("weak", "The same number of nodes per rank", timed, algorithms)
-
-
-def _scaling(
-    kind: str, what: str, timed: Sequence[Group], algorithms: Collection[str]
-) -> Iterator[Picture]:
-    series = by(points_of(timed, kind), lambda point: point.series)
-    # The name of a series begins with its algorithm.
-    here = {group.runs[0].algorithm for group in timed}
-    variants = by(series, lambda name: max(filter(name.startswith, here), key=len))
-    alone = next(iter(variants)) if len(variants) == 1 else ""
-    looks = style.palette_of(variants, {*here, *algorithms}, alone)
-
-    def drawn(names: Sequence[str]) -> Picture:
-        mine = {name: series[name] for name in names}
-        counts = [point.n for some in mine.values() for point in some]
-        return Picture(
-            _scaling_figure(mine, looks, strong=kind == "strong"),
-            f"{what}. Median seconds per cycle over runs, without evaluation and recording; "
-            f"{bars(counts)}. Efficiency: relative to the fewest ranks.",
-        )
-
-    return pictures(
-        f"scaling_{kind}", f"{kind.capitalize()} scaling", style.chunks(list(series)), drawn
-    )
-
-
-def _scaling_figure(
-    series: dict[str, list[Point]], looks: style.Palette, *, strong: bool
-) -> Figure:
-    figure, (top, bottom) = style.stacked(2, 1.8, legend_rows=len(series) + 1)
-    ideal_look: dict[str, Any] = {"color": style.GREY, "linewidth": 1.0, "linestyle": (0, (2, 2))}
-    for name, points in series.items():
-        look = looks[name]
-        ranks, seconds, low, high, efficiency = np.array(
-            [(one.ranks, one.seconds, one.low, one.high, one.efficiency) for one in points]
-        ).T
-        ideal = seconds[0] * (ranks[0] / ranks if strong else np.ones(len(ranks)))
-        top.plot(ranks, ideal, label="ideal", **ideal_look)
-        top.plot(ranks, seconds, marker=look.marker, markersize=5, label=name, **look.line)
-        top.vlines(ranks, low, high, color=look.colour, linewidth=1.3)
-        bottom.plot(ranks, efficiency, marker=look.marker, markersize=5, **look.line)
-    bottom.axhline(1.0, **ideal_look)
-    everything = [point for points in series.values() for point in points]
-    most = max(1.15, 1.1 * max(point.efficiency for point in everything))
-    ticks = sorted({point.ranks for point in everything})
-    style.logarithmic(top, x=True, y=True)
-    top.set_ylabel("s per cycle")
-    bottom.set(xlabel="ranks", ylabel="efficiency", ylim=(0, most))
-    bottom.set_xticks(ticks, [str(tick) for tick in ticks], minor=False)
-    bottom.set_xticks([], minor=True)
-    top.yaxis.set_major_formatter(lambda value, _: f"{value:g}")
-    top.yaxis.set_minor_formatter(lambda value, _: f"{value:g}" if f"{value:e}"[0] in "25" else "")
-    style.legend_below(figure, [top])
-    return figure
 
 
 # Simulated time.

@@ -1,4 +1,4 @@
-"""Figures of messages and bytes per cycle, by kind, and of the load of hubs.
+"""Figures of messages and bytes by kind, and of the load of hubs.
 
 Averaging among hubs is not sent as messages. It is counted as the equivalent point-to-point
 messages.
@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 import numpy as np
-import pandas as pd
 
 from healmpi_analysis import metrics, statistics
 from healmpi_analysis.figures import style
-from healmpi_analysis.figures.learning import seeds_of
-from healmpi_analysis.figures.picture import Picture, by_scenario, pictures
+from healmpi_analysis.figures.picture import Picture, pictures
 from healmpi_analysis.formatting import size
 from healmpi_analysis.groups import Group
 from healmpi_analysis.records import Record
@@ -35,31 +33,6 @@ Other kinds count as 'models' if they contain a model, otherwise as 'other'.
 
 OTHER = "other"
 MOST_ROWS = 10
-
-
-def per_cycle(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
-    """One figure per scenario: messages and bytes; one line per group."""
-
-    def drawn(piece: tuple[str, Sequence[Group]]) -> Picture:
-        scenario, mine = piece
-        figure, panels = style.stacked(2, 1.7, legend_rows=len(mine) + 1)
-        for axes, name, scale, unit in (
-            (panels[0], "messages", 1, "messages"),
-            (panels[1], "bytes", 1e6, "MB"),
-        ):
-            for group in mine:
-                values = [run.series[name] for run in group.one_of_each_seed]
-                mean = pd.concat(values, axis=1).dropna().mean(axis=1) / scale
-                label = seeds_of(group.variant, group)
-                axes.plot(mean.index, mean, label=label, **looks[group.variant].line)
-            axes.set(ylabel=f"{unit} per cycle", ylim=(0, None))
-        panels[0].set_title(style.wrapped(scenario))
-        style.label_cycles(panels[1])
-        style.legend_below(figure, panels[:1])
-        caption = "Sent by all nodes together, including headers; mean over seeds."
-        return Picture(figure, f"{scenario}. {caption}")
-
-    return pictures("traffic_cycles", "Traffic over cycles", by_scenario(groups), drawn)
 
 
 def by_kind(groups: Sequence[Group]) -> Iterator[Picture]:

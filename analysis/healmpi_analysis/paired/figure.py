@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import COLOURS, GREY, PALE, legend_below, new_figure, wrapped
@@ -36,6 +36,9 @@ MARKS = {
 }
 """The colour and the marker of each verdict."""
 
+_LABEL: dict[str, Any] = {"fontsize": 8, "va": "bottom", "bbox": {"color": "white", "pad": 0}}
+"""A difference stands above its row."""
+
 Row = tuple[str, str]
 """A task and a setting. The row without a setting is the heading of its task."""
 
@@ -51,7 +54,7 @@ def paired_picture(comparisons: Sequence[Comparison]) -> Picture:
 
     columns = min(COLUMNS, len(panels))
     lines = math.ceil(len(panels) / columns)
-    figure = new_figure(lines * (0.8 + 0.33 * len(rows)) + 0.3, width_in=3.0 + 2.4 * columns)
+    figure = new_figure(lines * (0.9 + 0.4 * len(rows)) + 0.3, width_in=3.0 + 2.4 * columns)
     all_axes = figure.subplots(lines, columns, sharey=True, squeeze=False).flatten().tolist()
     for axes, duels in zip(all_axes, panels, strict=False):
         _name_rows(axes, rows)
@@ -102,8 +105,7 @@ def _draw_panel(axes: Axes, duels: Sequence[Comparison], rows: Sequence[Row]) ->
         text = texts.with_interval(duel) if duel.is_shown else duel.verdict
         if duel.caveat:
             text = f"* {text}"
-        label = axes.text(1, row - 0.24, text, transform=axes.get_yaxis_transform())
-        label.set(ha="right", fontsize=8, bbox={"color": "white", "pad": 0})
+        axes.annotate(text, (0, row), (0, 5), ("axes fraction", "data"), "offset points", **_LABEL)
         if duel.is_shown:
             mean, low, high = texts.in_shown_unit(duel)
             colour, marker = MARKS[duel.verdict]

@@ -1,0 +1,242 @@
+"""The main figure: learning curves, with a panel for each setting and a line for each algorithm.
+
+It fits one or two columns of a paper. Lines differ in their dashes and markers too, so it can be
+read in grey, and the legend has its own room above the panels.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+import pandas as pd
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
+from matplotlib.patches import Patch
+from matplotlib.ticker import MaxNLocator
+
+from healmpi_analysis import metrics
+from healmpi_analysis.figures import style
+from healmpi_analysis.figures.learning import line, main_score, scale_score
+from healmpi_analysis.figures.picture import Picture
+from healmpi_analysis.formatting import heading, with_unit
+from healmpi_analysis.groups import Group, score_of
+from healmpi_analysis.records import Record
+from healmpi_analysis.recovery import episodes
+from healmpi_analysis.results.caveats import CYCLES, MEGABYTES, SECONDS
+from healmpi_analysis.results.scores import StoredScore
+from healmpi_analysis.seeds import MeanCurve
+from healmpi_analysis.study.settings import Setting, titles_of
+
+WIDTHS_IN = {1: 3.25, 2: 6.75}
+"""By the number of columns. They fit the templates of ACM, IEEE and ICML."""
+
+MOST_PANELS = 12
+
+_FONT_PT = 8
+_LETTER_IN = 0.062
+_MARKERS = 6
+"""On each line."""
+
+_START = 0.15
+"""The share of a run whose scores need not be seen. They would leave no room for the differences."""
+
+_FAULT: dict[str, Any] = {"color": "#555555", "linewidth": 0.8, "linestyle": (0, (1, 1.5))}
+_LASTING_FAULT: dict[str, Any] = {"color": "#000000", "alpha": 0.07, "linewidth": 0}
+_REFERENCE = style.Look("#777777", (0, (6, 3)), "")
+
+
+class Axis(NamedTuple):
+    """A horizontal axis. at: gives its value at the end of each cycle of a run."""
+
+    label: str
+    at: Callable[[Record], pd.Series]
+
+
+AXES = {
+    CYCLES: Axis("cycle", lambda run: run.series.index.to_series()),
+    SECONDS: Axis("seconds", lambda run: run.series["elapsed"]),
+    MEGABYTES: Axis("MB sent by all nodes", lambda run: metrics.link_bytes(run) / 1e6),
+}
+
+
+def axis_of(runs: Sequence[Record]) -> Axis:
+    """Return the axis in whose unit all runs have their budget; in a race, that of seconds."""
+    units = {SECONDS if run.ends_at_goal and run.simulated else run.conditions.unit for run in runs}
+    return AXES[units.pop() if len(units) == 1 else CYCLES]
+
+
+@dataclass(frozen=True, slots=True)
+class Curves:
+    """What the figure shows.
+
+    - curve_of: the line of a group's runs, one for each seed, and its band
+    - score: what the lines are; None if they are no score
+    - algorithms: those of the whole report, which all get different colours
+    """
+
+    settings: Sequence[Setting]
+    x: Axis
+    y_label: str
+    curve_of: Callable[[Sequence[Record]], MeanCurve]
+    score: StoredScore | None
+    algorithms: Collection[str] = ()
+
+    @classmethod
+    def of_scores(cls, settings: Sequence[Setting], algorithms: Collection[str] = ()) -> Curves:
+        """The main score, in the first MOST_PANELS settings."""
+        groups = [group for setting in settings[:MOST_PANELS] for group in setting.groups]
+        runs = [run for group in groups for run in group.runs]
+        score = score_of(groups)
+        x = axis_of(runs)
+        label = with_unit(score) + metrics.of_held_models(runs, "\n")
+        return cls(
+            settings[:MOST_PANELS], x, label, lambda own: main_score(own, x.at), score, algorithms
+        )
+
+    def picture(self, columns: int) -> Picture:
+        """Return the figure for so many columns of a paper, with its caption."""
+        with style.house_style():
+            figure = style.new_figure(1.0)
+            self.draw(figure, columns)
+        caption = "Means over live nodes and seeds; bands are 95 % intervals over seeds."
+        title = heading("{} by fault", self.score) if self.score else self.y_label
+        return Picture(figure, caption, "survive", title, wide=True)
+
+    def draw(self, figure: Figure, columns: int) -> None:
+        """Give an empty figure its size, panels and legend."""
+        width_in = WIDTHS_IN[columns]
+        count = len(self.settings)
+        across = _panels_across(count, columns)
+        down = math.ceil(count / across)
+        grid = figure.subplots(down, across, sharex=True, sharey=True, squeeze=False)
+        panels = grid.flatten().tolist()
+        for unused in panels[count:]:
+            unused.remove()
+        del panels[count:]
+
+        letters = int((width_in - 0.5) / across / _LETTER_IN) - 2
+        titles = [style.wrapped(title, letters) for title in titles_of(self.settings)]
+        looks = self._looks()
+        for axes, setting, title in zip(panels, self.settings, titles, strict=True):
+            self._draw_setting(axes, setting, looks)
+            axes.set_title(title, fontsize=_FONT_PT, pad=3)
+        self._finish(panels)
+        for axes in panels[::across]:
+            axes.set_ylabel(self.y_label, fontsize=_FONT_PT)
+        for axes in panels[-across:]:
+            axes.set_xlabel(self.x.label, fontsize=_FONT_PT)
+            axes.tick_params(labelbottom=True)
+
+        handles = self._handles(panels)
+        names = [style.wrapped(name, int(width_in / _LETTER_IN) - 10) for name in handles]
+        entry_in = 0.5 + _LETTER_IN * max(len(row) for name in names for row in name.splitlines())
+        rows = math.ceil(len(names) / max(1, int(width_in / entry_in)))
+        layout = {"ncols": math.ceil(len(names) / rows), "columnspacing": 1.0, "borderpad": 0}
+        _legend(figure, handles, names, loc="outside upper center", **layout)
+        panel_in = 2.0 if count == 1 else 1.45 if down == 1 else 1.05
+        title_in = 0.14 * max(len(title.splitlines()) for title in titles) + 0.08
+        legend_in = 0.17 * (rows + sum(name.count("\n") for name in names))
+        figure.set_size_inches(width_in, down * (panel_in + title_in) + legend_in + 0.4)
+
+    def draw_into(self, axes: Axes) -> None:
+        """Draw all settings into one panel. An algorithm keeps its colour, and dashes tell them apart."""
+        looks = self._looks()
+        titles = titles_of(self.settings)
+        for place, (setting, title) in enumerate(zip(self.settings, titles, strict=True)):
+            if len(titles) == 1:
+                self._draw_setting(axes, setting, looks)
+            else:
+                dash = style.DASHES[place % len(style.DASHES)]
+                self._draw_setting(axes, setting, looks, f", {title}", dash)
+        self._finish([axes])
+        axes.set(xlabel=self.x.label, ylabel=self.y_label)
+        handles = self._handles([axes])
+        _legend(axes, handles, [*handles], loc="best")
+
+    def _looks(self) -> style.Palette:
+        groups = [group for setting in self.settings for group in setting.groups]
+        return style.looks_of(groups, self.algorithms)
+
+    def _draw_setting(
+        self, axes: Axes, setting: Setting, looks: style.Palette, suffix: str = "", dash: Any = None
+    ) -> None:
+        count = len(setting.groups)
+        for place, group in enumerate(setting.groups):
+            look = looks[group.variant]
+            look = look._replace(dash=dash or look.dash)
+            curve = self.curve_of(group.one_of_each_seed)
+            drawn = line(axes, curve, group.variant + suffix, look, band=0.4 / (count + 2))
+            # The markers of two lines stand apart, even if the lines lie on each other.
+            step = math.ceil(len(curve.x) / _MARKERS) or 1
+            drawn.set(marker=look.marker, markersize=3.5, markevery=(place * step // count, step))
+            if place == 0:  # the subject
+                drawn.set(linewidth=1.6, zorder=3)
+            else:
+                drawn.set(linewidth=1.1, markerfacecolor="white", markeredgewidth=0.8)
+        end = axes.dataLim.xmax
+        for group in setting.references:
+            curve = self.curve_of(group.one_of_each_seed)
+            name = f"{group.variant}, all data"
+            line(axes, curve.where(curve.x <= end), name, _REFERENCE, band=0).set(linewidth=1.0)
+        self._mark_faults(axes, setting.groups)
+
+    def _mark_faults(self, axes: Axes, groups: Sequence[Group]) -> None:
+        """Mark the faults of the first run that has the most. Runs differ in whom they hit."""
+        run = max((group.runs[0] for group in groups), key=lambda run: len(episodes(run)))
+        if not len(run.series):
+            return
+        ends = self.x.at(run)
+        for episode in episodes(run):
+            span = np.interp([episode.begins, episode.ends], ends.index, ends.to_numpy())
+            if episode.lasts:
+                axes.axvspan(*span, zorder=0, gid="lasting fault", **_LASTING_FAULT)
+            else:
+                axes.axvline(span[0], zorder=1, gid="fault", **_FAULT)
+
+    def _finish(self, panels: Sequence[Axes]) -> None:
+        for axes in panels:
+            axes.tick_params(labelsize=_FONT_PT - 1, length=2.5, pad=2)
+            axes.margins(x=0.02)
+            is_whole = self.x is AXES[CYCLES]
+            axes.xaxis.set_major_locator(MaxNLocator(5, steps=[1, 2, 5, 10], integer=is_whole))
+        if self.score is not None and not scale_score(panels, self.score):
+            _zoom(panels)
+
+    def _handles(self, panels: Sequence[Axes]) -> dict[str, Any]:
+        drawn = [child for axes in panels for child in axes.get_children()]
+        lines = [child for child in drawn if isinstance(child, Line2D)]
+        handles: dict[str, Any] = {style.series_name(line): line for line in lines}
+        handles.pop("", None)
+        marks = {"fault": Line2D([], [], **_FAULT), "lasting fault": Patch(**_LASTING_FAULT)}
+        kinds = {child.get_gid() for child in drawn}
+        return handles | {name: mark for name, mark in marks.items() if name in kinds}
+
+
+def _panels_across(count: int, columns: int) -> int:
+    if columns == 1:
+        return 1 if count <= 3 else 2
+    return math.ceil(count / math.ceil(count / 4))
+
+
+def _zoom(panels: Sequence[Axes]) -> None:
+    """Fit the vertical axis to the lines, without their start."""
+    lines = [line for axes in panels for line in axes.lines if style.series_name(line)]
+    points = np.concatenate([np.empty((0, 2)), *(np.asarray(line.get_xydata()) for line in lines)])
+    x, y = points[np.isfinite(points).all(axis=1)].T
+    later = y[x >= _START * x.max(initial=0)]
+    if len(lines) > 1 and len(later) and (room := 0.12 * np.ptp(later)):
+        low, high = panels[0].get_ylim()
+        panels[0].set_ylim(max(low, later.min() - room), min(high, later.max() + room))
+
+
+def _legend(place: Figure | Axes, handles: dict[str, Any], names: Sequence[str], **layout) -> None:
+    """Add a legend that shows names as they are. To matplotlib, a dollar sign starts a formula."""
+    look: dict[str, Any] = {"fontsize": _FONT_PT, "handlelength": 2.8, "handletextpad": 0.5}
+    legend = place.legend([*handles.values()], names, **look, **layout)
+    for text in legend.get_texts():
+        text.set(parse_math=False, usetex=False)

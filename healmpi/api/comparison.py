@@ -1,0 +1,223 @@
+"""Hands the results of `plot` and `intervals` to the code of the report."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+import pandas
+from healmpi_analysis import groups, records, seeds, source
+from healmpi_analysis.records import Record
+from healmpi_analysis.study import matrices
+from healmpi_analysis.study.settings import Setting, settings_of, subject_of
+from healmpi_analysis.study.standings import standings_of
+
+from healmpi.results.overview import Overview
+from healmpi.results.scores import AVERAGED, HONEST, leading_name
+from healmpi.settings import UsageError
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+ENDINGS = (".tex", ".md", ".csv")
+
+
+class Run(NamedTuple):
+    """A run as the report and as `Result` have read it. name: its label in the table of a suite."""
+
+    record: Record
+    overview: Overview
+    name: str
+
+
+def read(path: Path, overview: Overview, name: str) -> Run:
+    """Read a results file, whose digests `Result` has checked."""
+    with source.verification(False):
+        return Run(records.read_record(path), overview, name)
+
+
+class Comparison:
+    """Runs, sorted into settings. The methods raise UsageError."""
+
+    def __init__(self, runs: Sequence[Run], keys: Sequence[str] = ()):
+        """keys: a name for each run. Runs with the same one are averaged, whatever their options."""
+        self._overviews = {run.record.path: run.overview for run in runs}
+        self._names = {} if keys else {run.record.path: run.name for run in runs}
+        every = records.harmonized([run.record for run in runs])
+        if keys:
+            every = _as_named(every, keys)
+        subject = subject_of(every)
+        tasks = groups.split_tasks(every)
+        self._settings = [setting for task in tasks for setting in settings_of(task, subject)]
+        first = runs[0].overview
+        is_scored = f"{first.score.name}_mean" in first.curve
+        curves = (run.overview.curve for run in runs)
+        self._score = leading_name(first.score.name, *curves) if is_scored else ""
+
+    def _valid_settings(self) -> list[Setting]:
+        """The settings without invalid runs, unless a group has no others."""
+
+        def valid(group: groups.Group) -> groups.Group:
+            runs = tuple(run for run in group.runs if run.valid)
+            variant = group.variant if runs else f"{group.variant} (INVALID)"
+            return replace(group, runs=runs or group.runs, variant=variant)
+
+        return [
+            replace(setting, groups=tuple(map(valid, setting.groups))) for setting in self._settings
+        ]
+
+    def plot(self, x: str | None, y: str | None, ax: Axes | None, columns: int) -> Figure:
+        """The arguments are those of `result.plot`."""
+        from healmpi_analysis.figures import curves, style
+
+        from healmpi.api.figure import new_figure
+
+        if columns not in curves.WIDTHS_IN:
+            raise UsageError("columns", columns, "expected 1 or 2")
+        settings = self._valid_settings()
+        shown = [group for setting in settings for group in setting.groups]
+        column = y or self._score or "hubs"
+        for group in shown:
+            self._check(group, x or "cycle", column)
+        runs = [run for group in shown for run in group.runs]
+        usual = curves.Curves.of_scores(settings, {run.algorithm for run in runs})
+        axis = usual.x if x is None else curves.AXES["seconds" if x == "seconds" else "cycles"]
+        is_main = column.rpartition("_")[0].endswith(runs[0].score.name)
+        score = runs[0].score if is_main else None
+        has_seeds = any(len(group.one_of_each_seed) > 1 for group in shown)
+
+        def points(run: Record, name: str) -> seeds.Curve:
+            overview = self._overviews[run.path]
+            values = overview.column(name)
+            values = np.full(len(overview.curve["cycle"]), np.nan) if values is None else values
+            is_known = ~np.isnan(overview.column(column))
+            places = axis.at(run)[overview.curve["cycle"][is_known]]
+            return seeds.Curve(places.to_numpy(), values[is_known])
+
+        def curve_of(own: Sequence[Record]) -> seeds.MeanCurve:
+            curve = seeds.mean_curve([points(run, column) for run in own], score)
+            if has_seeds:
+                return curve
+            stem = column.removesuffix("_mean")
+            worst, best = (points(own[0], f"{stem}_{end}").y for end in ("min", "max"))
+            return curve._replace(low=worst, high=best)
+
+        is_usual = column == f"{AVERAGED}{runs[0].score.name}_mean"
+        label = usual.y_label if is_usual else _described(column)
+        figure_of = replace(
+            usual, settings=settings, x=axis, y_label=label, curve_of=curve_of, score=score
+        )
+        if ax is not None:
+            figure_of.draw_into(ax)
+            return ax.figure.figure
+        with style.house_style():
+            figure = new_figure()
+            figure_of.draw(figure, columns)
+        return figure
+
+    def _check(self, group: groups.Group, x: str, y: str) -> None:
+        for overview in (self._overviews[run.path] for run in group.runs):
+            allowed = f"expected a column that {group.variant} has: {', '.join(overview.curve)}"
+            if x not in overview.curve:
+                raise UsageError("x", x, allowed)
+            if x not in ("cycle", "seconds"):
+                raise UsageError("x", x, "expected 'cycle' or 'seconds'")
+            if overview.column(y) is None:
+                raise UsageError("y", y, allowed)
+
+    def intervals(self, figures: Sequence[str], out: Path | None) -> pandas.DataFrame:
+        """The arguments and the result are those of `result.intervals`."""
+        if out is not None and out.suffix not in ENDINGS:
+            raise UsageError("out", str(out), f"expected a name that ends in {', '.join(ENDINGS)}")
+        self._check_figures(figures)
+
+        def measure(name: str) -> matrices.Measure:
+            def of_run(run: Record) -> float:
+                overview = self._overviews[run.path]
+                value = overview.final(name) if name == self._score else overview.figures.get(name)
+                return value if run.valid and value is not None else math.nan
+
+            return of_run
+
+        names = [name for name in dict.fromkeys([self._score, *figures]) if name]
+        standings = list(map(standings_of, self._valid_settings()))
+        table = matrices.finals(
+            standings, dict(zip(names, map(measure, names), strict=True)), out.stem if out else ""
+        )
+        frame = self._with_counts(table.frame)
+        if out is not None:
+            text = replace(table, frame=frame).files()[out.suffix.removeprefix(".")]
+            try:
+                out.write_text(text, encoding="utf-8")
+            except OSError as error:
+                allowed = f"expected a file that can be written: {error.strerror}"
+                raise UsageError("out", str(out), allowed) from None
+        return frame.set_index("name")
+
+    def _with_counts(self, frame: pandas.DataFrame) -> pandas.DataFrame:
+        """The rows in the order of the runs, with labels and numbers of valid and invalid runs."""
+        places = {path: place for place, path in enumerate(self._overviews)}
+        rows = []
+        for title, entry in matrices.entries_of(list(map(standings_of, self._settings))):
+            runs = entry.group.runs
+            variant = entry.group.variant
+            rows.append(
+                {
+                    "name": f"{variant}, {title}" if len(self._settings) > 1 else variant,
+                    "seeds": len({run.seed for run in runs if run.valid}),
+                    "invalid": sum(not run.valid for run in runs),
+                    "in_suite": self._names.get(runs[0].path, ""),
+                    "place": min(places[run.path] for run in runs),
+                }
+            )
+        counts = pandas.DataFrame(rows)
+        in_suite = counts.pop("in_suite")
+        if in_suite.is_unique and (in_suite != "").all():
+            counts["name"] = in_suite
+        texts = ["algorithm", "setting", "standing", "no_verdict"]
+        shown = texts if (frame["no_verdict"] != "").any() else texts[:-1]
+        parts = [counts, frame.drop(columns=["seeds", *texts]), frame[shown]]
+        return pandas.concat(parts, axis=1).sort_values("place").drop(columns="place")
+
+    def _check_figures(self, figures: Sequence[str]) -> None:
+        runs = self._overviews.values()
+        scores = sorted({run.score.name for run in runs})
+        if len(scores) > 1:
+            raise UsageError("results", scores, "expected runs with the same main score")
+        known = sorted({name for run in runs for name in run.figures})
+        allowed = f"expected figures of merit that a run has: {', '.join(known)}"
+        for name in figures:
+            if name not in known:
+                raise UsageError("figures", name, allowed)
+        if not self._score and not figures:
+            raise UsageError("figures", [], f"the first run has no score, so {allowed}")
+
+
+def _as_named(runs: Sequence[Record], keys: Sequence[str]) -> list[Record]:
+    """The runs with these names. Those of a name get the same options, so that they form a group."""
+    named = []
+    for key, pairs in records.by(zip(keys, runs, strict=True), lambda pair: pair[0]).items():
+        alike = [run for _, run in pairs]
+        own_seeds = [run.seed for run in alike]
+        if len(set(own_seeds)) < len(own_seeds):
+            allowed = "expected runs with different seeds, since they are averaged"
+            raise UsageError(f"results[{key!r}]: run.seed", own_seeds, allowed)
+        for run in alike:
+            config = alike[0].config | {"run.seed": run.seed}
+            named.append(groups.named(replace(run, config=config), key))
+    return named
+
+
+def _described(column: str) -> str:
+    """A column in words. That of a score says which models and nodes it is about."""
+    name, _, statistic = column.removeprefix(HONEST).removeprefix(AVERAGED).rpartition("_")
+    if statistic not in ("mean", "min", "max"):
+        return column
+    models = "averaged" if column.removeprefix(HONEST).startswith(AVERAGED) else "held"
+    nodes = "honest" if column.startswith(HONEST) else "live"
+    return f"{name} of {models} models,\n{statistic} of {nodes} nodes"
