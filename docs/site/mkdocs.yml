@@ -23,6 +23,7 @@ nav:
       - Concepts: docs/concepts.md
   - Benchmark:
       - A first experiment: docs/guide.md
+      - From an idea to a figure: docs/study.md
       - From Python: docs/python.md
       - In a notebook: docs/tutorial.ipynb
       - Algorithms: docs/algorithms.md
