@@ -99,6 +99,11 @@ class Ratio:
         return self.ours.high
 
     @property
+    def interval(self) -> tuple[float, float]:
+        """Both ends, with nan for one that does not exist."""
+        return self.low or math.nan, self.high if self.high < math.inf else math.nan
+
+    @property
     def has_misses(self) -> bool:
         return bool(self.bound) or math.isnan(self.value)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +21,7 @@ from healmpi_analysis.contest.figure import map_picture
 from healmpi_analysis.contest.grid import grid_of
 from healmpi_analysis.contest.profile import profile_picture
 from healmpi_analysis.contest.results import Contest, contest_of
-from healmpi_analysis.groups import split_tasks
+from healmpi_analysis.groups import name_of, split_tasks
 from healmpi_analysis.records import Reading, Record, read_record
 from healmpi_analysis.results.scores import StoredScore
 from healmpi_analysis.tables import score_table, target_table
@@ -134,6 +135,52 @@ def test_one_variant_stands_for_heal_in_all_races(runs):
     )
 
 
+def about(name: str, *lists: list[Record]) -> Contest:
+    tasks = split_tasks([run for runs in lists for run in runs])
+    return contest_of(tasks, subject=lambda run: name_of(run) == name)
+
+
+def test_another_subject_is_compared_with_each_opponent_and_called_by_its_name(runs):
+    lists = runs("mine", 4, (4, 4, 4)), runs("heal", 10, (5, 5, 5)), runs("ring", 1, (4, 4, 4))
+    races = about("mine", *lists)
+    table = tables.race_table(races)
+    (row,) = shown(table)
+    assert "HEAL" not in " ".join([*row, table.note])
+    # From 12 / 4 to 16 / 3.
+    assert (row["best opponent"], row["mine"]) == ("ring", "loses: 4.0 [3.0, 5.3]")
+    assert table.frame.loc[0, ["heal", "heal_standing"]].tolist() == ["mine", "loses"]
+    assert "mine wins 0, ties 0 and loses 1" in tables.summary(races)
+    duels = tables.duel_table(races).frame[["algorithm", "opponent", "verdict"]]
+    assert duels.to_numpy().tolist() == [["mine", "ring", "loses"], ["mine", "heal", "wins"]]
+
+
+def test_a_cell_of_the_map_shows_the_subject_instead_of_heal(runs):
+    periods_s = {"ring": 1, "gossip": 2, "heal": 3, "mine": 4}
+    races = about(
+        "mine", *(runs(name, period_s, (6, 6, 6)) for name, period_s in periods_s.items())
+    )
+    (axes,) = map_picture(races).figure.axes
+    texts = [text.get_text() for text in axes.texts]
+    assert texts == ["ring", "2.0× as fast", "as gossip", "mine: 4.0× the time"]
+
+
+def test_two_settings_of_an_algorithm_race_under_their_names_in_the_suite(runs):
+    def named(name: str, run: Record) -> Record:
+        provenance = run.facts.provenance | {"suite": json.dumps({"algorithm": name})}
+        return replace(run, facts=replace(run.facts, provenance=provenance))
+
+    ours = [named("Ours", run) for run in runs("gossip", 4, (4, 4, 4))]
+    theirs = [named("Theirs", run) for run in runs("gossip", 10, (5, 5, 5))]
+    (row,) = shown(tables.race_table(about("Ours", ours, theirs)))
+    assert row["Ours"] == "wins: 0.32 [0.24, 0.40]"
+
+
+def test_without_runs_of_the_subject_the_first_is_compared_with_the_others(runs):
+    races = about("mine", runs("heal", 10, (5, 5, 5)), runs("ring", 1, (4, 4, 4)))
+    assert "the first wins 1" in tables.summary(races)
+    assert tables.duel_table(races).frame["algorithm"].tolist() == ["ring"]
+
+
 def test_runs_that_never_reach_the_target_are_censored_not_dropped(runs):
     # Without its two censored runs, HEAL would be first. (62 * 62 * 31 / 3) ** (1 / 3) is 34.1.
     found = contest(runs("heal", 31 / 3, (1, NEVER, NEVER)), runs("gossip", 7, (3, 3, 3)))
@@ -169,7 +216,7 @@ def test_a_miss_counts_until_the_end_if_all_nodes_are_down_in_the_last_cycles(ru
 
     missing = [without_last_scores(run) for run in runs("heal", 10, [NEVER] * 3)]
     (result,) = contest(missing, runs("gossip", 1, (2, 2, 2))).results
-    assert result.heal.mean_s == pytest.approx(bound_s)
+    assert result.subject.mean_s == pytest.approx(bound_s)
 
 
 def test_runs_that_end_at_their_goal_are_not_ranked_by_final_scores(runs):
@@ -315,20 +362,19 @@ def test_a_cell_has_a_colour_only_for_a_win_and_always_shows_heal(runs, cycles, 
 
 def test_a_win_that_fails_holms_correction_loses_its_colour(runs):
     narrow = runs("ring", 1, (2, 2, 2)) + runs("gossip", 1, (4, 5, 6))  # p is 0.017
-    level = [
+    alike = [
         runs(name, 1, (3, 3, 3), options={"network.model_mb": size})
         for name in ("ring", "gossip")
         for size in (2, 3, 4, 5)
     ]
-    for races, coloured in ((contest(narrow), 1), (contest(narrow, *level), 0)):
+    for races, coloured in ((contest(narrow), 1), (contest(narrow, *alike), 0)):
         (axes,) = map_picture(races).figure.axes
         assert sum(cell.get_facecolor() != (1, 1, 1, 1) for cell in axes.patches) == coloured
 
 
 def test_the_map_names_the_winners_of_races_that_it_leaves_out(runs):
     races = contest(race(runs, "lan", 3), race(runs, "lan", 6, hubs="all"))
-    (axes,) = map_picture(races).figure.axes
-    texts = [text.get_text() for text in axes.texts]
+    texts = map_picture(races).figure.get_supxlabel().splitlines()
     assert "Of the races that are not on this map, heal wins 1." in texts
 
 

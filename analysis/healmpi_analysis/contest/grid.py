@@ -26,13 +26,11 @@ _SIMILAR = 2.0
 class Network:
     """A row of the map.
 
-    - unreachable: share of the nodes that accept no connections
     - link_spread: median of Record.link_spread
     - round_s: length of a round of the fastest algorithm, in the race with the fewest faults
     """
 
     name: str
-    unreachable: float
     link_spread: float
     round_s: float
     results: tuple[Result, ...]
@@ -62,12 +60,8 @@ class Grid:
 def grid_of(contest: Contest) -> Grid:
     """Return the map of the task with the most races."""
     results = max(by(contest.results, lambda result: result.race.task).values(), key=len)
-    if any(result.race.has_random_faults for result in results):
-        results = [
-            result
-            for result in results
-            if result.race.has_random_faults or result.race.plan == FAULT_FREE
-        ]
+    if random := [result for result in results if result.race.has_random_faults]:
+        results = [result for result in results if result.race.plan == FAULT_FREE] + random
     rows = by(results[:MOST_RACES], lambda result: result.race.surroundings)
     networks = sorted(map(_network, rows.values()), key=_difficulty)
     cells = [
@@ -80,11 +74,9 @@ def grid_of(contest: Contest) -> Grid:
 
 def _network(results: Sequence[Result]) -> Network:
     calmest = min(results, key=_unrest)
-    runs = calmest.race.runs
     return Network(
         name=max((result.race.network for result in results), key=len),
-        unreachable=runs[0].config.get(UNREACHABLE) or 0.0,
-        link_spread=statistics.median([run.link_spread for run in runs]),
+        link_spread=statistics.median([run.link_spread for run in calmest.race.runs]),
         round_s=calmest.entries[0].round_s,
         results=tuple(results),
     )
@@ -96,7 +88,7 @@ def _unrest(result: Result) -> tuple[bool, float]:
 
 def _difficulty(network: Network) -> tuple[float, float]:
     link_spread = round(network.link_spread, 1) if network.link_spread > 1 else 1.0
-    return network.unreachable, link_spread
+    return network.results[0].race.runs[0].config.get(UNREACHABLE) or 0.0, link_spread
 
 
 def _columns(cells: Sequence[Cell]) -> list[list[Cell]]:

@@ -11,10 +11,9 @@ import math
 import numpy as np
 from matplotlib.ticker import NullLocator, PercentFormatter
 
-from healmpi_analysis.contest.figure import looks_of_entries
 from healmpi_analysis.contest.results import Contest
 from healmpi_analysis.figures.picture import Picture
-from healmpi_analysis.figures.style import new_figure
+from healmpi_analysis.figures.style import looks_of, new_figure
 from healmpi_analysis.formatting import plural
 
 _MARGIN = 1.25
@@ -37,7 +36,7 @@ def profile_picture(contest: Contest) -> Picture:
     factors = {name: np.sort(values) for name, values in slowdowns(contest).items()}
     end = _MARGIN * max(values[values < math.inf].max(initial=2) for values in factors.values())
     races = len(contest.judged)
-    looks = looks_of_entries(contest)
+    looks = looks_of([entry.group for entry in contest.entries])
     figure = new_figure(max(3.6, 0.22 * len(factors)), width_in=8)
     axes = figure.subplots()
 

@@ -1,5 +1,6 @@
-"""Find who is first in each race, and where HEAL stands. All verdicts are those of ratios.py.
+"""Find who is first in each race, and where the subject stands. All verdicts are those of ratios.py.
 
+The *subject* is the algorithm that a report is about, and all others are its opponents.
 A run that does not reach the target is censored: its length is a lower bound of its time.
 """
 
@@ -7,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -15,43 +16,35 @@ import numpy as np
 
 from healmpi_analysis import metrics, ratios, statistics
 from healmpi_analysis.contest.races import Race, races_of
-from healmpi_analysis.groups import Group, Task, known_algorithms
+from healmpi_analysis.groups import Group, Task, known_algorithms, name_of
 from healmpi_analysis.records import Record
 from healmpi_analysis.results import caveats
 from healmpi_analysis.results.scores import StoredScore
-from healmpi_analysis.statistics import FEWEST_SEEDS
 
 # Why the first of a race has not won it.
 FEW = "too few seeds"
 SHORT = "runs too short"
-TIED = "tie"
-WIDE = "interval includes 1"
-NOBODY = "nobody reaches it"
 
 
-class Finish(NamedTuple):
-    """How one run did until the target or, if it missed that, until its end.
-
-    - bytes: sent by all nodes
-    - rounds: see metrics.rounds_until
-    """
-
-    seed: int
-    time: ratios.Time
-    bytes: float
-    rounds: float
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Entry:
-    """One algorithm in one race, with a Finish for each seed. Numbers but `mean_s` are medians.
+    """One algorithm in one race. The numbers are medians over the seeds.
 
+    - arrives: whether more than half of the seeds reached the target
+    - least_s, bytes, rounds: until the target; lower bounds if the entry does not arrive
+    - round_s: the length of a round or, if rounds were not recorded, of a cycle
     - final: the main score at the end; nan if the runs end at their goal
     - kept: share of the training steps that ended up in a common model; nan if not recorded
     """
 
     group: Group
-    finishes: tuple[Finish, ...]
+    is_subject: bool
+    by_seed: dict[int, ratios.Time]
+    arrives: bool
+    least_s: float
+    bytes: float
+    rounds: float
+    round_s: float
     final: float
     kept: float
 
@@ -60,17 +53,13 @@ class Entry:
         return self.group.variant
 
     @property
-    def is_heal(self) -> bool:
-        return bool(known_algorithms().get(self.group.runs[0].algorithm, {}).get("is_heal"))
-
-    @property
     def times(self) -> list[float]:
         """The seconds of each seed; infinite for a miss."""
         return [math.inf if time.is_missed else time.seconds for time in self.by_seed.values()]
 
     @property
-    def by_seed(self) -> dict[int, ratios.Time]:
-        return {finish.seed: finish.time for finish in self.finishes}
+    def seconds(self) -> float:
+        return self.least_s if self.arrives else math.inf
 
     @property
     def mean_s(self) -> float:
@@ -85,52 +74,6 @@ class Entry:
     def reached(self) -> int:
         """Number of seeds that reached the target."""
         return sum(map(math.isfinite, self.times))
-
-    @property
-    def seconds(self) -> float:
-        """Infinite unless more than half of the seeds reached the target."""
-        return _median(self.times)
-
-    @property
-    def arrives(self) -> bool:
-        return math.isfinite(self.seconds)
-
-    @property
-    def least_s(self) -> float:
-        """The time or, if that is infinite, its lower bound."""
-        return (
-            self.seconds
-            if self.arrives
-            else _median(finish.time.seconds for finish in self.finishes)
-        )
-
-    @property
-    def bytes(self) -> float:
-        """Bytes until the target; a lower bound if the entry does not arrive."""
-        return self._until_target([finish.bytes for finish in self.finishes])
-
-    @property
-    def rounds(self) -> float:
-        """Rounds until the target, likewise; nan if they were not recorded."""
-        return self._until_target([finish.rounds for finish in self.finishes])
-
-    @property
-    def round_s(self) -> float:
-        """The length of a round or, if rounds were not recorded, of a cycle."""
-        lengths = [
-            finish.time.seconds / finish.rounds for finish in self.finishes if finish.rounds > 0
-        ]
-        return _median(lengths or self.group.runs[0].series["seconds"])
-
-    def _until_target(self, amounts: Sequence[float]) -> float:
-        if not self.arrives:
-            return _median(amounts)
-        return _median(np.where(np.isfinite(self.times), amounts, math.inf))
-
-
-def _median(values: Iterable[float]) -> float:
-    """Infinite values count, unlike in statistics.median."""
-    return float(np.median(list(values)))
 
 
 class Duel(NamedTuple):
@@ -154,14 +97,15 @@ def duel_of(entry: Entry, opponents: Sequence[Entry]) -> Duel:
     return Duel(entry, best, ratio)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Result:
     """The result of a race.
 
     - target: the value of the main score, as text
     - entries: two or more, the fastest first
     - lead: of the first against all others; None if nobody arrives
-    - heal: the variant that stands for HEAL
+    - subject: the variant that stands for the subject
+    - duel: of that variant against all opponents; None if the race lacks one of the two
     """
 
     race: Race
@@ -169,7 +113,8 @@ class Result:
     target: str
     entries: tuple[Entry, ...]
     lead: Duel | None
-    heal: Entry | None = None
+    subject: Entry | None = None
+    duel: Duel | None = None
 
     @property
     def withheld(self) -> str:
@@ -180,45 +125,40 @@ class Result:
     def unclear(self) -> str:
         """Why the first has not won; '' if it has."""
         if self.lead is None:
-            return NOBODY
+            return "nobody reaches it"
         ratio = self.lead.ratio
-        if ratio.withheld:
-            return caveats.NO_VERDICT
-        if ratio.verdict == ratios.WINS:
-            return ""
-        if ratio.verdict == ratios.TIES:
-            return TIED
-        if ratio.pairs < FEWEST_SEEDS:
+        if ratio.verdict != ratios.UNDECIDED:
+            return {ratios.WINS: "", ratios.TIES: "tie"}.get(ratio.verdict, ratio.verdict)
+        if ratio.pairs < statistics.FEWEST_SEEDS:
             return FEW
-        return SHORT if ratio.has_misses else WIDE
+        return SHORT if ratio.has_misses else "interval includes 1"
 
     @property
     def variants(self) -> list[Entry]:
-        """The variants of HEAL, the fastest first."""
-        return [entry for entry in self.entries if entry.is_heal]
+        """The variants of the subject, the fastest first."""
+        return [entry for entry in self.entries if entry.is_subject]
 
     @property
     def opponents(self) -> list[Entry]:
-        return [entry for entry in self.entries if not entry.is_heal]
-
-    @property
-    def duel(self) -> Duel | None:
-        """HEAL against its best opponent; None if the race lacks one of the two."""
-        return duel_of(self.heal, self.opponents) if self.heal and self.opponents else None
+        return [entry for entry in self.entries if not entry.is_subject]
 
     @property
     def standing(self) -> str:
-        """The verdict of that duel, or ''."""
-        duel = self.duel
-        return duel.ratio.verdict if duel else ""
+        """The verdict on the subject, or ''."""
+        return self.duel.ratio.verdict if self.duel else ""
 
 
 @dataclass(frozen=True, slots=True)
 class Contest:
-    """All results. alone: number of races that are left out because they have one entry."""
+    """All results.
+
+    - alone: number of races that are left out because they have one entry
+    - subject: the name of the subject
+    """
 
     results: tuple[Result, ...]
     alone: int
+    subject: str
 
     @property
     def entries(self) -> list[Entry]:
@@ -231,53 +171,61 @@ class Contest:
 
     @property
     def withheld(self) -> list[str]:
-        """Each reason for which a race, or HEAL in it, has no verdict."""
+        """Each reason for which a race, or the subject in it, has no verdict."""
         duels = [duel for result in self.results for duel in (result.lead, result.duel) if duel]
         return list(dict.fromkeys(duel.ratio.withheld for duel in duels if duel.ratio.withheld))
 
 
-def contest_of(tasks: Sequence[Task]) -> Contest | None:
-    """Return None unless several algorithms ran in the same race, and it has a target."""
-    races = [race for task in tasks for race in races_of(task) if _goals(race)]
-    if all(len({one.runs[0].algorithm for one in race.groups}) < 2 for race in races):
-        return None
-    results = [_result(race) for race in races if len(race.groups) > 1]
-    return Contest(_with_heal(results), len(races) - len(results))
+def is_heal(run: Record) -> bool:
+    """Whether a run uses one of the variants of HEAL."""
+    return bool(known_algorithms().get(run.algorithm, {}).get("is_heal"))
 
 
-def _with_heal(results: Sequence[Result]) -> tuple[Result, ...]:
-    """Let the variant that is most often HEAL's fastest stand for it wherever it ran.
+def contest_of(
+    tasks: Sequence[Task], subject: Callable[[Record], bool] = is_heal
+) -> Contest | None:
+    """Return None unless several algorithms ran in the same race, and it has a target.
 
-    The best variant of each race would give HEAL several tries in each.
+    subject: says whether a run belongs to the subject.
     """
-    firsts = Counter(
-        result.variants[0].name
-        for result in results
-        if result.variants and result.variants[0].arrives
-    )
-    return tuple(
-        replace(
-            result, heal=max(result.variants, key=lambda entry: firsts[entry.name], default=None)
-        )
-        for result in results
-    )
+    races = [race for task in tasks for race in races_of(task) if _goals(race)]
+    if all(len({name_of(run) for run in race.runs}) < 2 for race in races):
+        return None
+    results = [_result(race, subject) for race in races if len(race.groups) > 1]
+    names = {name_of(entry.group.runs[0]) for result in results for entry in result.variants}
+    name = "HEAL" if subject is is_heal else " or ".join(sorted(names))
+    return Contest(tuple(_with_duels(results)), len(races) - len(results), name)
+
+
+def _with_duels(results: Sequence[Result]) -> list[Result]:
+    """Let the variant that is most often the subject's fastest stand for it wherever it ran.
+
+    The best variant of each race would give the subject several tries in each.
+    """
+    fastest = [result.variants[0] for result in results if result.variants]
+    firsts = Counter(entry.name for entry in fastest if entry.arrives)
+    completed = []
+    for result in results:
+        subject = max(result.variants, key=lambda entry: firsts[entry.name], default=None)
+        duel = duel_of(subject, result.opponents) if subject and result.opponents else None
+        completed.append(replace(result, subject=subject, duel=duel))
+    return completed
 
 
 def _goals(race: Race) -> list[str]:
     """Return the values of task.goals or else the usual goals, the most difficult first."""
-    runs = [group.runs[0] for group in race.groups]
-    given = {
-        f"{one:g}" for run in runs for one in run.facts.config.get("task", {}).get("goals", ())
-    }
+    runs = race.runs
+    tasks = [run.facts.config.get("task", {}) for run in runs]
+    given = {f"{goal:g}" for task in tasks for goal in task.get("goals", ())}
     return sorted(given or runs[0].facts.goals, key=float, reverse=runs[0].score.higher_is_better)
 
 
-def _result(race: Race) -> Result:
+def _result(race: Race, subject: Callable[[Record], bool]) -> Result:
     """The target is the most difficult goal at which an entry arrives, or else the easiest."""
-    score = race.groups[0].runs[0].score
+    score = race.runs[0].score
     for goal in _goals(race):
-        entries = [_entry(group, float(goal)) for group in race.groups]
-        if any(one.arrives for one in entries):
+        entries = [_entry(group, float(goal), subject(group.runs[0])) for group in race.groups]
+        if any(entry.arrives for entry in entries):
             break
 
     def order(entry: Entry) -> tuple[float, float]:
@@ -292,16 +240,30 @@ def _result(race: Race) -> Result:
     return Result(race, score, goal, (first, *others), lead)
 
 
-def _entry(group: Group, target: float) -> Entry:
+def _entry(group: Group, target: float, is_subject: bool) -> Entry:
     runs = [run for run in group.one_of_each_seed if len(run.main)]
-    finishes = tuple(_finish(run, target) for run in runs)
-    kept = statistics.median([metrics.kept_share(run) for run in runs])
-    final = math.nan if runs[0].ends_at_goal else _median(map(metrics.final_score, runs))
-    return Entry(group, finishes, final, kept)
+    by_seed = {run.seed: metrics.time_to(run, target) for run in runs}
+    seconds = np.array([time.seconds for time in by_seed.values()])
+    is_missed = np.array([time.is_missed for time in by_seed.values()])
+    arrives = bool(is_missed.mean() < 0.5)
+    # A run that misses the target counts until its last cycle.
+    ends = [(run, np.fmin(metrics.cycles_to(run, target), run.cycles[-1])) for run in runs]
+    rounds = np.array([metrics.rounds_until(run, cycle) for run, cycle in ends])
+    lengths_s = seconds[rounds > 0] / rounds[rounds > 0]
+    finals = [math.nan if run.ends_at_goal else metrics.final_score(run) for run in runs]
 
+    def until_target(amounts: Sequence[float] | np.ndarray) -> float:
+        return float(np.median(np.where(is_missed & arrives, math.inf, amounts)))
 
-def _finish(run: Record, target: float) -> Finish:
-    time = metrics.time_to(run, target)
-    cycle = run.cycles[-1] if time.is_missed else metrics.cycles_to(run, target)
-    sent = float(metrics.link_bytes(run)[cycle])
-    return Finish(run.seed, time, sent, metrics.rounds_until(run, cycle))
+    return Entry(
+        group=group,
+        is_subject=is_subject,
+        by_seed=by_seed,
+        arrives=arrives,
+        least_s=until_target(seconds),
+        bytes=until_target([metrics.link_bytes(run)[cycle] for run, cycle in ends]),
+        rounds=until_target(rounds),
+        round_s=float(np.median(lengths_s if lengths_s.size else runs[0].series["seconds"])),
+        final=float(np.median(finals)),
+        kept=statistics.median([metrics.kept_share(run) for run in runs]),
+    )
