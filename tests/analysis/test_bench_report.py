@@ -12,8 +12,8 @@ pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed"
 
 from healmpi_analysis.bench import case_table
 from healmpi_analysis.bench.figure import figures
-from healmpi_analysis.bench.reading import library, panels, read, read_all
-from healmpi_analysis.bench.sentences import sentence
+from healmpi_analysis.bench.reading import cases_of, library, panels, read, read_all
+from healmpi_analysis.bench.sentences import about, sentence
 from healmpi_analysis.cli import main
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.formatting import binary, short
@@ -44,19 +44,16 @@ def test_all_values_of_a_case_have_the_same_unit(tmp_path):
     assert cases["over"].tolist() == [2.0, 2.0]
 
 
-def test_a_sentence_gives_the_latency_and_the_size_from_which_the_bound_is_close(tmp_path):
+def test_the_table_gives_the_latency_the_rate_and_their_ratios_to_the_bound(tmp_path):
     benches = [read(write(tmp_path / "a.h5", messages()))]
-    # 32 KiB: (1 us + 3.28 us) / (0.5 us + 2.62 us) = 1.37; 4 KiB: 1.41 / 0.83 = 1.7.
-    assert sentence("latency", benches) == (
-        "latency: 8 B take 1.00 us, 2.0 times the lower bound; from 32 KiB on at most 1.4 times."
-    )
-    # 16 MiB reach nearly 10 GB/s. Half of it is reached at 10 kB, which take as long as the
-    # latency.
-    expected = (
-        "bandwidth: at most 9,994 MB/s, with 16 MiB, 80 % of the maximum; half of it or more "
-        "from 32 KiB on."
-    )
-    assert sentence("bandwidth", benches) == expected
+    rows = case_table("cases", "Cases", cases_of(benches), False).rows()
+    shown = {(row[1], row[4].split()[-1]): (row[4].split()[0], row[8]) for row in rows}
+    assert shown["8 B", "us"] == ("1.00", "2.0")
+    # (1 us + 3.28 us) / (0.5 us + 2.62 us) = 1.37
+    assert shown["32 KiB", "us"] == ("4.28", "1.4")
+    # Nearly 10 GB/s, where a copy has 12.5.
+    assert shown["16 MiB", "MB/s"] == ("9,994", "1.3")
+    assert sentence("latency", benches) == "", "there is nothing to compare"
 
 
 def test_variants_and_files_are_compared_over_their_common_cases(tmp_path):
@@ -64,16 +61,16 @@ def test_variants_and_files_are_compared_over_their_common_cases(tmp_path):
     benches = read_all(
         [write(tmp_path / "a.h5", groups()), write(tmp_path / "b.h5", slow, mpi=MPICH)]
     )
-    assert sentence("sparse", benches[:1]) == (
-        "sparse (consensus, 4 ranks): 1 message takes 60.0 us, 3.0 times the lower bound; 3 "
-        "messages take 180 us, 3.0 times; alltoallv takes 0.50 times as long."
+    assert (
+        sentence("sparse", benches[:1])
+        == "sparse: alltoallv takes 0.50 times as long as consensus."
     )
     assert sentence("sparse", benches).endswith(
-        "MPICH 5.0.2 takes 1.0 times as long (median of 8 cases, 1.0 to 3.0)."
+        "MPICH 5.0.2 takes 1.0 times as long as Open MPI v5.0.11 (median of 8 cases, 1.0 to 3.0)."
     )
 
 
-def test_variants_that_do_different_work_have_their_own_bounds(tmp_path):
+def test_variants_that_do_different_work_are_compared_only_with_their_bounds(tmp_path):
     """Training takes 1 ms alone and 1.2 ms with a message. One variant was measured faster than its
     bound.
     """
@@ -86,10 +83,7 @@ def test_variants_that_do_different_work_have_their_own_bounds(tmp_path):
         case("overlap", variant, seconds, bytes=2**20, bound_s=bound_s)
         for variant, seconds, bound_s in variants
     ]
-    assert sentence("overlap", [read(write(tmp_path / "a.h5", cases))]) == (
-        "overlap: left alone with 1 MiB takes 1,200 us, 1.2 times the lower bound; looked "
-        "after with 1 MiB takes 500 us, better than its bound."
-    )
+    assert sentence("overlap", [read(write(tmp_path / "a.h5", cases))]) == ""
     table = case_table("cases", "Cases", read(tmp_path / "a.h5").cases.assign(file="a"), False)
     assert table.files()["md"].count("(the bound is too high)") == 1
 
@@ -106,7 +100,6 @@ def test_panels_differ_in_ranks_and_not_in_the_length_of_bursts(tmp_path):
 def test_an_empty_message_has_a_place_on_the_logarithmic_axis(tmp_path):
     cases = [case("latency", "host", 1e-6, bytes=size) for size in (0, 1, 2, 4)] + messages()
     benches = [read(write(tmp_path / "a.h5", cases))]
-    assert sentence("latency", benches).startswith("latency: 0 B take 1.00 us")
     (picture,) = figures("latency", "Latency", benches)
     axes = picture.figure.axes[0]
     assert axes.get_xticklabels()[0].get_text() == "0 B" and 0 < axes.get_xticks()[0] < 1
@@ -127,7 +120,7 @@ def test_invalid_cases_are_left_out_of_sentences_and_figures(tmp_path):
         )
     ]
     assert benches[0].reasons == ("latency: a byte flipped", "and more")
-    assert sentence("latency", benches).startswith("latency: 64 B take")
+    assert about(benches[0]).endswith("Left out of figures and ratios: 1 invalid case.")
     (picture,) = figures("latency", "Latency", benches)
     assert picture.frame["bytes"].min() == 64 and len(picture.frame) == 7
     broken = [one | {"valid": False} for one in messages()]

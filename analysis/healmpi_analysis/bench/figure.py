@@ -14,7 +14,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import NullLocator
 
-from healmpi_analysis.bench.reading import KEY, Bench, Panel, panels
+from healmpi_analysis.bench.reading import KEY, Bench, Panel, cases_of, panels
 from healmpi_analysis.figures import style
 from healmpi_analysis.figures.picture import Picture, pictures
 from healmpi_analysis.formatting import binary
@@ -23,22 +23,18 @@ MOST_PANELS = 6
 TICKS = {1: 6, 2: 3}
 """Largest number of ticks, by the number of panels next to each other."""
 AXES = {"bytes": "bytes of a message", "ranks": "ranks", "degree": "messages"}
-BOUND = "bound"
 DRAWN = ["figure", "low", "high", "p95", "p99", "least"]
 """Columns that have the same unit as the column `figure`."""
 
 
 def figures(benchmark: str, title: str, benches: Sequence[Bench]) -> Iterator[Picture]:
     """Draw the figures of one benchmark; none if it has no valid case."""
-    cases = pd.concat([one.sound.assign(file=one.name) for one in benches], ignore_index=True)
-    cases = cases[(cases["benchmark"] == benchmark) & (cases["figure"] > 0)]
+    cases = cases_of(benches).query("valid and benchmark == @benchmark and figure > 0")
     if cases.empty:
         return iter(())
-    if len(benches) > 1:
-        series, apart, names = "file", ["variant"], [one.name for one in benches]
-    else:
-        series, apart, names = "variant", [], cases["variant"].unique().tolist()
-    looks = style.Palette(names)
+    series = "file" if len(benches) > 1 else "variant"
+    apart = ["variant"] if len(benches) > 1 else []
+    looks = style.Palette([bench.name for bench in benches] if apart else cases["variant"])
 
     def drawn(piece: Sequence[Panel]) -> Picture:
         frame = pd.concat([panel.cases for panel in piece])[["file", *KEY, "unit", *DRAWN]]
@@ -60,14 +56,21 @@ def _figure(piece: Sequence[Panel], series: str, looks: style.Palette) -> Figure
     legend_in = 0.16 * (len(names) + 1) + 0.4
     figure, grid, columns = style.grid(len(piece), (2.7, 2.1), legend_in, sharey=len(units) == 1)
     places = _places(piece)
+    ticks = _ticks(places, TICKS[columns])
+    labels = [binary(tick) if piece[0].across == "bytes" else str(tick) for tick in ticks]
     for index, (axes, panel) in enumerate(zip(grid, piece, strict=True)):
         for name, mine in panel.cases.groupby(series, sort=False):
             _line(axes, mine[panel.across].map(places), mine, str(name), looks[str(name)])
         axes.set_title(style.wrapped(panel.title, 34 if columns > 1 else 60))
         if index % columns == 0 or len(units) > 1:
             axes.set_ylabel(f"{panel.cases['unit'].iloc[0]}, logarithmic")
+        axes.set(xscale="log", yscale="log")
+        axes.set_xticks([places[tick] for tick in ticks], labels)
+        axes.xaxis.set_minor_locator(NullLocator())
+        on_this_scale = piece if len(units) == 1 else [panel]
+        drawn = pd.concat([other.cases[DRAWN] for other in on_this_scale])
+        style.few_numbers(axes.yaxis, drawn.min(axis=None), drawn.max(axis=None))
     style.label_below(grid, columns, f"{AXES[piece[0].across]}, logarithmic")
-    _scale(grid, piece, places, shared=len(units) == 1)
     style.legend_below(figure, grid, columns=0)
     return figure
 
@@ -83,7 +86,7 @@ def _line(axes: Axes, x: pd.Series, cases: pd.DataFrame, name: str, look: style.
     if cases["least"].notna().any():
         dots: dict[str, Any] = {"linewidth": 1.1, "linestyle": (0, (1, 1.6))}
         dots |= {"marker": "_", "markersize": 6, "color": look.colour}
-        axes.plot(x, cases["least"], label=BOUND, **dots)
+        axes.plot(x, cases["least"], label="bound", **dots)
 
 
 def _places(piece: Sequence[Panel]) -> dict[int, float]:
@@ -106,20 +109,3 @@ def _ticks(places: dict[int, float], most: int) -> list[int]:
         if places[value] >= factor * places[chosen[-1]]:
             chosen.append(value)
     return chosen
-
-
-def _scale(
-    grid: Sequence[Axes], piece: Sequence[Panel], places: dict[int, float], *, shared: bool
-) -> None:
-    """Set axes and ticks.
-
-    Ticks are measured values. shared: all panels have the same vertical axis.
-    """
-    chosen = _ticks(places, TICKS[min(2, len(piece))])
-    labels = [binary(value) if piece[0].across == "bytes" else str(value) for value in chosen]
-    for axes, panel in zip(grid, piece, strict=True):
-        axes.set(xscale="log", yscale="log")
-        axes.set_xticks([places[value] for value in chosen], labels)
-        axes.xaxis.set_minor_locator(NullLocator())
-        drawn = pd.concat([one.cases for one in (piece if shared else [panel])])[DRAWN]
-        style.few_numbers(axes.yaxis, drawn.min(axis=None), drawn.max(axis=None))

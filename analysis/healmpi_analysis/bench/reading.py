@@ -44,7 +44,7 @@ KEY = ["benchmark", "variant", *FIELDS]
 class Bench:
     """One file.
 
-    - name: used on the page (see `named`)
+    - name: used on the page (see `read_all`)
     - facts: the root attributes
     - cases: one row per case, with the columns of /cases. low, high, p95, p99 and least (the bound)
       are in the unit of `figure`. `over` is the median time divided by the time of the bound; nan
@@ -59,11 +59,6 @@ class Bench:
     facts: dict[str, Any]
     cases: pd.DataFrame
 
-    @property
-    def sound(self) -> pd.DataFrame:
-        """The valid cases, which are used in figures and sentences."""
-        return self.cases[self.cases["valid"]]
-
 
 def read(path: Path) -> Bench:
     """Read a file. Raises AnalysisError if it does not exist, is damaged, or has another format."""
@@ -75,25 +70,25 @@ def read(path: Path) -> Bench:
         if facts["verdict"] not in ("VALID", "INVALID"):
             raise ValueError(f"its verdict is {facts['verdict']!r}")
         reasons, warnings = (_lines(file.facts[name]) for name in ("reasons", "warnings"))
-        numbers = (*MEASURED, *(NETWORK if "network_between" in facts else ()))
-        facts |= {name: _number(facts, name) for name in numbers}
-        facts["started"] = text(facts["started"])
+        for name in MEASURED + NETWORK if "network_between" in facts else MEASURED:
+            if not np.isfinite(float(facts[name])) or facts[name] < 0:
+                raise ValueError(f"its {name} is {facts[name]!r}")
     return Bench(path, path.stem, facts["verdict"] == "VALID", reasons, warnings, facts, cases)
 
 
 def read_all(paths: Sequence[Path]) -> list[Bench]:
-    """Read all files and give them unique names. Raises AnalysisError."""
-    return named([read(path) for path in paths])
+    """Read all files, and name them by MPI library, file name or path. Raises AnalysisError."""
+    benches = [read(path) for path in paths]
+    for names in (map(library, benches), (path.stem for path in paths), map(str, paths)):
+        named = dict(zip(names, benches, strict=True))
+        if len(named) == len(benches):
+            return [replace(bench, name=name) for name, bench in named.items()]
+    raise AnalysisError(f"{paths[0] if len(paths) == 2 else 'a file'} is given more than once")
 
 
-def named(benches: Sequence[Bench]) -> list[Bench]:
-    """Give the files unique names: the MPI library, else the file name, else the whole path."""
-    for name in (lambda one: library(one), lambda one: one.path.stem, lambda one: str(one.path)):
-        names = [name(one) for one in benches]
-        if len(set(names)) == len(names):
-            return [replace(one, name=name) for one, name in zip(benches, names, strict=True)]
-    which = benches[0].path if len(benches) == 2 else "a file"
-    raise AnalysisError(f"{which} is given more than once")
+def cases_of(benches: Sequence[Bench]) -> pd.DataFrame:
+    """Return the cases of all files, with the name of each in the column `file`."""
+    return pd.concat([bench.cases.assign(file=bench.name) for bench in benches], ignore_index=True)
 
 
 def library(bench: Bench) -> str:
@@ -101,16 +96,6 @@ def library(bench: Bench) -> str:
     whole = " ".join(str(bench.facts.get("mpi", "")).split())
     short = re.match(r"\D*\d[\w.]*", whole)
     return short.group().replace("Version: ", "") if short else whole or "MPI"
-
-
-def _number(facts: dict[str, Any], name: str) -> float:
-    """Return a number that must be finite and not negative.
-
-    Raises errors that damage_of converts.
-    """
-    if not np.isfinite(float(facts[name])) or facts[name] < 0:
-        raise ValueError(f"its {name} is {facts[name]!r}")
-    return facts[name]
 
 
 def _lines(value: Any) -> tuple[str, ...]:
@@ -140,7 +125,7 @@ def _cases(stored: dict[str, np.ndarray]) -> pd.DataFrame:
     return frame
 
 
-# Panels of figures and sentences.
+# Panels of figures.
 
 
 class Panel(NamedTuple):
@@ -159,11 +144,9 @@ def panels(cases: pd.DataFrame, apart: Sequence[str] = ()) -> list[Panel]:
 
     apart: further columns that separate panels, such as the variant.
     """
-    across = max(
-        [name for name in FIELDS if any(applies(name, one) for one in cases.to_dict("records"))]
-        or ["ranks"],
-        key=lambda name: cases[name].nunique(),
-    )
+    rows = cases.to_dict("records")
+    fields = [name for name in FIELDS if any(applies(name, row) for row in rows)]
+    across = max(fields, key=lambda name: cases[name].nunique(), default="ranks")
     # In a burst, the number of messages depends on their size, so it does not separate panels.
     several = cases.groupby(across)[[name for name in FIELDS if name != across]].nunique() > 1
     others = several.columns[several.any()]
