@@ -11,6 +11,7 @@ published-comments.md has the explanations.
 
 from __future__ import annotations
 
+import textwrap
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,28 +19,18 @@ from importlib import resources
 from pathlib import Path
 
 from healmpi_analysis.errors import AnalysisError
-from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.formatting import plural
+from healmpi_analysis.published import measures, overlays, tables
 from healmpi_analysis.published.claims import claims, in_detail
 from healmpi_analysis.published.figure import glance
-from healmpi_analysis.published.measures import Taken, take
-from healmpi_analysis.published.overlays import cycles_until_hubs, last_cycle
-from healmpi_analysis.published.runs import Library, from_csv, merged, read_csv, to_csv
-from healmpi_analysis.published.tables import (
-    churn,
-    crashes,
-    death,
-    fault_free,
-    hub_sweep,
-    models_sent,
-    variants,
-)
+from healmpi_analysis.published.runs import Library, Run, from_csv, merged, read_csv, to_csv
 from healmpi_analysis.records import Reading, read_all, without_damaged
 
-ROWS, PAGE = "runs.csv", "reproduction"
-"""The file with all runs, and the default name of the page."""
+ROWS = "runs.csv"
 
-SECTIONS = (fault_free, variants, models_sent, crashes, death, churn, hub_sweep, in_detail)
+SECTIONS = (
+    tables.fault_free, tables.variants, tables.models_sent, tables.crashes, tables.death, tables.churn, tables.hub_sweep, in_detail,
+)  # fmt: skip
 """Functions that write the sections of a page. They are called for each learning task."""
 
 
@@ -74,93 +65,80 @@ def make_pages(places: Sequence[Path], folder: Path | None = None, *, quiet: boo
     """
     data = tomllib.loads(_shipped("published.toml"))
     known = [] if folder is None else read_csv(folder / ROWS)
-    taken = _taken(places, data, quiet) if places else Taken([], [], bool(known))
-    if not taken.valid:
-        where = ", ".join(map(str, places)) or str(folder)
-        raise AnalysisError(
-            f"there is no VALID run in {where} ({(taken.left_out or ['nothing was read'])[0]})"
-        )
-    rows = to_csv(merged(known, taken.runs))
+    runs: list[Run] = []
+    left_out: list[str] = []
+    if places:
+        reading = read_all(places, quiet=quiet)
+        runs, left_out = without_damaged(reading, lambda sound: _taken(sound, data, places))
+    elif not known:
+        raise AnalysisError(f"there is no VALID run in {folder} (nothing was read)")
+    rows = to_csv(merged(known, runs))
     # Use the rounded numbers of the rows, so that the pages are the same without the results files.
     library = Library(from_csv(rows), data)
-    page = folder.name if folder else PAGE
-    picture = glance(library)
-    files = {"claims.md": _claims_page(library, page, picture).encode()}
-    files |= {
-        f"{name}.md": _part(library, name, page).encode()
-        for name in data["parts"]
-        if library.of_part(name)
-    }
-    files[ROWS] = rows.encode()
-    if picture is not None:
+    page = folder.name if folder else "reproduction"
+    files = {}
+    texts = ["# Claims and verdicts", data["claims_introduction"].format(page=page)]
+    texts += [claims(library), data["verdicts"]]
+    if picture := glance(library):
         files[f"{picture.name}.png"] = picture.png()
-    text = _main_page(library, page, _shipped("published-comments.md"))
-    return Pages(text, files, len(taken.runs), len(library.runs), taken.left_out)
+        image = f"![{picture.title}]({picture.name}.png)"
+        texts += [f"## {data['glance']['heading']}", image, picture.caption]
+    files["claims.md"] = f"{tables.paragraphs(*texts)}\n".encode()
+    parts = [name for name in data["parts"] if library.of_part(name)]
+    files |= {f"{name}.md": _part(library, name, page).encode() for name in parts}
+    files[ROWS] = rows.encode()
+    return Pages(_main_page(library, page), files, len(runs), len(library.runs), left_out)
 
 
-def _taken(places: Sequence[Path], data: dict, quiet: bool) -> Taken:
-    """Read the runs, each once."""
+def _taken(reading: Reading, data: dict, places: Sequence[Path]) -> tuple[list[Run], list[str]]:
+    """Return the runs of published experiments, and a sentence on each other. Raises AnalysisError.
 
-    def chosen(reading: Reading) -> Taken:
-        taken = take(reading.records, data)
-        return Taken(merged([], taken.runs), reading.left_out() + taken.left_out, taken.valid)
-
-    return without_damaged(read_all(places, quiet=quiet), chosen)
+    Of two runs that differ only in how often they were evaluated, the more detailed one is kept.
+    """
+    runs = []
+    left_out = reading.left_out()
+    for record in sorted(reading.records, key=lambda record: len(record.accuracy)):
+        if reason := measures.why_left_out(record, data):
+            left_out.append(f"{record.path} {reason}")
+        else:
+            runs.append(measures.run_of(record, data))
+    if not any(record.valid for record in reading.records):
+        reason = left_out[0] if left_out else "nothing was read"
+        raise AnalysisError(f"there is no VALID run in {', '.join(map(str, places))} ({reason})")
+    return merged([], runs), left_out
 
 
 def _shipped(name: str) -> str:
     return resources.files("healmpi_analysis").joinpath(name).read_text(encoding="utf-8")
 
 
-def _main_page(library: Library, folder: str, comments: str) -> str:
-    """Return the main page as Markdown.
-
-    - folder: location of the other pages
-    - comments: explanations, in which {folder} is replaced
-    """
-    data = library.data
-    parts = [
-        f"- [{one['title']}]({folder}/{name}.md): {plural(len(runs), 'run')}"
-        for name, one in data["parts"].items()
+def _main_page(library: Library, folder: str) -> str:
+    """Return the main page as Markdown. folder: location of the other pages."""
+    links = [
+        f"- [{part['title']}]({folder}/{name}.md): {plural(len(runs), 'run')}"
+        for name, part in library.data["parts"].items()
         if (runs := library.of_part(name))
     ]
-    introduction = data["introduction"].format(
-        runs=plural(len(library.runs), "run"), parts="\n".join(parts), folder=folder
+    introduction = library.data["introduction"].format(
+        runs=plural(len(library.runs), "run"), parts="\n".join(links), folder=folder
     )
-    explanations = comments.rstrip().replace("{folder}", folder)
-    return f"# Published and measured\n\n{introduction.strip()}\n\n{explanations}\n"
-
-
-def _claims_page(library: Library, page: str, picture: Picture | None) -> str:
-    """Return the page with the verdicts and the figure. page: name of the main page."""
-    data = library.data
-    lines = ["# Claims and verdicts", "", data["claims_introduction"].format(page=page), ""]
-    lines += [*claims(library), data["verdicts"].strip()]
-    if picture is not None:
-        lines += ["", f"## {data['glance']['heading']}", ""]
-        lines += [f"![{picture.title}]({picture.name}.png)", "", picture.caption]
-    return "\n".join(lines) + "\n"
+    explanations = _shipped("published-comments.md").replace("{folder}", folder)
+    return tables.paragraphs("# Published and measured", introduction, explanations) + "\n"
 
 
 def _part(library: Library, name: str, page: str) -> str:
-    """Return the page of a data set or overlay.
-
-    - name: its key in published.toml
-    - page: name of the main page
-    """
+    """Return the page of a data set or overlay. page: name of the main page."""
     data = library.data["parts"][name]
     introduction = library.data["part_introduction"].format(
         runs=plural(len(library.of_part(name)), "run"),
         page=page,
         text=data.get("text", library.data["part_text"]).strip(),
     )
-    commands = ["    " + line for line in data["commands"].strip().splitlines()]
+    commands = textwrap.indent(data["commands"], "    ")
+    tasks = data["tasks"]
+    if library.data["tasks"][tasks[0]].get("overlay"):
+        sections = [overlays.cycles_until_hubs(library, tasks), overlays.last_cycle(library, tasks)]
+    else:
+        sections = [write(library, task) for task in tasks for write in SECTIONS]
     title = f"# {data['title']}: published and measured"
-    lines = [title, "", introduction.strip(), "", *commands, ""]
-    overlays = [task for task in data["tasks"] if library.data["tasks"][task].get("overlay")]
-    if overlays:
-        lines += [*cycles_until_hubs(library, overlays), *last_cycle(library, overlays)]
-    for task in data["tasks"]:
-        if task not in overlays:
-            lines += [line for make in SECTIONS for line in make(library, task)]
-    return "\n".join(lines).rstrip() + "\n"
+    return tables.paragraphs(title, introduction, commands, *sections) + "\n"

@@ -8,13 +8,17 @@ from dataclasses import dataclass
 import numpy as np
 
 from healmpi_analysis import statistics
-from healmpi_analysis.formatting import DASH
-from healmpi_analysis.published.runs import Library, Run
-from healmpi_analysis.published.tables import section, table
+from healmpi_analysis.formatting import DASH, extent
+from healmpi_analysis.published.runs import Library
+from healmpi_analysis.published.tables import paragraphs, section, table
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
-HOLDS, FAILS = "**holds**", "**does not hold**"
+HOLDS = "**holds**"
+FAILS = "**does not hold**"
+
+_RESULT = ["verdict", "effect", "true if", "seeds", "runs"]
+"""Headings of the last columns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,121 +37,93 @@ class Effect:
             return HOLDS
         return FAILS if most < low or least > high else "undecided"
 
-    def text(self, digits: int, signed: bool) -> str:
-        """Format the mean and its interval."""
-        if not self.values:
-            return DASH
-        *bounds, kind = statistics.of_mean(self.values)
-        form = f"{'+' if signed else ''}.{digits}f"
-        texts = [f"{one:{form}}" for one in (statistics.mean(self.values), *bounds)]
+    def text(self, form: str) -> str:
+        """Format the mean and its interval. form: as in `format`."""
+        low, high, kind = statistics.of_mean(self.values)
+        mean = format(statistics.mean(self.values), form) if self.values else DASH
         if kind == statistics.INTERVAL:
-            return "{} [{}, {}]".format(*texts)
-        return f"{texts[0]} in all seeds" if kind else texts[0]
+            return f"{mean} [{low:{form}}, {high:{form}}]"
+        return f"{mean} in all seeds" if kind else mean
 
 
-_RESULT = ["verdict", "effect", "true if", "seeds", "runs"]
-"""Headings of the last columns."""
-
-
-def claims(library: Library) -> list[str]:
+def claims(library: Library) -> str:
     """Return how many claims hold, and a table with one row per claim and task."""
-    rows, verdicts = [], []
+    rows = []
+    verdicts = []
     for claim in library.data["claims"]:
-        effects = {
-            task: _effect(library, claim, task, _scenarios(claim, task) or [""])
-            for task in claim["tasks"]
-        }
-        effects = {task: one for task, one in effects.items() if one.values}
-        for task, effect in (effects or {"": Effect((), 0)}).items():
-            title = library.data["tasks"][task]["title"] if task else DASH
-            if remark := claim.get("remarks", {}).get(task):
-                title += f" ({remark})"
+        effects = {}
+        for task in claim["tasks"]:
+            effect = _effect(library, claim, task, _scenarios(claim, task) or [FAULT_FREE])
+            remark = claim.get("remarks", {}).get(task)
+            title = library.data["tasks"][task]["title"] + (f" ({remark})" if remark else "")
+            if effect.values:
+                effects[title] = effect
+        for title, effect in (effects or {DASH: Effect((), 0)}).items():
             rows.append([claim["text"], claim["published"], title, *_result(claim, effect)])
-        tested = [one for one in effects.values() if len(one.values) >= FEWEST_SEEDS]
-        if tested:
-            verdicts.append({one.verdict(*claim["range"]) for one in tested})
+        if tested := [effect for effect in effects.values() if len(effect.values) >= FEWEST_SEEDS]:
+            verdicts.append({effect.verdict(*claim["range"]) for effect in tested})
     tally = library.data["tally"].format(
         claims=len(verdicts), hold=verdicts.count({HOLDS}), fail=verdicts.count({FAILS})
     )
-    lines = table(["claim", "published", "data", *_RESULT], rows)
-    return [tally, "", *lines] if verdicts else lines
+    return paragraphs(
+        tally if verdicts else "", table(["claim", "published", "data", *_RESULT], rows)
+    )
 
 
-def in_detail(library: Library, task: str) -> list[str]:
+def in_detail(library: Library, task: str) -> str:
     """Return a table of claims about several faults, one row per fault."""
     rows = []
     for claim in library.data["claims"]:
         for scenario in _scenarios(claim, task) if task in claim["tasks"] else []:
             effect = _effect(library, claim, task, [scenario])
             if effect.values:
-                sides = [claim[side]["algorithm"] for side in ("of", "less") if side in claim]
+                sides = " - ".join(side["algorithm"] for side in _sides(claim))
                 measure = library.data["measures"][claim["measure"]]
-                rows.append([" - ".join(sides), scenario, measure, *_result(claim, effect)])
+                rows.append([sides, scenario, measure, *_result(claim, effect)])
     return section("Claims by fault", "", ["", "faults", "measure", *_RESULT], rows)
 
 
 def _scenarios(claim: dict, task: str) -> Sequence[str]:
-    """Return the fault scenarios over which a claim is averaged.
-
-    Empty if the claim involves no faults, or if its `of` and `less` name the scenario themselves.
-    """
+    """Return the faults over which a claim is averaged; none if its sides name their own."""
     return claim.get("scenarios_of", {}).get(task, claim.get("scenarios", []))
+
+
+def _sides(claim: dict) -> list[dict]:
+    """Return the options of the runs that are measured, and of those that are subtracted."""
+    return [claim[side] for side in ("of", "less") if side in claim]
 
 
 def _result(claim: dict, effect: Effect) -> list[str]:
     low, high = claim["range"]
-    text = effect.text(claim.get("digits", 3), "less" in claim)
-    counts = [str(len(effect.values)), str(effect.runs)]
-    return [effect.verdict(low, high), text, _range(low, high), *counts]
-
-
-def _range(low: float, high: float) -> str:
-    if low == high:
-        return f"{low:g}"
-    if np.isinf(high):
-        return f"{low:g} or more"
-    return f"{high:g} or less" if np.isinf(low) else f"{low:g} to {high:g}"
-
-
-# Effects.
+    condition = f"{low:g} or more" if np.isinf(high) else extent([low, high], "g")
+    if np.isinf(low):
+        condition = f"{high:g} or less"
+    text = effect.text(f"{'+' if 'less' in claim else ''}.{claim.get('digits', 3)}f")
+    return [effect.verdict(low, high), text, condition, str(len(effect.values)), str(effect.runs)]
 
 
 def _effect(library: Library, claim: dict, task: str, scenarios: Sequence[str]) -> Effect:
     """Return the effect averaged over scenarios, for the seeds that were run in all of them."""
-    found = [
-        _by_seed(library, claim, task, {"scenario": name} if name else {}) for name in scenarios
-    ]
-    seeds = sorted(set.intersection(*(set(one) for one in found)))
-    values = tuple(float(np.mean([one[seed] for one in found])) for seed in seeds)
-    return Effect(values, len(seeds) * len(scenarios) * (2 if "less" in claim else 1))
+    effects = [_by_seed(library, claim, task, scenario) for scenario in scenarios]
+    seeds = sorted(set.intersection(*map(set, effects)))
+    values = tuple(float(np.mean([effect[seed] for effect in effects])) for seed in seeds)
+    return Effect(values, len(seeds) * len(scenarios) * len(_sides(claim)))
 
 
-def _by_seed(library: Library, claim: dict, task: str, scenario: dict) -> dict[int, float]:
-    """Return the measure, or the difference of two runs, by seed.
-
-    Uses the longest runs that both sides have.
-    """
-    sides = [
-        {
-            (run.cycles, run.seed): run
-            for run in library.where(task, {"scenario": FAULT_FREE} | scenario | claim[side])
-        }
-        for side in ("of", "less")
-        if side in claim
-    ]
-    both = set.intersection(*(set(side) for side in sides))
+def _by_seed(library: Library, claim: dict, task: str, scenario: str) -> dict[int, float]:
+    """Return the measure, or the difference of two runs, for the longest that both sides have."""
+    sides = []
+    for options in _sides(claim):
+        runs = library.where(task, {"scenario": scenario} | options)
+        sides.append({(run.cycles, run.seed): run[claim["measure"]] for run in runs})
+    both = set.intersection(*map(set, sides))
     longest = max((cycles for cycles, _ in both), default=0)
-    found = {}
+    effects = {}
     for cycles, seed in both:
-        numbers = [_number(side[cycles, seed], claim["measure"]) for side in sides]
-        if cycles == longest and np.isfinite(numbers).all():
-            found[seed] = numbers[0] - sum(numbers[1:])
-    return found
-
-
-def _number(run: Run, measure: str) -> float:
-    """Return a measure of a run.
-
-    An event that never happened counts as happening one cycle after the end of the run.
-    """
-    return run.cycles + 1.0 if np.isinf(run[measure]) else run[measure]
+        # An event that never happened counts as happening one cycle after the end of the run.
+        values = np.nan_to_num(
+            [side[cycles, seed] for side in sides], nan=np.nan, posinf=cycles + 1
+        )
+        if cycles == longest and np.isfinite(values).all():
+            effects[seed] = values[0] - sum(values[1:])
+    return effects

@@ -2,88 +2,54 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-
 import numpy as np
-import pandas as pd
 
 from healmpi_analysis import metrics
 from healmpi_analysis.published.overlays import can_be_measured, overlay_numbers
 from healmpi_analysis.published.runs import Run, Value, agrees
-from healmpi_analysis.records import Record
+from healmpi_analysis.records import CHURN, Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.results.caveats import as_it_ran
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.scenario import FAULT_FREE
 
-CHURN = "churn"
-"""Kind of the faults that replace nodes."""
 
-
-@dataclass(frozen=True, slots=True)
-class Taken:
-    """The runs that were selected for the comparison.
-
-    - runs: the runs that belong to published experiments
-    - left_out: one sentence for each other run
-    - valid: whether any run was VALID
-    """
-
-    runs: list[Run]
-    left_out: list[str]
-    valid: bool
-
-
-def take(records: Sequence[Record], data: dict) -> Taken:
-    """Convert the records that belong to published experiments to runs.
-
-    The runs are sorted by how often they were evaluated. If two runs differ only in that, `merged`
-    keeps the later one, which was evaluated more often.
-    """
-    runs, left_out = [], []
-    for record in sorted(records, key=lambda one: len(one.accuracy)):
-        reason = _refused(record, data)
-        if reason:
-            left_out.append(f"{record.path} {reason}")
-        else:
-            runs.append(_run(record.held, data))  # the publications score these models
-    return Taken(runs, left_out, any(record.valid for record in records))
-
-
-def _refused(record: Record, data: dict) -> str:
-    """Return why the run cannot be compared with a published one; empty if it can."""
+def why_left_out(record: Record, data: dict) -> str:
+    """Return why a run cannot be compared with a published one; empty if it can."""
     if not record.valid:
         return f"is {record.facts.verdict}"
     if record.score != ACCURACY:
         return f"is scored by its {record.score.name}, not by its accuracy"
     task, differing = _task(record, data)
-    if differing:
-        name = next(iter(differing))
-        found, wanted = record.config.get(name), differing.get(name)
-        return f"does not belong to a published experiment: {name} is {found}, not {wanted}"
+    if name := next(iter(differing), ""):
+        value = f"{name} is {record.config[name]}, not {differing[name]}"
+        return f"does not belong to a published experiment: {value}"
     if data["tasks"][task].get("overlay"):
         unknown = "is a run of the overlay without recorded views or hub counts"
         return "" if can_be_measured(record) else unknown
     if record.algorithm not in data["algorithms"]:
         return f"uses an algorithm without published numbers ({record.algorithm})"
-    if _scenario(record) not in _scenarios(data):
+    crashes = [name for table in data["crashes"]["tables"] for name in table["scenarios"]]
+    if _scenario(record) not in (FAULT_FREE, *data["churn"]["scenarios"], *crashes):
         return f"has faults without published numbers ({record.scenario})"
     return ""
 
 
 def _task(record: Record, data: dict) -> tuple[str, dict]:
     """Return the task that the run matches best, and the task's options that it does not match."""
-    found = []
-    for name, task in data["tasks"].items():
-        wanted = task["runs"] | ({} if task.get("overlay") else data["learning"])
-        differing = {
-            one: wanted[one] for one in wanted if not agrees(record.config, {one: wanted[one]})
+    differing = {}
+    distances = {}
+    for task, entry in data["tasks"].items():
+        wanted = entry["runs"] | ({} if entry.get("overlay") else data["learning"])
+        differing[task] = {
+            name: value
+            for name, value in wanted.items()
+            if not agrees(record.config, {name: value})
         }
         # The first option defines the kind of run, so a difference there counts most.
-        found.append((next(iter(wanted)) in differing, len(differing), name, differing))
-    _, _, name, differing = min(found, key=lambda one: one[:2])
-    return name, differing
+        distances[task] = next(iter(wanted)) in differing[task], len(differing[task])
+    best = min(distances, key=distances.__getitem__)
+    return best, differing[best]
 
 
 def _scenario(record: Record) -> str:
@@ -91,75 +57,52 @@ def _scenario(record: Record) -> str:
     return as_it_ran(record.scenario, record.facts.provenance).replace(" (reused ids)", "")
 
 
-def _scenarios(data: dict) -> set[str]:
-    return {
-        FAULT_FREE,
-        *data["churn"]["scenarios"],
-        *(name for one in data["crashes"]["tables"] for name in one["scenarios"]),
-    }
-
-
-def _run(record: Record, data: dict) -> Run:
+def run_of(record: Record, data: dict) -> Run:
+    """Return the row of a run that is not left out. data: published.toml."""
     task, _ = _task(record, data)
     fields: dict[str, Value] = {"task": task}
     fields |= {"algorithm": record.algorithm, "scenario": _scenario(record)}
     fields |= {name: record.config[name] for name in data["fields"] if name in record.config}
+    version = str(record.facts.provenance.get("healmpi", ""))
     if data["tasks"][task].get("overlay"):
-        numbers, curve = overlay_numbers(record, data["elevator"]["faults"]["watched_cycles"]), None
-    else:
-        numbers = _numbers(record, data)
-        lines = data["glance"]["lines"] if task == data["glance"]["task"] else ()
-        drawn = any(agrees(fields, line["fields"]) for line in lines)
-        curve = (
-            {int(one): float(value) for one, value in record.accuracy.items()} if drawn else None
-        )
-    return Run(fields, record.seed, numbers, str(record.facts.provenance.get("healmpi", "")), curve)
-
-
-# Measures of learning runs.
+        watched = data["elevator"]["faults"]["watched_cycles"]
+        return Run(fields, record.seed, overlay_numbers(record, watched), version)
+    lines = data["glance"]["lines"] if task == data["glance"]["task"] else ()
+    is_drawn = any(agrees(fields, line["fields"]) for line in lines)
+    curve = record.accuracy.to_dict() if is_drawn else None
+    # The publications score the models that the nodes held.
+    return Run(fields, record.seed, _numbers(record.held, data), version, curve)
 
 
 def _numbers(record: Record, data: dict) -> dict[str, float]:
-    """Return the measures of a run.
+    """Return the measures of a run that learns.
 
     accuracy: in the last evaluated cycle.
     mean: over all evaluated cycles.
+    models: sent per cycle, in the window of published.toml, or in the last cycle of a shorter run.
+    alone: fraction of live nodes that received no other node's model in the last cycle.
     to_85 and others: cycles to an accuracy of 0.85.
-    models: sent per cycle, in the window of published.toml.
     before: accuracy before the first fault.
     drop: accuracy before churn minus the mean accuracy during churn.
     drop_settled: the same without newcomers.
-    alone: fraction of live nodes that received no other node's model in the last cycle.
     """
     window = data["models_sent"]
-    taken = {target: metrics.cycles_to(record, target) for target in data["targets"]}
-    never = np.inf if len(record.accuracy) else np.nan
-    faults = episodes(record)[:1]
-    return {
-        "accuracy": metrics.final_score(record.held),
+    last_cycle = record.cycles.max(initial=0)
+    sent = record.series["model_messages"].loc[min(window["first_cycle"], last_cycle) :]
+    numbers = {
+        "accuracy": metrics.final_score(record),
         "mean": float(record.accuracy.mean()),
-        **{
-            f"to_{round(100 * one)}": taken[one] if np.isfinite(taken[one]) else never
-            for one in taken
-        },
-        "models": _models(record, window["first_cycle"], window["cycles"]),
-        "before": metrics.score_before(record, faults[0].first) if faults else np.nan,
-        "drop": _drop(record, record.series["accuracy"]),
-        "drop_settled": _drop(record, record.series["accuracy_settled"]),
+        "models": float(sent.head(window["cycles"]).mean()),
         "alone": metrics.share_alone(record),
     }
-
-
-def _models(record: Record, first: int, cycles: int) -> float:
-    """Return the mean over `cycles` cycles from `first` on, or the last value of a shorter run."""
-    sent = record.series["model_messages"]
-    return float(sent[sent.index >= min(first, sent.index.max())][:cycles].mean())
-
-
-def _drop(record: Record, accuracies: pd.Series) -> float:
-    """Return the accuracy before churn minus the mean during churn; nan without churn."""
-    cycles = record.faults["cycle"][record.faults["kind"] == CHURN]
-    if cycles.empty:
-        return np.nan
-    inside = accuracies.loc[cycles.min() : cycles.max()].mean()
-    return metrics.score_before(record, cycles.min()) - float(inside)
+    for target in data["targets"] if len(record.accuracy) else ():
+        numbers[f"to_{round(100 * target)}"] = np.fmin(metrics.cycles_to(record, target), np.inf)
+    if faults := episodes(record):
+        numbers["before"] = metrics.score_before(record, faults[0].first)
+    churn = record.faults["cycle"][record.faults["kind"] == CHURN]
+    if len(churn):
+        before = metrics.score_before(record, churn.min())
+        during = record.series.loc[churn.min() : churn.max()].mean()
+        numbers["drop"] = before - during["accuracy"]
+        numbers["drop_settled"] = before - during["accuracy_settled"]
+    return numbers

@@ -15,7 +15,6 @@ from healmpi_analysis.published.runs import Library, Run
 from healmpi_analysis.published.tables import section, whole
 from healmpi_analysis.records import CHURN, Record
 from healmpi_analysis.recovery import episodes
-from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.source import open_source
 from healmpi_analysis.topology import Overlay, measures, moment_of, recorded
 
@@ -88,18 +87,17 @@ def _everywhere(graph: Overlay) -> np.ndarray:
 # Tables, for all clocks on one page. tasks: one per clock.
 
 
-def cycles_until_hubs(library: Library, tasks: Sequence[str]) -> list[str]:
+def cycles_until_hubs(library: Library, tasks: Sequence[str]) -> str:
     """Cycles until the hubs are in all views; one row per size, one column per clock."""
     data, rows = library.data["elevator"], []
     for published in data["settling"]:
         nodes, view_size, hubs = (published[name] for name in ("nodes", "view_size", "hub_count"))
         options = {"run.nodes": nodes, "topology.view_size": view_size}
-        options |= {"elevator.hub_count": hubs, "scenario": FAULT_FREE}
+        options |= {"elevator.hub_count": hubs}
         runs = [library.where(task, options) for task in tasks]
         if any(runs):
-            known = whole(published["cycles"]) if "cycles" in published else DASH
-            # Runs with the same seed that differ only in length begin identically, so they count
-            # once.
+            known = whole(published.get("cycles", np.nan))
+            # Runs that differ only in length begin identically, so each seed counts once.
             found = [list({run.seed: run["settled"] for run in some}.values()) for some in runs]
             rows.append([f"{nodes}, {view_size}, {hubs}", known, *map(_middle, found)])
     head = ["n, c, h", "published", *(library.data["tasks"][task]["title"] for task in tasks)]
@@ -110,18 +108,16 @@ def _middle(values: Sequence[float]) -> str:
     """Format median, range and number of values: '7 (5 to 10; 20)'."""
     if not values:
         return DASH
-    span = extent(values, "g")
-    return f"{np.median(values):g} ({span}; {len(values)})".replace("inf", "never")
+    return f"{np.median(values):g} ({extent(values, 'g')}; {len(values)})".replace("inf", "never")
 
 
-def last_cycle(library: Library, tasks: Sequence[str]) -> list[str]:
+def last_cycle(library: Library, tasks: Sequence[str]) -> str:
     """The overlay in the last cycle; one row per scenario and clock."""
     data, rows = library.data["elevator"]["faults"], []
     for scenario in data["scenarios"]:
         for task in tasks:
-            found = library.where(task, {"scenario": scenario})
-            runs = [run for run in found if not np.isnan(run["in_degree"])]
-            if runs:
+            found = library.where(task, scenario=scenario)
+            if runs := [run for run in found if not np.isnan(run["in_degree"])]:
                 title = library.data["tasks"][task]["title"]
                 rows.append([scenario, title, str(len(runs)), *_cells(runs)])
     head = ["faults", "", "seeds", "cycles until h hubs again", "hubs", "in-degree of other nodes"]
@@ -133,14 +129,6 @@ def _cells(runs: Sequence[Run]) -> list[str]:
     again = [run["again"] for run in runs if not np.isnan(run["again"])]
     degree = statistics.mean([run["in_degree"] for run in runs])
     deviation = statistics.mean([run["in_degree_deviation"] for run in runs])
-
-    def over_runs(name: str, digits: int) -> str:
-        return extent([run[name] for run in runs], f".{digits}f")
-
-    rest = (("diameter", 0), ("widest", 0), ("path", 2), ("clustering", 2))
-    return [
-        _middle(again) if again else "",
-        over_runs("hubs", 0),
-        f"{degree:.1f} (s.d. {deviation:.1f})",
-        *(over_runs(name, digits) for name, digits in rest),
-    ]
+    digits = {"hubs": 0, "diameter": 0, "widest": 0, "path": 2, "clustering": 2}
+    hubs, *graph = (extent([run[name] for run in runs], f".{digits[name]}f") for name in digits)
+    return [_middle(again) if again else "", hubs, f"{degree:.1f} (s.d. {deviation:.1f})", *graph]

@@ -16,10 +16,10 @@ import numpy as np
 
 from healmpi_analysis import escaping
 from healmpi_analysis.errors import AnalysisError
+from healmpi_analysis.records import by
+from healmpi_analysis.scenario import FAULT_FREE
 
 _NAMES = ("task", "algorithm", "scenario")
-_SEED, _VERSION, _CURVE = "seed", "healmpi", "curve"
-_FIRST, _LAST = (*_NAMES, _SEED), (_VERSION, _CURVE)
 
 Value = str | int | float
 
@@ -43,10 +43,6 @@ class Run:
 
     def __getitem__(self, measure: str) -> float:
         return self.numbers.get(measure, np.nan)
-
-    @property
-    def task(self) -> str:
-        return str(self.fields["task"])
 
     @property
     def algorithm(self) -> str:
@@ -89,29 +85,31 @@ class Library:
     """All runs of the pages. data: published.toml."""
 
     def __init__(self, runs: Sequence[Run], data: dict):
-        self.runs, self.data = list(runs), data
-
-    @property
-    def algorithms(self) -> list[str]:
-        """The algorithms of published.toml, in its order."""
-        return self.data["algorithms"]
+        self.runs = runs
+        self.data = data
+        self.algorithms: list[str] = data["algorithms"]
+        self._by_task = by(runs, lambda run: run.fields["task"])
 
     def of_part(self, part: str) -> list[Run]:
         """Return all runs of one of the pages."""
-        return [run for run in self.runs if run.task in self.data["parts"][part]["tasks"]]
+        return [run for run in self.runs if run.fields["task"] in self.data["parts"][part]["tasks"]]
 
-    def where(self, task: str, fields: dict, *, free: Collection[str] = ()) -> list[Run]:
-        """Return the runs of a task that match `fields` and use the published setting otherwise.
+    def where(
+        self, task: str, fields: dict | None = None, *, free: Collection[str] = (), **names: str
+    ) -> list[Run]:
+        """Return runs of a task that have these fields, and else the published setting and no faults.
 
-        free: options that may have any value.
+        free: options that may have any value. names: the algorithm or the scenario.
         """
-        mine = [run for run in self.runs if run.task == task]
-        return [run for run in mine if agrees(run.fields, self._wanted(run, fields, free))]
-
-    def _wanted(self, run: Run, fields: dict, free: Collection[str]) -> dict:
-        usual = self.data["setting"] | self.data["tasks"][run.task]["setting"]
-        wanted = usual | self.data["setting_of"].get(run.algorithm, {}) | fields
-        return {name: value for name, value in wanted.items() if name not in free}
+        usual = (
+            {"scenario": FAULT_FREE} | self.data["setting"] | self.data["tasks"][task]["setting"]
+        )
+        found = []
+        for algorithm, runs in by(self._by_task.get(task, []), lambda run: run.algorithm).items():
+            wanted = usual | self.data["setting_of"].get(algorithm, {}) | (fields or {}) | names
+            wanted = {name: value for name, value in wanted.items() if name not in free}
+            found += [run for run in runs if agrees(run.fields, wanted)]
+        return found
 
 
 # As a file.
@@ -123,7 +121,7 @@ def to_csv(runs: Sequence[Run]) -> str:
     measures = sorted({one for run in runs for one in run.numbers if not np.isnan(run[one])})
     buffer = io.StringIO()
     writer = csv.writer(buffer, lineterminator="\n")
-    writer.writerow([*_FIRST, *fields, *measures, *_LAST])
+    writer.writerow([*_NAMES, "seed", *fields, *measures, "healmpi", "curve"])
     for run in runs:
         numbers = ["" if np.isnan(run[name]) else f"{run[name]:.6g}" for name in measures]
         curve = " ".join(f"{cycle}:{accuracy:.4f}" for cycle, accuracy in (run.curve or {}).items())
@@ -155,17 +153,16 @@ def read_csv(path: Path) -> list[Run]:
 
 def _run(row: dict[str, str]) -> Run:
     row = {name: escaping.from_csv_cell(text) for name, text in row.items()}
-    filled = {name: text for name, text in row.items() if text and name not in (_SEED, *_LAST)}
-    fields = {name: _value(text) for name, text in filled.items() if _is_field(name)}
-    numbers = {name: float(text) for name, text in filled.items() if not _is_field(name)}
-    pairs = (pair.split(":") for pair in row[_CURVE].split())
+    seed = int(row.pop("seed"))
+    version = row.pop("healmpi")
+    pairs = (pair.split(":") for pair in row.pop("curve").split())
     curve = {int(cycle): float(accuracy) for cycle, accuracy in pairs}
-    return Run(fields, int(row[_SEED]), numbers, row[_VERSION], curve or None)
-
-
-def _is_field(name: str) -> bool:
-    """Whether a column is an option. Options have a dot in their names, measures do not."""
-    return name in _NAMES or "." in name
+    # Options have a dot in their names, and measures do not.
+    fields = {
+        name: _value(row[name]) for name in row if row[name] and (name in _NAMES or "." in name)
+    }
+    numbers = {name: float(row[name]) for name in row if row[name] and name not in fields}
+    return Run(fields, seed, numbers, version, curve or None)
 
 
 def _value(text: str) -> Value:

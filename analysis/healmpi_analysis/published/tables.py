@@ -1,36 +1,31 @@
 """The tables of learning runs, with published and measured numbers.
 
-0.9012 (s.d. 0.0034; 5) is mean and standard deviation of 5 runs. Each function returns the
-Markdown lines of a section for a task, or no lines if there are no runs.
+0.9012 (s.d. 0.0034; 5) is mean and standard deviation of 5 runs. Each function of a task returns a
+section in Markdown, or '' if there are no runs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
 from healmpi_analysis import statistics
 from healmpi_analysis.formatting import DASH
-from healmpi_analysis.published.runs import Library, Run, longest
+from healmpi_analysis.published.runs import Library, Run, agrees, longest
 from healmpi_analysis.records import by
 from healmpi_analysis.scenario import FAULT_FREE
 
 # Text.
 
 
-def spread(values: Iterable[float], digits: int = 4) -> str:
-    """Format mean, standard deviation and number of the finite values."""
-    known = statistics.finite(list(values)).tolist()
+def spread(runs: Sequence[Run], measure: str = "accuracy", digits: int = 4) -> str:
+    """Format mean, standard deviation and number of the finite values of a measure."""
+    known = statistics.finite([run[measure] for run in runs]).tolist()
     if not known:
         return DASH
     deviation = f"s.d. {statistics.spread(known):.{digits}f}; " if len(known) > 1 else ""
     return f"{statistics.mean(known):.{digits}f} ({deviation}{len(known)})"
-
-
-def accuracies(runs: Iterable[Run]) -> str:
-    """Format the accuracy in the last evaluated cycle."""
-    return spread(run["accuracy"] for run in runs)
 
 
 def whole(value: float) -> str:
@@ -40,137 +35,105 @@ def whole(value: float) -> str:
 
 def reached(runs: Sequence[Run], target: float) -> str:
     """Format the median number of cycles to an accuracy, and how many runs reached it."""
-    found = statistics.finite([run[f"to_{round(100 * target)}"] for run in runs]).tolist()
-    if not found:
-        return DASH
-    some = f" ({len(found)} of {len(runs)})" if len(found) < len(runs) else ""
-    return f"{statistics.median(found):g}{some}"
+    cycles = statistics.finite([run[f"to_{round(100 * target)}"] for run in runs]).tolist()
+    some = f" ({len(cycles)} of {len(runs)})" if 0 < len(cycles) < len(runs) else ""
+    return whole(statistics.median(cycles)) + some
 
 
-def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
-    """Return the lines of a Markdown table, followed by an empty line."""
-    lines = [f"| {' | '.join(row)} |" for row in (head, *rows)]
-    return [lines[0], "|" + "---|" * len(head), *lines[1:], ""]
+def paragraphs(*texts: str) -> str:
+    """Join those texts that are not empty."""
+    return "\n\n".join(text.strip("\n") for text in texts if text)
 
 
-def section(title: str, text: str, head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    """Return the lines of a section with a table; no lines without rows."""
-    if not rows:
-        return []
-    return [f"## {title}", "", *([text.strip(), ""] if text else []), *table(head, rows)]
+def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    first, *others = [f"| {' | '.join(row)} |" for row in (head, *rows)]
+    return "\n".join([first, "|" + "---|" * len(head), *others])
+
+
+def section(title: str, text: str, head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    """Return a section with a table; '' without rows."""
+    return paragraphs(f"## {title}", text, table(head, rows)) if rows else ""
 
 
 # Without faults.
 
 
-def fault_free(library: Library, task: str) -> list[str]:
+def fault_free(library: Library, task: str) -> str:
     """Final accuracy, and cycles to an accuracy, for common and independent initial models."""
-    data = next((one for one in library.data["fault_free"] if one["task"] == task), None)
-    starts: dict[str, dict[str, list[Run]]] = {}
-    for start in library.data["starts"]:
-        runs = library.where(task, {"model.initial": start, "scenario": FAULT_FREE})
-        if runs:
-            by_algorithm = by(runs, lambda run: run.algorithm)
-            starts[start] = {name: longest(some) for name, some in by_algorithm.items()}
-    if not starts or data is None:
-        return []
-    targets, published = data["targets"], data.get("published", "")
-    label = "/".join(f"{target:.2f}" for target in targets)
-    cycles = {
-        start: max(run.cycles for some in runs.values() for run in some)
-        for start, runs in starts.items()
+    data = next(entry for entry in library.data["fault_free"] if entry["task"] == task)
+    starts = {
+        start: library.where(task, {"model.initial": start}) for start in library.data["starts"]
     }
-    head = [
-        "",
-        "published, cycle 1000",
-        *(f"{start} start, cycle {last}" for start, last in cycles.items()),
-        f"published to {label}",
-        *(f"{start}: to {label}" for start in starts),
-    ]
+    starts = {start: runs for start, runs in starts.items() if runs}
+    label = "/".join(f"{target:.2f}" for target in data["targets"])
+    head = ["", "published, cycle 1000"]
+    head += [f"{start} start, cycle {longest(runs)[0].cycles}" for start, runs in starts.items()]
+    head += [f"published to {label}", *(f"{start}: to {label}" for start in starts)]
     rows = []
     for name in library.algorithms:
-        if published or any(name in runs for runs in starts.values()):
-            known, to_known = DASH, DASH
-            if published:
-                known = f"{library.data['accuracy'][published][name]:.4f}"
-                to_known = "/".join(map(whole, library.data["cycles"][published][name]))
-            ends = [accuracies(runs.get(name, [])) for runs in starts.values()]
-            mine = [runs.get(name) for runs in starts.values()]
-            times = [
-                " / ".join(reached(runs, one) for one in targets) if runs else "" for runs in mine
-            ]
-            rows.append([name, known, *ends, to_known, *times])
+        cells = [
+            longest([run for run in runs if run.algorithm == name]) for runs in starts.values()
+        ]
+        accuracy = cycles = DASH
+        if published := data.get("published"):
+            accuracy = f"{library.data['accuracy'][published][name]:.4f}"
+            cycles = "/".join(map(whole, library.data["cycles"][published][name]))
+        times = [
+            " / ".join(reached(runs, goal) for goal in data["targets"] if runs) for runs in cells
+        ]
+        if any(cells) or (published and starts):
+            rows.append([name, accuracy, *map(spread, cells), cycles, *times])
     return section(data["title"], "", head, rows)
 
 
-def models_sent(library: Library, task: str) -> list[str]:
+def models_sent(library: Library, task: str) -> str:
     """Models sent per cycle, over all runs without faults."""
-    published = library.data["models_sent"]["published"]
-    found = by(library.where(task, {"scenario": FAULT_FREE}), lambda run: run.algorithm)
-    rows = [
-        [name, whole(published[name]), spread((run["models"] for run in found[name]), 1)]
-        for name in library.algorithms
-        if name in found
-    ]
+    rows = []
+    for name, published in library.data["models_sent"]["published"].items():
+        if runs := library.where(task, algorithm=name):
+            rows.append([name, whole(published), spread(runs, "models", 1)])
     return section("Models sent per cycle", "", ["", "published", "measured"], rows)
 
 
-def variants(library: Library, task: str) -> list[str]:
-    """Final accuracy; one column per setting."""
-    mine = [data for data in library.data["variants"] if data["task"] == task]
-    return [line for data in mine for line in _variant(library, data)]
+def variants(library: Library, task: str) -> str:
+    """Final accuracy; one table for each entry of `variants` in published.toml."""
+    entries = [entry for entry in library.data["variants"] if entry["task"] == task]
+    return paragraphs(*(_variant(library, entry) for entry in entries))
 
 
-def _variant(library: Library, data: dict) -> list[str]:
-    """Return one table of settings.
-
-    `data` is an entry of `variants` in published.toml:
-
-    - title, text: heading and introduction of the section
-    - columns: the title of each column, and the options of its runs
-    - cases: suffix of the algorithm's name -> further options. Each case gives one row per
-      algorithm; by default there is a single case, without faults
-
-    The table uses runs of only one length: that of the longest run outside the first column.
-    """
-    found = {
+def _variant(library: Library, data: dict) -> str:
+    """The table uses runs of only one length: that of the longest run outside the first column."""
+    cases = {
         case: [
-            library.where(data["task"], {"scenario": FAULT_FREE} | options | column["fields"])
-            for column in data["columns"]
+            library.where(data["task"], options | column["fields"]) for column in data["columns"]
         ]
         for case, options in data.get("cases", {"": {}}).items()
     }
-    later = [run for cells in found.values() for runs in cells[1:] for run in runs]
+    later = [run for columns in cases.values() for runs in columns[1:] for run in runs]
     cycles = max((run.cycles for run in later), default=0)
     rows = []
-    for case, cells in found.items():
-        named = [
-            by((run for run in runs if run.cycles == cycles), lambda run: run.algorithm)
-            for runs in cells
-        ]
-        rows += [
-            [name + case, *(accuracies(runs.get(name, [])) for runs in named)]
-            for name in library.algorithms
-            if any(name in runs for runs in named[1:])
-        ]
+    for case, columns in cases.items():
+        for name in library.algorithms:
+            wanted = {"algorithm": name, "run.cycles": cycles}
+            cells = [[run for run in runs if agrees(run.fields, wanted)] for runs in columns]
+            if any(cells[1:]):
+                rows.append([name + case, *map(spread, cells)])
     head = ["", *(column["title"] for column in data["columns"])]
     return section(data["title"], data["text"].format(cycles=cycles), head, rows)
 
 
-def hub_sweep(library: Library, task: str) -> list[str]:
+def hub_sweep(library: Library, task: str) -> str:
     """Final accuracy by number of hubs, for clients that send to one or to several of them."""
     data = library.data["hub_sweep"]
     hub_count, fanout = data["free"]
-    options = data["fields"] | {"scenario": FAULT_FREE}
-    runs = longest(library.where(task, options, free=data["free"]))
+    runs = longest(library.where(task, data["fields"], free=data["free"]))
     rows = []
-    for hubs, some in sorted(by(runs, lambda run: run.fields.get(hub_count, 0)).items()):
-        fanouts = by(some, lambda run: run.fields.get(fanout, 0))
-        several = [mine for one, mine in fanouts.items() if one != 1]
-        row, columns = [str(hubs)], [fanouts.get(1, []), *several, list[Run]()]
-        for mine in columns[:2]:
-            row += [accuracies(mine), reached(mine, data["target"])]
-        rows.append(row)
+    for hubs, alike in sorted(by(runs, lambda run: run.fields.get(hub_count, 0)).items()):
+        fanouts = by(alike, lambda run: run.fields.get(fanout, 0))
+        to_one = fanouts.pop(1, [])
+        to_several = next(iter(fanouts.values()), [])
+        cells = [spread(to_one), reached(to_one, data["target"])]
+        rows.append([str(hubs), *cells, spread(to_several), reached(to_several, data["target"])])
     target = f"to {data['target']:.2f}"
     text = data["text"].format(cycles=runs[0].cycles if runs else 0)
     return section("Hub sweep", text, ["h", "s = 1", target, "s = h/2", target], rows)
@@ -179,56 +142,51 @@ def hub_sweep(library: Library, task: str) -> list[str]:
 # With faults: the published scenarios, in the order of published.toml.
 
 
-def crashes(library: Library, task: str) -> list[str]:
+def crashes(library: Library, task: str) -> str:
     """Final accuracy: one row per algorithm, one column per scenario."""
-    data, lines = library.data["crashes"], list[str]()
-    runs = by(library.where(task, data["fields"]), lambda run: (run.algorithm, run.scenario))
-    published = data["accuracy"].get(task, {})  # scenario -> algorithm -> accuracy
-    for one in data["tables"]:
-        scenarios = [FAULT_FREE] * one["fault_free"] + one["scenarios"]
-        columns = [name for name in scenarios if any(name == scenario for _, scenario in runs)]
-        rows = []
-        for algorithm in library.algorithms:
-            cells = []
-            for name in columns:
-                known = published.get(name, {}).get(algorithm)
-                cells.append(accuracies(runs.get((algorithm, name), [])))
-                cells[-1] += f" [{known:.4f}]" if known else ""
-            if any(cell != DASH for cell in cells):
-                rows.append([algorithm, *cells])
+    data = library.data["crashes"]
+
+    def cell(algorithm: str, scenario: str) -> str:
+        runs = library.where(task, data["fields"], algorithm=algorithm, scenario=scenario)
+        published = data["accuracy"].get(task, {}).get(scenario, {}).get(algorithm)
+        return spread(runs) + (f" [{published:.4f}]" if published else "")
+
+    tables = []
+    for entry in data["tables"]:
+        scenarios = [FAULT_FREE, *entry["scenarios"]] if entry["fault_free"] else entry["scenarios"]
+        columns = [name for name in scenarios if library.where(task, data["fields"], scenario=name)]
+        rows = [[name, *(cell(name, column) for column in columns)] for name in library.algorithms]
         if set(columns) - {FAULT_FREE}:
-            lines += table(["", *columns], rows)
-    return ["## Crashes and loss", "", data["text"].strip(), "", *lines] if lines else []
+            tables.append(table(["", *columns], [row for row in rows if set(row[1:]) != {DASH}]))
+    return paragraphs("## Crashes and loss", data["text"], *tables) if tables else ""
 
 
-def death(library: Library, task: str) -> list[str]:
+def death(library: Library, task: str) -> str:
     """Accuracy before and after the death of all hubs or servers."""
-    data, options = library.data["death"], library.data["crashes"]["fields"]
-    runs = library.where(task, options | {"scenario": data["scenario"]})
-    found, rows = by(runs, lambda run: run.algorithm), []
-    for name in filter(found.__contains__, library.algorithms):
-        mine = found[name]
-        quiet = library.where(task, options | {"algorithm": name, "scenario": FAULT_FREE})
-        isolated = statistics.mean([run["alone"] for run in mine])
-        before = spread(run["before"] for run in mine)
-        rows.append([name, before, accuracies(mine), accuracies(quiet), f"{100 * isolated:.0f} %"])
+    data = library.data["death"]
+    options = library.data["crashes"]["fields"]
+    rows = []
+    for name in library.algorithms:
+        if runs := library.where(task, options, algorithm=name, scenario=data["scenario"]):
+            quiet = library.where(task, options, algorithm=name)
+            isolated = f"{100 * statistics.mean([run['alone'] for run in runs]):.0f} %"
+            rows.append([name, spread(runs, "before"), spread(runs), spread(quiet), isolated])
     head = ["", "accuracy before", "final accuracy", "final accuracy without faults"]
     head.append("isolated nodes at the end")
     return section("Death of hubs and servers", data["text"], head, rows)
 
 
-def churn(library: Library, task: str) -> list[str]:
+def churn(library: Library, task: str) -> str:
     """Final accuracy, and how much it dropped during churn."""
-    data, rows = library.data["churn"], []
-    found = by(library.where(task, {}), lambda run: (run.algorithm, run.scenario))
+    data = library.data["churn"]
     published = data["published"].get(task, {})
+    rows = []
     for algorithm in library.algorithms:
         for scenario in data["scenarios"]:
-            if runs := found.get((algorithm, scenario)):
+            if runs := library.where(task, algorithm=algorithm, scenario=scenario):
                 known = published.get(scenario.removesuffix(" (new ids)"), {}).get(algorithm, [])
-                drops = [spread(run[name] for run in runs) for name in ("drop", "drop_settled")]
-                texts = "/".join(f"{value:.4f}" for value in known)
-                rows.append([algorithm, scenario, texts, accuracies(runs), *drops])
+                measured = [spread(runs, name) for name in ("accuracy", "drop", "drop_settled")]
+                rows.append([algorithm, scenario, "/".join(f"{x:.4f}" for x in known), *measured])
     drops = ["mean drop, all nodes", "mean drop, nodes older than a cycle"]
     head = ["", "scenario", "published: final/mean drop", "final", *drops]
     return section("Churn", data["text"], head, rows)
