@@ -27,6 +27,7 @@ from healmpi_analysis.formatting import extent, short
 from healmpi_analysis.metrics import of_held_models
 from healmpi_analysis.ratios import TIES, WINS, holm
 
+NAMES_IN = 2.0
 COLUMN_IN = 2.0
 ROW_IN = 1.3
 
@@ -58,7 +59,7 @@ def map_picture(contest: Contest) -> Picture:
     notes = _notes(confirmed, grid) + contest.withheld[: tables.MOST_NAMED]
     foot = "\n".join(wrapped(note, 130) for note in notes)
     height_in = 1.4 + ROW_IN * len(grid.networks) + 0.15 * foot.count("\n")
-    figure = new_figure(height_in, width_in=2 + COLUMN_IN * max(4, len(grid.columns)))
+    figure = new_figure(height_in, width_in=NAMES_IN + COLUMN_IN * max(4, len(grid.columns)))
     title = f"Who reaches {tables.goal(grid.results)} first?"
     figure.suptitle(title, x=0.01, ha="left", size=15, weight="bold")
     figure.supxlabel(foot, x=0.01, ha="left", size=8.5)
@@ -170,7 +171,7 @@ def _write(axes: Axes, x: float, y: float, text: str, size: float = 8.5, **look:
     text = text.replace("at least", "≥").replace("at most", "≤")
     written = axes.text(x, y, text, size=size, ha="center", va="center", in_layout=False, **look)
     width_in = written.get_window_extent().width / axes.figure.dpi
-    room_in = 0.9 * COLUMN_IN
+    room_in = 0.9 * (axes.figure.bbox.width / axes.figure.dpi - NAMES_IN) / len(axes.get_xticks())
     if width_in > room_in:
         written.set_fontsize(size * room_in / width_in)
 

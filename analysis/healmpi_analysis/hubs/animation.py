@@ -33,10 +33,7 @@ _BITS = ("alive", "hub", "crashed", "restarted", "replaced")
 
 _EVENTS = {"crashed": "Crashed", "restarted": "Restarted", "replaced": "Joined anew"}
 _NO_LINKS = " Links were not recorded in this cycle."
-_FAULTS = {
-    "partition": "The network is partitioned.",
-    "loss": "Messages get lost.",
-}
+_FAULTS = {"partition": "The network is partitioned.", "loss": "Messages get lost."}
 
 
 class Animation(NamedTuple):
@@ -75,7 +72,7 @@ def animation_of(story: Story) -> Animation:
                     links, sampled = _packed(found[:MOST_LINKS]), sampled or len(found) > MOST_LINKS
                 states = sum(getattr(now, name)[nodes] << bit for bit, name in enumerate(_BITS))
                 absent -= {name for name in _EVENTS if getattr(now, name)[nodes].any()}
-                text = _text(run, now, faults, attacks) + _NO_LINKS * (links is None)
+                text = _text(run, now, faults, attacks) + (_NO_LINKS if links is None else "")
                 frames.append(
                     {"cycle": cycle, "text": text, "states": _packed(states), "links": links}
                 )
@@ -145,7 +142,7 @@ def _links(views: np.ndarray, now: Block, nodes: np.ndarray) -> np.ndarray:
 def _text(run: Record, now: Block, faults: list[Episode], attacks: Attacks) -> str:
     """Describe a cycle, with all its nodes. now: its rows of the tables."""
     cycle, hubs = run.cycles[now.start], ids(now.hub)
-    parts = [f"Hub{'s' * (len(hubs) > 1)}: {named(hubs)}." if hubs else "No hub."]
+    parts = [f"{'Hubs' if len(hubs) > 1 else 'Hub'}: {named(hubs)}." if hubs else "No hub."]
     if len(hubs) > run.facts.hub_count > 0:
         parts = [f"{len(hubs)} nodes consider themselves hubs, instead of {run.facts.hub_count}."]
     for name, word in _EVENTS.items():

@@ -15,15 +15,10 @@ from matplotlib.colors import ListedColormap
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
+from healmpi_analysis.figures import style
+from healmpi_analysis.figures.colours import mixed
 from healmpi_analysis.figures.picture import Picture, pictures
-from healmpi_analysis.figures.style import (
-    COLOURS,
-    FAULT,
-    WIDTH_IN,
-    label_cycles,
-    new_figure,
-    wrapped,
-)
+from healmpi_analysis.figures.style import COLOURS, FAULT, GREY, PALE, wrapped
 from healmpi_analysis.formatting import plural, score_number, with_unit
 from healmpi_analysis.groups import Group
 from healmpi_analysis.hubs.story import Story, story_of
@@ -39,9 +34,9 @@ MOST_ROWS, MOST_COLUMNS = 20, 1000
 LIVE, DEAD, HUB, BRIEFLY = range(4)
 _STATES = {
     HUB: ("hub", COLOURS[0]),
-    BRIEFLY: ("hub for one cycle", "#a6cee8"),
-    LIVE: ("ordinary node", "#f0f0f0"),
-    DEAD: ("down", "#bdb2b2"),
+    BRIEFLY: ("hub for one cycle", mixed(COLOURS[0], 0.65)),
+    LIVE: ("ordinary node", mixed(PALE, 0.6)),
+    DEAD: ("down", mixed(GREY, 0.4)),
 }
 _EVENTS: dict[str, dict[str, Any]] = {
     "crashed": {"label": "crashes", "marker": "X", "color": FAULT},
@@ -86,17 +81,16 @@ def picture_of(stories: Sequence[tuple[str, Story]]) -> Picture:
     top_in = float(np.clip(0.17 * max(len(one.states) for one in rows), 0.6, 2.2))
     headings = [wrapped(heading[:170], 58) for heading, _ in stories]
     text_in = 0.8 + 0.16 * max(heading.count("\n") for heading in headings)
-    figure = new_figure(lines * (top_in + 1.1 + text_in) + 0.4, width_in=columns * WIDTH_IN)
+    height_in = lines * (top_in + 1.1 + text_in) + 0.4
+    figure = style.new_figure(height_in, width_in=columns * style.WIDTH_IN)
     places = figure.add_gridspec(2 * lines, columns, height_ratios=[top_in, 1.1] * lines)
     shared: dict[object, Axes] = {}
     for index, (heading, (_, story), mine) in enumerate(zip(headings, stories, rows, strict=True)):
         line, column = divmod(index, columns)
         top = figure.add_subplot(places[2 * line, column])
         score = story.run.score if len(story.run.main) else None
-        bottom = figure.add_subplot(
-            places[2 * line + 1, column], sharex=top, sharey=shared.get(score)
-        )
-        shared[score] = bottom
+        below = places[2 * line + 1, column]
+        bottom = shared[score] = figure.add_subplot(below, sharex=top, sharey=shared.get(score))
         top.set_title(heading, pad=16 if story.timeline.row is not None else 6)
         _draw_rows(top, story, mine)
         _draw_score(bottom, story)
@@ -171,10 +165,10 @@ def _draw_score(axes: Axes, story: Story) -> None:
     values = run.main.replace([np.inf, -np.inf], np.nan) if len(run.main) else run.series["hubs"]
     name = with_unit(run.score) if len(run.main) else "number of hubs"
     dots: dict[str, Any] = {"marker": "o", "markersize": 2.5} if len(values) <= 60 else {}
-    axes.plot(values.index, values, color="#222222", label=name, **dots)
+    axes.plot(values.index, values, color=mixed(GREY, -0.75), label=name, **dots)
     axes.set_ylabel(wrapped(name, 16) + of_held_models([run], "\n"))
     axes.margins(y=0.12)
-    label_cycles(axes)
+    style.label_cycles(axes)
     if run.main.empty:
         axes.locator_params(axis="y", integer=True)
     elif np.isfinite(last := values.iloc[-1]):
@@ -192,7 +186,7 @@ def _mark_crash(top: Axes, bottom: Axes, story: Story) -> None:
         axes.axvline(cycle - 0.5, color=FAULT, linewidth=1.1, linestyle=(0, (3, 2)))
     count = len(timeline.victims)
     top.annotate(
-        f"{plural(count, 'hub')} crash{'es' * (count == 1)} in cycle {cycle}",
+        f"{plural(count, 'hub')} {'crashes' if count == 1 else 'crash'} in cycle {cycle}",
         (cycle - 0.5, 1),
         (0, 3),
         xycoords=top.get_xaxis_transform(),

@@ -49,35 +49,32 @@ class Story:
 
 def story_of(run: Record) -> Story:
     """Tell the story of a run with at least one cycle. Raises AnalysisError."""
-    timeline, last = timeline_of(run), hubs_at(run, len(run.cycles) - 1)
-    if timeline.row is None:
+    timeline = timeline_of(run)
+    last = hubs_at(run, len(run.cycles) - 1)
+    row = timeline.row
+    successors = None
+    if row is None:
         answer = (
             "No hub crashed in this run." if has_hubs(run) else "No node was a hub in this run."
         )
         if (run.faults["was_hub"] & (run.faults["kind"] == "churn")).any():
             answer = "No hub crashed, but churn replaced hubs by new nodes."
-        ending = [_at_the_end(run, last)] if has_hubs(run) else []
-        details = (
-            answer,
-            *_other_crashes(run, timeline),
-            *ending,
-            *_other_faults(run),
-            *_scores(run, timeline),
-        )
-        return Story(run, timeline, answer, details)
-    row, cycle = timeline.row, run.cycles[timeline.row]
-    settled = _settled(run, row)
-    hubs = None if settled is None else hubs_at(run, settled)
-    briefly, fully = _what_followed(run, timeline, row, settled, hubs or ())
-    lines = [f"{_crash(timeline)} in cycle {cycle}.", fully]
-    if more := np.count_nonzero(timeline.hubs_crashed) - 1:
-        lines.append(f"Hubs also crashed in {plural(int(more), 'other cycle')}.")
-    if last != hubs and (last or run.series["hubs"].iloc[row:].any()):
-        lines.append(_at_the_end(run, last))
-    answer = f"{_victims(timeline)} crashed in cycle {cycle}, and {briefly}."
-    return Story(
-        run, timeline, answer, (*lines, *_other_faults(run), *_scores(run, timeline)), hubs or ()
-    )
+        details = [answer, *_other_crashes(run, timeline)]
+    else:
+        settled = _settled(run, row)
+        successors = None if settled is None else hubs_at(run, settled)
+        briefly, fully = _what_followed(run, timeline, row, settled, successors or ())
+        answer = f"{_victims(timeline)} crashed in cycle {run.cycles[row]}, and {briefly}."
+        details = [f"{_crash(timeline)} in cycle {run.cycles[row]}.", fully]
+        if more := np.count_nonzero(timeline.hubs_crashed) - 1:
+            details.append(f"Hubs also crashed in {plural(int(more), 'other cycle')}.")
+    if last != successors and run.series["hubs"].iloc[row:].any():
+        details.append(_at_the_end(run, last))
+    if {episode.kind for episode in episodes(run)} - {"crash"}:
+        details.append(f"The faults were: {summary(run.scenario)}.")
+    if len(run.main):
+        details.append(_scores(run, timeline))
+    return Story(run, timeline, answer, tuple(details), successors or ())
 
 
 def averages_at_hubs(run: Record) -> bool:
@@ -161,23 +158,14 @@ def _what_followed(
 
 def _other_crashes(run: Record, timeline: Timeline) -> list[str]:
     cycles = run.cycles[timeline.crashed > 0]
-    if len(cycles) > 1:
-        total = timeline.crashed.sum()
-        return [f"There were {total} crashes of nodes in cycles {cycles[0]} to {cycles[-1]}."]
     count = int(timeline.crashed.sum())
+    if len(cycles) > 1:
+        return [f"There were {count} crashes of nodes in cycles {cycles[0]} to {cycles[-1]}."]
     return [f"{plural(count, 'node')} crashed in cycle {cycle}." for cycle in cycles]
 
 
-def _other_faults(run: Record) -> list[str]:
-    """Return a sentence that names the faults, if they are not only crashes."""
-    kinds = {episode.kind for episode in episodes(run)} - {"crash"}
-    return [f"The faults were: {summary(run.scenario)}."] if kinds else []
-
-
-def _scores(run: Record, timeline: Timeline) -> list[str]:
-    """Return a sentence on the score before the crash and at the end, if it was measured."""
-    if run.main.empty:
-        return []
+def _scores(run: Record, timeline: Timeline) -> str:
+    """Return a sentence on the score before the crash and at the end."""
     unit = "" if run.score.unit == "1" else f" {run.score.unit}"
     crashes = np.flatnonzero(timeline.crashed)
     cycle = run.main.index[-1]
@@ -190,4 +178,4 @@ def _scores(run: Record, timeline: Timeline) -> list[str]:
             which = f" of cycle {run.cycles[row]}" if len(crashes) > 1 else ""
             values.insert(0, (before.iloc[-1], f"before the crash{which}"))
     said = (f"{score_number(run.score, value, 3)}{unit} {when}" for value, when in values)
-    return [f"{capitalized(run.score.name)} was {' and '.join(said)}."]
+    return f"{capitalized(run.score.name)} was {' and '.join(said)}."

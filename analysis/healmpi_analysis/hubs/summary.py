@@ -56,7 +56,7 @@ def healing(places: str | Path | Iterable[str | Path], *, quiet: bool = True) ->
     names = {}
     for group in group_records(runs):
         for run in group.runs:
-            seed = f", seed {run.seed}" * (len(group.runs) > 1)
+            seed = f", seed {run.seed}" if len(group.runs) > 1 else ""
             names[run.path] = f"{group.label}{seed}{'' if run.valid else ' (not VALID)'}"
     stories = [(names[run.path], story_of(run)) for run in runs]
     lines = [line for name, story in stories for line in _lines(name, story)]

@@ -17,9 +17,6 @@ from healmpi_analysis.recovery import RESTART
 from healmpi_analysis.source import Source, open_source
 from healmpi_analysis.verdicts import all_hubs_died
 
-_ALWAYS = "always"
-"""The value of compute.availability with which no node is ever absent."""
-
 
 class Block(NamedTuple):
     """The nodes in consecutive cycles. All tables are bool [cycles, nodes].
@@ -51,7 +48,7 @@ def blocks(source: Source) -> Iterator[Block]:
             np.vstack([row, table[:-1]]) for row, table in zip(last, tables, strict=True)
         )
         last = [table[-1] for table in tables]
-        if source.facts.config.get("compute", {}).get("availability", _ALWAYS) == _ALWAYS:
+        if source.facts.config.get("compute", {}).get("availability", "always") == "always":
             # These tables also show the nodes of a rank that died unplanned, unlike the faults.
             anew = alive & was_alive & (incarnation > earlier)
             events = [was_alive & ~alive, alive & ~was_alive, anew]
@@ -106,10 +103,8 @@ def timeline_of(run: Record) -> Timeline:
     worst, row, before, victims = 0.0, None, (), ()
     with open_source(run.path) as source:
         for block in blocks(source):
-            rows, hit = (
-                slice(block.start, block.start + len(block.hub)),
-                block.was_hub & block.crashed,
-            )
+            rows = slice(block.start, block.start + len(block.hub))
+            hit = block.was_hub & block.crashed
             as_hub += block.hub.sum(axis=0)
             hubs_crashed[rows], crashed[rows] = hit.sum(axis=1), block.crashed.sum(axis=1)
             shares = hubs_crashed[rows] / np.maximum(1, block.was_hub.sum(axis=1))
