@@ -147,7 +147,7 @@ class _Writer:
         places = _places([task.name for task in tasks])
         self._results = [Result.of(task, places[task.name], subject) for task in tasks]
         self._comparisons = [duel for result in self._results for duel in result.comparisons]
-        self._contest = contest_of(tasks) if wanted.asks(FIRST) else None
+        self._contest = contest_of(tasks, subject) if wanted.asks(FIRST) else None
         makers = contest_tables.race_table, contest_tables.entry_table, contest_tables.duel_table
         self._races = [make(self._contest) for make in makers] if self._contest else []
         self._best = who_is_best([one for result in self._results for one in result.standings])

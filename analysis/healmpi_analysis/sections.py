@@ -189,7 +189,7 @@ def first(contest: Contest, tables: Sequence[Table], drawn: Iterable[str], answe
 
 
 def _races(contest: Contest, table: Table) -> str:
-    """Return the table of races, compact enough for one screen, with HEAL's standing in colour."""
+    """Return the table of races, compact enough for one screen, with the subject's standing in colour."""
     aligned = ["n" * column.numeric for column in table.columns]
     headers = [column.header for column in table.columns]
     head = "".join(
@@ -199,7 +199,7 @@ def _races(contest: Contest, table: Table) -> str:
     lines, before = [], None
     for result, texts in zip(contest.results, table.rows(), strict=True):
         looks = dict.fromkeys(("task", "faults"), "text") | {"unclear": "unclear"}
-        looks["HEAL"] = result.standing if result.standing in (WINS, LOSES) else ""
+        looks[contest.subject] = result.standing if result.standing in (WINS, LOSES) else ""
         looks["first"] = "unclear" if result.unclear else ""
         cells = "".join(
             f'<td class="{looks.get(header, look)}">{escape(text)}</td>'

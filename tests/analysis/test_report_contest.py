@@ -14,7 +14,7 @@ import pytest
 
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
-from healmpi_analysis import answers, report, verdicts
+from healmpi_analysis import report, verdicts
 from healmpi_analysis.cli import main
 from healmpi_analysis.contest import tables
 from healmpi_analysis.contest.figure import map_picture
@@ -128,7 +128,7 @@ def test_one_variant_stands_for_heal_in_all_races(runs):
         for name, period_s in zip(("heal-fast", "heal", "ring"), periods, strict=True)
     ]
     races = contest(*lists)
-    assert answers.first(races) == "heal-fast wins 2 of 3 races to accuracy 0.8."
+    assert tables.summary(races).startswith("Of 3 races to accuracy 0.8, heal-fast is first in 2")
     assert tables.summary(races).endswith(
         "heal-fast wins 2, ties 0 and loses 1, with 0 undecided. After Holm's correction for 3 "
         "races, it wins 2, ties 0 and loses 1."
@@ -422,7 +422,7 @@ def test_rounds_and_unequal_links_are_measured_in_a_real_run(tmp_path, profile, 
     assert least <= record.link_spread <= most
 
 
-def test_a_large_tuned_contest_has_two_figures_and_names_stay_text(runs, tmp_path):
+def test_a_large_tuned_contest_has_few_figures_and_names_stay_text(runs, tmp_path):
     name = "<b>$x_|"
     records = tuned(runs, name)
     records += [
@@ -431,14 +431,12 @@ def test_a_large_tuned_contest_has_two_figures_and_names_stay_text(runs, tmp_pat
         for run in records
         if (facts := replace(run.facts, path=run.path / str(size))) and run.seed == 1
     ]
-    folder = report.Folder(tmp_path, report.MANIFEST, report.PAGE)
-    report._write(Reading(records, [], [], []), folder, "title", report.Wanted(), quiet=True)
-    assert {path.stem for path in (tmp_path / "figures").iterdir()} == {
-        "contest",
-        "contest_profile",
-    }
+    wanted = report.Wanted(questions=["first"])
+    report._Writer(Reading(records, [], [], []), wanted).write(tmp_path, "title", quiet=True)
+    drawn = {path.stem for path in (tmp_path / "figures").iterdir()}
+    assert drawn == {"survive", "contest", "contest_profile"}
     text = (tmp_path / "index.html").read_text()
-    assert name not in text and "&lt;b&gt;$x_|" in text and "--question" in text
+    assert name not in text and "&lt;b&gt;$x_|" in text
     # Unescaped, <b> would be a tag, $ could begin a formula, _ emphasis, and | would end the cell.
     table = (tmp_path / "tables" / "contest.md").read_text()
     assert r"&#60;b>&#36;x\_\|" in table

@@ -161,11 +161,6 @@ def _varied(contest: Contest) -> dict[str, list[str]]:
     return {name: differences(list(map(_own_options, mine))) for name, mine in by_name.items()}
 
 
-def is_tuned(contest: Contest) -> bool:
-    """Whether an algorithm has other options in one race than in another."""
-    return any(_varied(contest).values())
-
-
 def _settings(entry: Entry, differing: Sequence[str], varied: Sequence[str]) -> dict:
     """Return the options of an entry, among those that differ between entries.
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from healmpi_analysis.contest.races import is_surrounding
+from healmpi_analysis.contest.results import is_heal
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.groups import (
     Group,
@@ -18,7 +19,6 @@ from healmpi_analysis.groups import (
     group_records,
     is_central,
     is_own,
-    known_algorithms,
     name_of,
 )
 from healmpi_analysis.records import Record, by
@@ -52,17 +52,13 @@ def subject_of(records: Sequence[Record], wanted: str = "") -> Subject:
     Raises AnalysisError.
     """
     if not wanted:
-        return is_own if any(map(is_own, records)) else _is_heal
+        return is_own if any(map(is_own, records)) else is_heal
     names = dict.fromkeys(map(name_of, records))
     if wanted in names:
         return lambda run: name_of(run) == wanted
     if any(run.algorithm == wanted for run in records):
         return lambda run: run.algorithm == wanted
     raise AnalysisError(f"--subject {wanted!r} is not allowed: expected one of {', '.join(names)}")
-
-
-def _is_heal(run: Record) -> bool:
-    return known_algorithms().get(run.algorithm, {}).get("is_heal", False)
 
 
 def settings_of(task: Task, subject: Subject) -> list[Setting]:
