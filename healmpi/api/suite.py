@@ -17,7 +17,7 @@ from healmpi.job.ranks import Refused, refresh
 from healmpi.results import ResultsError, baselines
 from healmpi.runs.progress import Show
 from healmpi.settings import UsageError
-from healmpi.suites import run_suite, suite_axes, suite_file
+from healmpi.suites import run_suite, run_tuning, suite_axes, suite_file
 
 if TYPE_CHECKING:
     import pandas
@@ -34,8 +34,8 @@ class Suite:
 
     Args:
         suite: The name of an included suite such as "S", the path of a suite file, or a
-            dictionary with the tables of such a file: `base`, `axes` and `exclude`. The name
-            of a value of an axis can be any text.
+            dictionary with the tables of such a file: `base`, `axes`, `exclude` and `tuning`.
+            The name of a value of an axis can be any text.
         overrides: A dictionary of options that are set in all experiments, like `--set`.
 
     The other arguments are those of `Experiment`, and apply to all experiments.
@@ -85,12 +85,15 @@ class Suite:
     ) -> pandas.DataFrame:
         """Run the experiments that are not done yet. If one fails, the others still run.
 
+        A suite with a table `tuning` first tunes what has no choice yet.
+
         Args:
             out: The folder for the results files. With it, a second call continues the first.
                 Without it, nothing is left on disk.
             only: Names of the experiments to run; `*` and `?` are wildcards.
             seeds: Run each combination with these seeds, instead of those of the suite.
-            force: Replace files that are damaged or belong to another configuration.
+            force: Replace files that are damaged or belong to another configuration, and tune
+                again after a change.
             spread: Under `mpirun`, when an experiment is spread over all ranks instead of running
                 on one that is free, like `--spread`. None: as the suite says, or else "auto".
 
@@ -115,10 +118,16 @@ class Suite:
             self._objects.offering() as offering,
             contextlib.ExitStack() as stack,
         ):
-            suite = running.loaded_suite(
-                lambda: self._load(offering, ranks.size, names, path, seeds).spreading(spread),
-                ranks,
-            )
+
+            def load(folder: Path | None) -> suite_file.Suite:
+                return running.loaded_suite(
+                    lambda: self._load(offering, ranks.size, names, folder, seeds).spreading(
+                        spread
+                    ),
+                    ranks,
+                )
+
+            suite = load(path)
             with ranks.refuse_together():
                 if path is None:
                     trackers = max(
@@ -129,7 +138,9 @@ class Suite:
             folder = path or stack.enter_context(call.temporary_folder(ranks))
             show = Show.BAR if progress else Show.NOTHING
             try:
-                outcomes = run_suite.run(suite, ranks, folder, force, limits, show=show)
+                outcomes = run_tuning.run(
+                    suite, lambda: load(folder), ranks, folder, force, limits, show=show
+                )
             except Stopped as stop:
                 stop.add_note("The same call continues the suite")
                 raise
@@ -239,6 +250,8 @@ def _tables(suite: Mapping[str, Any], offering: Offering) -> Table:
     table = dict(suite)
     if "base" in table:
         table["base"] = options(table["base"])
+    if isinstance(table.get("tuning"), Mapping) and "base" in table["tuning"]:
+        table["tuning"] = {**table["tuning"], "base": options(table["tuning"]["base"])}
     if isinstance(table.get("axes"), Mapping):
         table["axes"] = {name: axis(name, values) for name, values in table["axes"].items()}
     return table

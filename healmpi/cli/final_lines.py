@@ -10,6 +10,7 @@ import statistics
 import sys
 import textwrap
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,6 +21,9 @@ from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
 from healmpi.suites.run_suite import OPEN, Outcome, result_path, states
 from healmpi.suites.suite_file import Experiment, Suite
+
+UNTUNED = "untuned"
+"""The state of an experiment that waits for its tuning. Job scripts look for this word."""
 
 
 def conclude(done: Path, new: bool = False) -> int:
@@ -131,7 +135,8 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
     for one in outcomes:
         groups.setdefault(_without_seed(one.experiment), []).append(one)
     rows = []
-    for name, members in groups.items():
+    for label, members in groups.items():
+        name = _as_given(members[0].experiment, label)
         figures: dict[str, list[float]] = {}
         invalid, of_runs = 0, []
         config = members[0].experiment.config
@@ -180,6 +185,13 @@ def _without_seed(experiment: Experiment) -> str:
         if seed
         else experiment.name
     )
+
+
+def _as_given(experiment: Experiment, label: str) -> str:
+    """The name of a row, with the names that the user has given instead of their labels."""
+    for axis, name in experiment.names.items():
+        label = label.replace(experiment.labels[axis], printable(name))
+    return label
 
 
 SCORE = "score"
@@ -266,12 +278,17 @@ def _spread(values: Sequence[float]) -> str:
     return f"{statistics.mean(values):.4f}{deviation}"
 
 
-def listing(suite: Suite, folder: Path | None, verify: bool = True) -> str:
-    """Return a line per experiment: its name and, if there is a folder, its state.
+def listing(suite: Suite, folder: Path | None, verify: bool = True, force: bool = False) -> str:
+    """Return a line per experiment: its name and its state.
 
     - verify: whether to check digests
+    - force: whether a stale choice of the tuning counts as none
     """
-    width = max(len(one.name) for one in suite.experiments)
-    found = [OPEN] * len(suite.experiments) if folder is None else states(suite, folder, verify)
-    rows = zip(suite.experiments, found, strict=True)
-    return "\n".join(f"{one.name:{width}}  {state}" for one, state in rows)
+    ready = tuple(one for one in suite.experiments if not one.needs_tuning(force))
+    found = [OPEN] * len(ready)
+    if folder is not None:
+        found = states(replace(suite, experiments=ready), folder, verify)
+    state_of = {one.name: state for one, state in zip(ready, found, strict=True)}
+    names = [one.name for one in suite.experiments]
+    width = max(map(len, names))
+    return "\n".join(f"{name:{width}}  {state_of.get(name, UNTUNED)}" for name in names)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 
 from healmpi.api import running
 from healmpi.cli.arguments import (
@@ -28,7 +29,8 @@ from healmpi.suites import suite_file as suites
 HELP = """Runs a set of experiments and writes FOLDER/NAME.h5 for each. Experiments that
 are done are skipped, so the same command continues a suite that was stopped. If
 it is started several times, the processes share the work. If an experiment
-fails, the others still run.
+fails, the others still run. A suite with a table `tuning` first tunes what has
+no choice yet; until then, --list calls those experiments untuned.
 
 Under mpirun or srun, each rank that is free takes the next whole experiment. An
 experiment is spread over all ranks instead if it measures MPI or real time, has
@@ -61,7 +63,7 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     suite.add_argument("--only", nargs="+", action="extend", default=[], metavar="NAME", help=text)
     text = "run each combination with these seeds, instead of those of the suite"
     suite.add_argument("--seeds", nargs="+", type=int, default=[], metavar="SEED", help=text)
-    text = "run the trials of the suite's table `tuning`, and keep the best values in FOLDER"
+    text = "only run the trials of the suite's table `tuning`, and keep the best values in FOLDER"
     suite.add_argument("--tune", action="store_true", help=text)
     text = (
         "when an experiment is spread over all ranks, instead of running on one; the results have "
@@ -69,7 +71,10 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
     )
     suite.add_argument("--spread", choices=suites.SPREADS, help=text)
     add_overrides(suite, "set an option in all experiments (repeatable)")
-    text = "replace files and parts that are damaged or belong to another configuration"
+    text = (
+        "replace files and parts that are damaged or belong to another configuration, and tune "
+        "again after a change"
+    )
     suite.add_argument("--force", action="store_true", help=text)
     add_no_verify(suite)
     add_edited(suite)
@@ -100,23 +105,19 @@ def execute(options: argparse.Namespace) -> int:
 
 
 def _tune(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
-    with ranks.refuse_together():
-        if options.seeds:
-            raise UsageError("--seeds", options.seeds, "it cannot be combined with --tune")
-        trials = suites.Trials(
-            options.file, overrides_of(options), ranks.size, options.only, options.out
-        )
-    first = (trials.experiment(key, {}) for key in trials.steps)
-    ranks.check_same({f"trial {one.name}": one.config.hash() for one in first})
-    from healmpi.suites.run_tuning import tune
+    from healmpi.suites import run_tuning
 
-    spread = options.spread or suites.AUTO
-    code = tune(trials, ranks, options.out, options.force, limits, options.verify, spread)
+    load = partial(_loaded, options, ranks)
+    code = run_tuning.tune(load, ranks, options.out, options.force, limits, options.verify)
     return process.exit_code_of(ranks, code)
 
 
+def _loaded(options: argparse.Namespace, ranks: Ranks) -> suites.Suite:
+    return running.loaded_suite(lambda: _load(options, ranks.size), ranks)
+
+
 def _load(options: argparse.Namespace, ranks: int) -> suites.Suite:
-    if options.tune:
+    if options.tune and options.list:
         raise UsageError("--tune", True, "it cannot be combined with --list")
     suite = suites.load(
         options.file, overrides_of(options), ranks, options.only, options.out, options.seeds
@@ -125,13 +126,16 @@ def _load(options: argparse.Namespace, ranks: int) -> suites.Suite:
 
 
 def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> int:
-    suite = running.loaded_suite(lambda: _load(options, ranks.size), ranks)
     if options.list:
+        suite = _loaded(options, ranks)
         return _list(suite, options) if ranks.rank == 0 else VALID
     from healmpi.cli.final_lines import conclude_suite
-    from healmpi.suites import run_suite
+    from healmpi.suites import run_tuning
 
-    outcomes = run_suite.run(suite, ranks, options.out, options.force, limits, options.verify)
+    load = partial(_loaded, options, ranks)
+    outcomes = run_tuning.run(
+        load(), load, ranks, options.out, options.force, limits, options.verify
+    )
     code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
     return process.exit_code_of(ranks, code)
 
@@ -141,5 +145,5 @@ def _list(suite: suites.Suite, options: argparse.Namespace) -> int:
 
     for text in suite.notes():
         process.note(text)
-    print(listing(suite, options.out, options.verify))
+    print(listing(suite, options.out, options.verify, options.force))
     return VALID

@@ -120,6 +120,7 @@ def run(
     Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
     Stopped and StepTimeout.
     """
+    assert not any(one.needs_tuning() for one in suite.experiments), "see run_tuning.run"
     with ranks.refuse_together():
         _check_nodes(suite, ranks.size)
     for text in suite.notes():

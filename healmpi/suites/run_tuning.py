@@ -1,39 +1,43 @@
-"""Runs the trials of a suite's tuning, and stores the best values (`healmpi suite --tune`)."""
+"""Runs the trials of a suite's tuning and stores the best values, before the suite's experiments."""
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Mapping
-from dataclasses import fields
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import fields, replace
 from functools import partial
 from pathlib import Path
 
 import numpy as np
 
+from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP, SECTIONS
 from healmpi.engine.goal import hardest_goal
 from healmpi.engine.stop_conditions import STOP_FILE, Limits
 from healmpi.files.atomic import replacing
 from healmpi.job.process import FAULT, VALID, note, say
-from healmpi.job.ranks import Ranks
+from healmpi.job.ranks import Ranks, refresh
 from healmpi.results import info, overview
 from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
+from healmpi.results.scores import StoredScore
 from healmpi.results.upgrade import Upgraded
-from healmpi.settings import UsageError, toml_value, wrapped
-from healmpi.suites import run_suite, tuning_file
+from healmpi.runs.progress import Show
+from healmpi.settings import UsageError
+from healmpi.suites import run_suite, tuning_file, tuning_scores
 from healmpi.suites.run_suite import Outcome, result_path
-from healmpi.suites.suite_file import AUTO, Experiment, Suite, Trials
+from healmpi.suites.suite_file import Experiment, Suite, Trials
+from healmpi.suites.tuned import Tuned, code_of
 from healmpi.suites.tuning_file import Choice
-
-FOLDER = "tuning"
-"""The subfolder for the results of the trials."""
+from healmpi.suites.tuning_scores import FOLDER, Candidate, Scores
 
 Standing = tuple[float, float]
 """How well a trial did, smaller is better: its time to the goal, then its final score."""
 
 FAILED: Standing = (math.inf, math.inf)
+
+HOPELESS = "no trial of its tuning ended valid and with a score"
 
 
 class _Search:
@@ -49,7 +53,10 @@ class _Search:
         self._tried: list[Choice] = []
         self._standings: list[Standing] = []
         self.best = tuning_file.start_of(trials.steps[key])
-        self._gives_up = trials.experiment(key, self.best).config.run.until_goal
+        self.config = trials.experiment(key, self.best).config
+        self._gives_up = self.config.run.until_goal
+        self._compared: dict[int, list[Choice]] = {}  # by the index of their step
+        self._winners: dict[int, Choice] = {}
 
     @property
     def is_hopeless(self) -> bool:
@@ -64,7 +71,10 @@ class _Search:
             if untried := [choice for choice in candidates if choice not in self._tried]:
                 # Each trial may shorten the next.
                 return untried[:1] if self._gives_up else untried
+            compared = self._compared.setdefault(step, [])
+            compared += [choice for choice in candidates if choice not in compared]
             winner = min(candidates, key=lambda choice: self._standings[self._tried.index(choice)])
+            self._winners[step] = winner
             if winner == self.best:
                 break
             self.best = winner
@@ -80,44 +90,174 @@ class _Search:
         self._tried.append(choice)
         self._standings.append(standing)
 
+    def scores(self, tuned: Tuned) -> Scores:
+        """How the search has gone, once it has ended."""
+        at_edge = [
+            name
+            for name, value in self.best.items()
+            if value in tuning_file.ends_of(name, tuned.steps) and not _is_limit(name, value)
+        ]
+        return Scores(
+            name=tuned.name,
+            chosen=self.best,
+            seed=self.config.run.seed,
+            score=tuned.score(self.config),
+            unit="cycles" if self.config.clock.kind == LOCKSTEP else "s",
+            candidates=[
+                self._candidate(step, choice)
+                for step, compared in self._compared.items()
+                for choice in compared
+            ],
+            at_edge=at_edge,
+            setup=tuned.setup,
+            code=code_of(self.config),
+        )
+
+    def _candidate(self, index: int, choice: Choice) -> Candidate:
+        step = self._trials.steps[self._key][index]
+        time, worsening = self._standings[self._tried.index(choice)]
+        score = StoredScore(*self.config.chosen.task.scores[0]).worsening(0.0, worsening)
+        return Candidate(
+            step=step.number,
+            values={name: choice[name] for name in step.options},
+            score=float(score) if math.isfinite(score) else None,
+            time=float(time) if math.isfinite(time) else None,
+            has_won=choice == self._winners[index],
+        )
+
+
+def run(
+    suite: Suite,
+    load: Callable[[], Suite],
+    ranks: Ranks,
+    out: Path,
+    force: bool,
+    limits: Limits,
+    verify: bool = True,
+    show: Show = Show.ALL,
+) -> list[Outcome]:
+    """Tune what has no choice yet, and then run the experiments. See `run_suite.run`.
+
+    - load: loads the suite again on all ranks, with the choices that the folder has by then
+    - force: also tune again if a choice is stale
+    """
+    failures: dict[str, Outcome] = {}
+    if due := _due(suite, ranks, force):
+        failures = _tune(suite, due, ranks, out, force, limits, verify, show)
+        suite = load()
+        due = _due(suite, ranks, force)
+    ready = tuple(one for one in suite.experiments if one.name not in due)
+    if ranks.leads:
+        _show_scores(ready, show)
+    outcomes = {}
+    if ready:
+        ran = run_suite.run(
+            replace(suite, experiments=ready), ranks, out, force, limits, verify, show
+        )
+        outcomes = {outcome.experiment.name: outcome for outcome in ran}
+    return [outcomes.get(one.name) or _left_out(one, failures) for one in suite.experiments]
+
 
 def tune(
-    trials: Trials,
+    load: Callable[[], Suite], ranks: Ranks, out: Path, force: bool, limits: Limits, verify: bool
+) -> int | None:
+    """Only tune, also what has a choice. Returns the exit code on the rank that prints.
+
+    See `run` for the arguments, and for what is raised.
+    """
+    suite = load()
+    names = [experiment.name for experiment in suite.experiments]
+    failures = _tune(suite, names, ranks, out, force, limits, verify, Show.ALL)
+    experiments = load().experiments
+    if not ranks.leads:
+        return None
+    _show_scores(experiments, Show.ALL)
+    for key in failures:
+        print(f"FAILED {key}: {HOPELESS}")
+    print(f"choices: {out / tuning_file.FILE}")
+    print("the same command without --tune uses them", flush=True)
+    return FAULT if failures else VALID
+
+
+def _due(suite: Suite, ranks: Ranks, force: bool) -> list[str]:
+    """The names of the experiments that wait for their tuning, as the first rank sees it."""
+    return ranks.of_first(
+        lambda: [one.name for one in suite.experiments if one.needs_tuning(force)]
+    )
+
+
+def _left_out(experiment: Experiment, failures: Mapping[str, Outcome]) -> Outcome:
+    """The outcome of an experiment whose tuning has failed, or goes on in another process."""
+    assert experiment.tuned is not None
+    trial = failures.get(experiment.tuned.key)
+    if trial is None:
+        return Outcome(experiment, elsewhere=True)
+    reason = f"{HOPELESS}: {trial.failure}" if trial.failure else HOPELESS
+    return Outcome(experiment, reason, refused=trial.refused)
+
+
+def _tune(
+    suite: Suite,
+    names: Sequence[str],
     ranks: Ranks,
     out: Path,
     force: bool,
     limits: Limits,
     verify: bool,
-    spread: str = AUTO,
-) -> int | None:
-    """Run all steps, and write the choices to `tuning.FILE`. The arguments are those of a suite.
+    show: Show,
+) -> dict[str, Outcome]:
+    """Run all steps for the experiments with these names, and store the choices and scores.
 
     A combination with a trial that runs elsewhere is left to the process that ends its last trial.
-    Returns the exit code on the rank that prints. Raises what `run_suite.run` raises.
+    Returns the last trial of each combination whose trials have all failed.
     """
-    folder, hopeless = out / FOLDER, list[str]()
-    searches = {key: _Search(trials, key) for key in trials.steps}
-    count = max(map(len, trials.steps.values()))
+    assert suite.trials is not None
+    with ranks.refuse_together():
+        trials = suite.trials(names)
+        searches = {key: _Search(trials, key) for key in trials.steps}
+    ranks.check_same({f"trial {key}": search.config.hash() for key, search in searches.items()})
+    if any(_may_see_test_samples(search.config) for search in searches.values()):
+        note(
+            "each seed chooses other test samples, so the trials see some of the experiments'; "
+            "data.split_seed = 0 in `base` prevents that"
+        )
+    folder = out / FOLDER
     limits = limits.with_files(out / STOP_FILE)
+    last_trials: dict[str, Outcome] = {}
+    failures: dict[str, Outcome] = {}
+    count = max(map(len, trials.steps.values()))
     for step in range(count):
         while due := [(key, choice) for key in searches for choice in searches[key].advance(step)]:
             with ranks.refuse_together():
                 experiments = tuple(searches[key].trial(choice) for key, choice in due)
-            suite = Suite(f"Tuning, step {step + 1} of {count}", experiments, spread=spread)
-            outcomes = run_suite.run(suite, ranks, folder, force, limits, verify)
+            batch = Suite(f"Tuning, step {step + 1} of {count}", experiments, spread=suite.spread)
+            outcomes = run_suite.run(batch, ranks, folder, force, limits, verify, show)
             standings = ranks.of_first(
                 partial(_standings, outcomes, folder, verify, trials.rank_by)
             )
-            for (key, choice), standing in zip(due, standings, strict=True):
+            for (key, choice), outcome, standing in zip(due, outcomes, standings, strict=True):
+                last_trials[key] = outcome
                 if standing is None:
                     searches.pop(key, None)
                 elif key in searches:
                     searches[key].record(choice, standing)
-        hopeless += [key for key, search in searches.items() if search.is_hopeless]
+        failures |= {key: last_trials[key] for key in searches if searches[key].is_hopeless}
         searches = {key: search for key, search in searches.items() if not search.is_hopeless}
-    best = {key: search.best for key, search in searches.items()}
-    ranks.of_first(partial(_store, best, out))
-    return _conclude(trials, best, hopeless, out) if ranks.leads else None
+    tuned = {one.tuned.key: one.tuned for one in suite.experiments if one.tuned}
+    scores = {
+        key: search.scores(tuned[key]) for key, search in searches.items() if trials.steps[key]
+    }
+    ranks.of_first(partial(_store, scores, out))
+    refresh(out)
+    refresh(folder)
+    if ranks.leads and (left := len(trials.steps) - len(searches) - len(failures)):
+        say(f"other processes are still tuning {left} of {len(trials.steps)}")
+    return failures
+
+
+def _may_see_test_samples(trial: Config) -> bool:
+    """Whether the seed of a run decides which samples are for testing."""
+    return trial.data.split_seed < 0 and "data.test_fraction" not in trial.unused
 
 
 def _standings(
@@ -168,34 +308,36 @@ def seconds_until_ready(path: Path, cycle: int) -> float:
     return float(np.clip(ready_s, begin_s, end_s) if np.isfinite(ready_s) else end_s)
 
 
-def _store(best: Mapping[str, Choice], out: Path) -> None:
-    """Add choices to those in the folder. Raises UsageError."""
+def _store(scores: Mapping[str, Scores], out: Path) -> None:
+    """Add choices and their scores to those in the folder. Raises UsageError."""
     draft = out / f".{tuning_file.FILE}.{os.getpid()}"
     try:
+        out.mkdir(parents=True, exist_ok=True)
         with alone_in(out, out):  # other processes add their choices too
-            choices = tuning_file.stored(out) | dict(best)
+            tuning_scores.store(scores, out)
+            choices = tuning_file.stored(out) | {key: one.chosen for key, one in scores.items()}
             with replacing(out / tuning_file.FILE, draft):
                 draft.write_text(tuning_file.as_toml(choices), encoding="utf-8")
     except OSError as error:
         raise UsageError("-o", str(out), f"it cannot be written ({error.strerror})") from None
 
 
-def _conclude(trials: Trials, best: Mapping[str, Choice], hopeless: list[str], out: Path) -> int:
-    """Print the choices, and return the exit code."""
-    for key, choice in best.items():
-        values = ", ".join(f"{name}={toml_value(value)}" for name, value in choice.items())
-        print(wrapped(f"{key}: {values}"))
-        for name, value in choice.items():
-            if value in tuning_file.ends_of(name, trials.steps[key]) and not _is_limit(name, value):
-                note(f"{key}: {name} = {value} is at the end of its list; try values beyond it")
-    for key in hopeless:
-        print(f"FAILED {key}: no trial ended valid and with a score")
-    if left := len(trials.steps) - len(best) - len(hopeless):
-        say(f"other processes are still tuning {left} of {len(trials.steps)}")
-    print(
-        f"choices: {out / tuning_file.FILE}\nthe same command without --tune uses them", flush=True
-    )
-    return FAULT if hopeless else VALID
+def _show_scores(experiments: Sequence[Experiment], show: Show) -> None:
+    """Print the scores behind the values of these experiments, and what limits their meaning."""
+    tuned = [(one.tuned, one.config) for one in experiments if one.tuned and one.tuned.chosen]
+    scores = {one.key: one.scores for one, _ in tuned if one.scores}
+    if scores and show is not Show.NOTHING:
+        print(tuning_scores.tables([*scores.values()]), flush=True)
+    edges = [(one, option) for one in scores.values() for option in one.at_edge]
+    for one, option in edges:
+        note(f"{one.name}: {option} = {one.chosen[option]} is at the end of its list")
+    if stale := dict.fromkeys(one.name for one, config in tuned if one.is_stale(config)):
+        names = ", ".join(stale)
+        note(f"other lists, options or code were used to tune {names}; --force tunes again")
+    elif edges:
+        note("a better value may lie beyond the end: extend the list, and run again with --force")
+    if shared := {config.run.seed for one, config in tuned if config.run.seed == one.seed}:
+        note(f"the trials had the seed {min(shared)} too, which flatters experiments with it")
 
 
 def _is_limit(name: str, value: float) -> bool:

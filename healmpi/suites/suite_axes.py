@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 import zlib
 from collections.abc import Mapping
@@ -54,10 +55,54 @@ class Axis(NamedTuple):
             for table in tables
         )
 
+    @property
+    def changes_training(self) -> bool:
+        """Whether its values differ in more than the seed and the faults."""
+        options = {option for value in self.values for option in options_in(value.sections)}
+        others = [name for name in options if name != "run.seed" and not name.startswith("faults.")]
+        return self.name == "algorithm" or bool(others)
+
     def name_of(self, label: str) -> str:
         """What the user has called the value with this label; else the label."""
         names = {value.label: value.name for value in self.values}
         return names.get(label) or label
+
+
+class Place(NamedTuple):
+    """A combination: the common sections, and the name and value on each axis."""
+
+    base: dict[str, Any]
+    labels: dict[str, str]
+    values: list[Value]
+
+    def changed(self, sections: dict[str, dict[str, Any]]) -> Place:
+        """The same combination with further options, which take precedence."""
+        return self._replace(values=[*self.values, Value("", sections)])
+
+    def table(self) -> dict[str, Any]:
+        """Its sections, without overrides. Raises UsageError."""
+        table = copy.deepcopy(self.base)
+        for value in self.values:
+            for section, fields in value.sections.items():
+                inner = table.setdefault(section, {})
+                if not isinstance(inner, dict):
+                    raise UsageError(f"base.{section}", inner, "expected a table")
+                for name, given in fields.items():
+                    # One entry of a table, such as rule.options.beta, leaves the others.
+                    option, _, entry = name.partition(".")
+                    if entry and isinstance(inner.get(option, {}), dict):
+                        inner[option] = inner.get(option, {}) | {entry: given}
+                    else:
+                        inner[name] = given
+        return table
+
+
+def table_in(table: dict[str, Any], key: str) -> dict[str, Any]:
+    """The table under a key, or an empty one. Raises UsageError."""
+    found = table.get(key, {})
+    if not isinstance(found, dict):
+        raise UsageError(key, found, "expected a table")
+    return found
 
 
 def axes_of(table: Mapping[str, Any]) -> list[Axis]:

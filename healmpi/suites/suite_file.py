@@ -42,8 +42,8 @@ The tables `tuning` and `tuned` are described in tuning_file.py.
 from __future__ import annotations
 
 import contextlib
-import copy
 import fnmatch
+import functools
 import hashlib
 import itertools
 import json
@@ -65,13 +65,17 @@ from healmpi.settings import UsageError, read_toml, toml_value
 from healmpi.suites import tuning_file
 from healmpi.suites.suite_axes import (
     Axis,
+    Place,
     Value,
     axes_of,
     file_label,
     labels_under,
     options_in,
     replaced_in,
+    table_in,
 )
+from healmpi.suites.tuned import Tuned
+from healmpi.suites.tuning_plan import TuningPlan
 
 SHIPPED = resources.files("healmpi") / "suites"
 
@@ -88,24 +92,44 @@ class Experiment:
     - labels: axis -> label of its value
     - config: the resolved configuration; see also `with_local_files`
     - names: axis -> what the user has called its value
-    - about: what its results say about the suite, see results.schema.SUITE
+    - title, algorithm: the suite's title, and its name for the algorithm
+    - tuned: None if the suite has no tuning. Without a choice, `config` has the first candidates
     """
 
     name: str
     labels: dict[str, str]
     config: Config
     names: dict[str, str] = field(default_factory=dict)
-    about: str = ""
+    title: str = ""
+    algorithm: str = ""
+    tuned: Tuned | None = None
+
+    @property
+    def about(self) -> str:
+        """What its results say about the suite, see results.schema.SUITE."""
+        about: dict[str, Any] = {"title": self.title, "algorithm": self.algorithm}
+        if self.tuned and (summary := self.tuned.summary(self.config)):
+            about["tuning"] = summary
+        return json.dumps(about)
+
+    def needs_tuning(self, force: bool = False) -> bool:
+        """Whether it must not run before its trials. force: also if its choice is stale."""
+        return self.tuned is not None and self.tuned.is_due(self.config, force)
 
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """All experiments, in the order in which they run. spread: one of SPREADS."""
+    """All experiments, in the order in which they run.
+
+    - spread: one of SPREADS
+    - trials: gives the trials for the experiments with these names. Raises UsageError
+    """
 
     title: str
     experiments: tuple[Experiment, ...]
     on_overrides: tuple[str, ...] = ()
     spread: str = AUTO
+    trials: Callable[[Sequence[str]], Trials] | None = None
 
     def spreading(self, spread: str | None) -> Suite:
         """The suite with the user's `--spread`, if there is one. Raises UsageError."""
@@ -113,8 +137,13 @@ class Suite:
 
     def notes(self) -> list[str]:
         """What a user must know before the experiments run."""
-        configs = (experiment.config for experiment in self.experiments)
-        return [*self.on_overrides, *notes_on(configs)]
+        configs = [experiment.config for experiment in self.experiments]
+        usual = [one for one in configs if "run.nodes" not in one.given and not one.fixed_nodes]
+        on_nodes = [
+            f"run.nodes is not set, so experiments have {config.run.nodes} nodes on any number of ranks"
+            for config in usual[:1]
+        ]
+        return [*self.on_overrides, *on_nodes, *notes_on(configs)]
 
 
 def shipped() -> list[str]:
@@ -171,33 +200,35 @@ def from_table(
     places = _places(table, ranks)
     axes = axes_of(table["axes"])
     runs, unknown = _selected([*_runs(places, axes, forced, seeds)], only)
-    tuned = _tuning(table, out)
+    tuning = TuningPlan.of(table, places, out, forced, seeds)
     title = _title(name, table)
+    of_keys = tuning.of_keys(lambda trial: last(overridden(trial, overrides))) if tuning else {}
     experiments = []
     for _, called, labels, place in runs:
-        algorithm = _algorithm(axes, place.labels, forced)
-        summary = None
-        if tuned is not None:
-            place = place.changed(tuning_file.sections_of(tuned.choice_for(place.labels)))
-            trial = place
-            for sections in tuned.changes_for(place.labels):
-                trial = trial.changed(sections)
-            trial_config = _experiment(called, *trial, overrides, ranks, folder, last).config
-            summary = tuned.summary(place.labels, forced, trial_config)
-        place = place._replace(labels=labels)
-        experiment = _experiment(called, *place, overrides, ranks, folder, last)
+        tuned = None
+        if tuning is not None:
+            tuned = of_keys[tuning.given.key(place.labels)]
+            place = tuning.with_choice(place)
+        experiment = _experiment(
+            called, place.base, labels, place.values, overrides, ranks, folder, last
+        )
         names = {axis.name: axis.name_of(labels[axis.name]) for axis in axes}
-        about = _about(title, algorithm, summary)
-        experiments.append(replace(experiment, names=names, about=about))
+        algorithm = _algorithm(axes, place.labels, forced)
+        experiments.append(
+            replace(experiment, names=names, title=title, algorithm=algorithm, tuned=tuned)
+        )
     for called, stored in _in_folder(out, unknown, list(places)).items():
         with _naming(called):
             config = continuation.resolved(last(overridden(stored, overrides)), folder)
         setting, _, seed = called.rpartition("-")
         is_seed = seed == f"s{config.run.seed}"
         labels = {"experiment": setting, "seed": seed} if is_seed else {"experiment": called}
-        experiments.append(Experiment(called, labels, config, labels, _about(title, "")))
+        experiments.append(Experiment(called, labels, config, names=labels, title=title))
     notes = _on_overrides(axes, forced, runs)
-    return Suite(title, tuple(experiments), tuple(notes), _spread(table))
+    trials = functools.partial(
+        Trials, name, overrides, ranks, out=out, seeds=seeds, table=table, last=last
+    )
+    return Suite(title, tuple(experiments), tuple(notes), _spread(table), trials)
 
 
 def _title(name: str, table: Mapping[str, Any]) -> str:
@@ -211,14 +242,6 @@ def _algorithm(axes: Sequence[Axis], labels: Mapping[str, str], forced: Mapping[
         for axis in axes
         if axis.chooses_algorithm
     )
-
-
-def _about(title: str, algorithm: str, tuning: Mapping[str, Any] | None = None) -> str:
-    """See results.schema.SUITE."""
-    about: dict[str, Any] = {"title": title, "algorithm": algorithm}
-    if tuning:
-        about["tuning"] = tuning
-    return json.dumps(about)
 
 
 def _spread(table: Mapping[str, Any]) -> str:
@@ -237,7 +260,7 @@ class _Run(NamedTuple):
     name_in_file: str
     name: str
     labels: dict[str, str]
-    place: _Place
+    place: Place
 
 
 def _check_seeds(seeds: Sequence[int], forced: Mapping[str, Any]) -> None:
@@ -248,12 +271,12 @@ def _check_seeds(seeds: Sequence[int], forced: Mapping[str, Any]) -> None:
 
 
 def _with_seed_axis(table: dict[str, Any]) -> dict[str, Any]:
-    axes = _table(table, "axes")
+    axes = table_in(table, "axes")
     return table if axes.keys() & {"seed", "run.seed"} else table | {"axes": axes | {"seed": [0]}}
 
 
 def _runs(
-    places: Mapping[str, _Place],
+    places: Mapping[str, Place],
     axes: Sequence[Axis],
     forced: dict[str, Any],
     seeds: Sequence[int],
@@ -339,36 +362,42 @@ def _on_overrides(
 
 
 class Trials:
-    """The trials with which a suite is tuned. The arguments are those of `load`.
+    """The trials with which a suite is tuned. The arguments are those of `load` and `from_table`.
 
-    On the axes for which no choice is made, a trial has the value of `tuning.on`, or else the
-    first that `exclude` leaves. Raises UsageError.
+    Raises UsageError.
 
     - steps: the steps of each combination for which the selected experiments need a choice
     - rank_by: which moment counts as the time of a trial
     """
 
     def __init__(
-        self, name: str, overrides: Sequence[str], ranks: int, only: Sequence[str], out: Path
+        self,
+        name: str,
+        overrides: Sequence[str],
+        ranks: int,
+        only: Sequence[str],
+        out: Path | None,
+        *,
+        seeds: Sequence[int] = (),
+        table: dict[str, Any] | None = None,
+        last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
     ):
-        table = read(name)
-        places, found = _places(table, ranks), _tuning(table, out)
-        if found is None:
+        table = read(name) if table is None else table
+        places = _places(table, ranks)
+        self._forced = options_in(last(overridden({}, overrides)))
+        tuning = TuningPlan.of(table, places, out, self._forced, seeds)
+        if tuning is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
-        self._tuning = found
-        self._context = overrides, ranks, folder_of(name)
+        self._tuning = tuning
+        self._context = overrides, ranks, folder_of(name) if name else None
+        self._last = last
         self._title = _title(name, table)
-        self._axes = axes_of(table["axes"])
-        self._forced = options_in(overridden({}, overrides))
-        self.rank_by = found.rank_by
-        preferred = [place for place in places.values() if found.on.items() <= place.labels.items()]
-        in_order = [*preferred, *places.values()]
-        self._first = {found.key(place.labels): place for place in reversed(in_order)}
-        runs, unknown = _selected([_Run(name, name, {}, one) for name, one in places.items()], only)
+        self.rank_by = tuning.given.rank_by
+        runs, unknown = _selected([*_runs(places, tuning.axes, self._forced, seeds)], only)
         if unknown:
             raise _no_match(unknown[0], list(places))
-        selected = (run.place for run in runs)
-        self.steps = {found.key(one.labels): found.steps_for(one.labels) for one in selected}
+        selected = (run.place.labels for run in runs)
+        self.steps = {tuning.given.key(one): tuning.given.steps_for(one) for one in selected}
         # Refuse a wrong value of a late step before the work starts.
         for key, steps in self.steps.items():
             tuning_file.check_ladders(steps)
@@ -386,22 +415,20 @@ class Trials:
         if best_time < math.inf:
             choice = choice | {"run.give_up_after": best_time}
         name = f"{key}-{hashlib.sha256(toml_value(choice).encode()).hexdigest()[:8]}"
-        place = self._first[key]
-        for sections in (*self._tuning.changes_for(place.labels), tuning_file.sections_of(choice)):
-            place = place.changed(sections)
-        found = _experiment(name, place.base, place.labels, place.values, *self._context)
-        if found.config.data.local and self._context[1] > 1:
-            raise found.config.data.refusal("local", "expected false with --tune on several ranks")
-        if not found.config.data.validation_fraction:
+        place = self._tuning.trial(key).changed(tuning_file.sections_of(choice))
+
+        def last(table: dict[str, Any]) -> dict[str, Any]:
+            return self._tuning.with_own_seed(self._last(table), place)
+
+        trial = _experiment(name, place.base, place.labels, place.values, *self._context, last)
+        if trial.config.data.local and self._context[1] > 1:
+            allowed = "expected false while a suite is tuned on several ranks; tune in one process"
+            raise trial.config.data.refusal("local", allowed)
+        if not trial.config.data.validation_fraction:
             allowed = "expected more than 0, since trials must not be scored on the test samples"
             raise UsageError("tuning.base.data.validation_fraction", 0, allowed)
-        algorithm = _algorithm(self._axes, place.labels, self._forced)
-        return replace(found, about=_about(self._title, algorithm))
-
-
-def _tuning(table: dict[str, Any], out: Path | None) -> tuning_file.Tuning | None:
-    labels = {axis.name: [value.label for value in axis.values] for axis in axes_of(table["axes"])}
-    return tuning_file.read(table, {name: labels[name] for name in table["axes"]}, out)
+        algorithm = _algorithm(self._tuning.axes, place.labels, self._forced)
+        return replace(trial, title=self._title, algorithm=algorithm)
 
 
 def folder_of(name: str) -> Path | None:
@@ -409,20 +436,20 @@ def folder_of(name: str) -> Path | None:
     return None if name in shipped() else path_of(name).parent
 
 
-def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, _Place]:
+def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, Place]:
     """Return the combinations of a suite file by name, in the order in which they run."""
     for key in table:
         if key not in KEYS:
             allowed = f"unknown key in a suite; the known keys are {', '.join(KEYS)}"
             raise UsageError(key, table[key], allowed)
-    axes = axes_of(_table(table, "axes"))
+    axes = axes_of(table_in(table, "axes"))
     # Seeds vary slowest, then numbers of nodes. Of the other axes, the last in the file is fastest.
     slow_first = sorted(axes, key=lambda axis: -axis.rank)
     if not axes:
         allowed = "expected at least one axis, since experiments are named after their values"
         raise UsageError("axes", {}, allowed)
     base, exclusions = _base(table, ranks), _exclusions(table, axes)
-    places: dict[str, _Place] = {}
+    places: dict[str, Place] = {}
     for choice in itertools.product(*(axis.values for axis in slow_first)):
         chosen = {axis.name: value for axis, value in zip(slow_first, choice, strict=True)}
         labels = {axis: value.label for axis, value in chosen.items()}
@@ -434,7 +461,7 @@ def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, _Place]:
                     called,
                     "two experiments would both have this name; rename an axis value",
                 )
-            places[called] = _Place(base, labels, [chosen[axis.name] for axis in axes])
+            places[called] = Place(base, labels, [chosen[axis.name] for axis in axes])
     if not places:
         raise UsageError(
             "exclude", table.get("exclude"), "expected fewer exclusions: no experiment is left"
@@ -445,18 +472,6 @@ def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, _Place]:
 # Reading.
 
 
-class _Place(NamedTuple):
-    """A combination: the common sections, and the name and value on each axis."""
-
-    base: dict[str, Any]
-    labels: dict[str, str]
-    values: list[Value]
-
-    def changed(self, sections: dict[str, dict[str, Any]]) -> _Place:
-        """The same combination with further options, which take precedence."""
-        return self._replace(values=[*self.values, Value("", sections)])
-
-
 def read(name: str) -> dict[str, Any]:
     """The tables of an included suite or of a file. Raises UsageError."""
     path = SHIPPED / f"{name}.toml" if name in shipped() else path_of(name)
@@ -464,17 +479,10 @@ def read(name: str) -> dict[str, Any]:
     return read_toml("SUITE", path, missing=allowed)
 
 
-def _table(table: dict[str, Any], key: str) -> dict[str, Any]:
-    found = table.get(key, {})
-    if not isinstance(found, dict):
-        raise UsageError(key, found, "expected a table")
-    return found
-
-
 def _base(table: dict[str, Any], ranks: int) -> dict[str, Any]:
     """The common sections, with the options of `per_rank` for this number of ranks."""
-    base = dict(_table(table, "base"))
-    for option, growth in _table(table, "per_rank").items():
+    base = dict(table_in(table, "base"))
+    for option, growth in table_in(table, "per_rank").items():
         section, _, key = option.partition(".")
         if not (key and _is_growth(growth)):
             example = '"run.nodes" = { each = 1, plus = 0, least = 4 }'
@@ -482,7 +490,7 @@ def _base(table: dict[str, Any], ranks: int) -> dict[str, Any]:
             raise UsageError(f"per_rank.{option}", growth, allowed)
         grown = growth["each"] * ranks + growth.get("plus", 0)
         value = int(max(grown, growth.get("least", 0)))
-        base[section] = _table(base, section) | {key: value}
+        base[section] = table_in(base, section) | {key: value}
     return base
 
 
@@ -526,25 +534,19 @@ def _experiment(
     folder: Path | None,
     last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
 ) -> Experiment:
-    table = copy.deepcopy(base)
-    for value in values:
-        for section, fields in value.sections.items():
-            inner = table.setdefault(section, {})
-            if not isinstance(inner, dict):
-                raise UsageError(f"base.{section}", inner, "expected a table")
-            inner.update(fields)
-    table = overridden(table, overrides)
+    table = overridden(Place(base, labels, [*values]).table(), overrides)
     with _naming(name):
         config = Config.from_table(last(table), folder)
         if fixed := config.fixed_nodes:
             config = config.fitted(fixed)  # the number of nodes in `base` does not apply here
-        if not config.run.nodes:
-            allowed = "a suite must set the number of nodes, so that it does not depend on the number of ranks"
+        if config.data.local and not config.run.nodes:
+            allowed = "with data.local a suite must set the number of nodes, so that it does not depend on the number of ranks"
             raise UsageError("run.nodes", 0, allowed)
         if config.data.local and ranks > 1:
             return Experiment(name, labels, config)  # see `with_local_files`
-        # With fewer nodes than ranks, one rank runs the experiment alone.
-        config = config.resolve(min(ranks, config.run.nodes))
+        # With fewer nodes than ranks, one rank runs the experiment alone. The default number of
+        # nodes is that of one rank, so that the results do not depend on the job.
+        config = config.resolve(min(ranks, config.run.nodes or 1))
         unused_options.check_general(config)
         return Experiment(name, labels, config)
 

@@ -1,6 +1,11 @@
 """Reads what a suite file says about tuning: what is tried, and what has been chosen.
 
     [tuning]
+    "learner.learning_rate" = [0.001, 0.003, 0.01]
+
+is enough. Options beside the keys below are a first step. All keys:
+
+    [tuning]
     for_each = ["algorithm", "network"]     # one choice for each combination of these axes
     on = {scenario = "churn"}               # values of other axes, instead of their first
     rank_by = "ready"                       # when the models were ready, not "cycle_end"
@@ -21,6 +26,11 @@
     gossip-lan = {"learner.learning_rate" = 0.3, "learner.local_steps" = 5}
 
 An option has the first value of its list, or the start of its ladder, until its step has chosen one.
+
+By default `for_each` has the axes that change more than the seed and the faults. Trials have the
+first seed from 1000 on that no experiment has. Unless the suite sets `data.validation_fraction`, they
+hold out 20 % of the training samples, and `data.split_seed` is 0 in trials and experiments: otherwise
+one seed's validation samples could be another's test samples.
 """
 
 from __future__ import annotations
@@ -32,8 +42,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from healmpi.config.configuration import Config
-from healmpi.engine.goal import hardest_goal
+from healmpi.config.sections import SECTIONS
 from healmpi.settings import UsageError, read_toml, toml_value
 from healmpi.suites.suite_axes import file_label
 
@@ -41,6 +50,12 @@ FILE = "tuned.toml"
 """In the folder of the results: choices that take the place of those in the suite file."""
 
 KEYS = {"for_each", "base", "steps", "axes", "on", "rank_by"}
+
+USUAL_DATA = {"validation_fraction": 0.2, "split_seed": 0}
+"""The defaults of trials in the section `data`. Experiments get the same `split_seed`."""
+
+FIRST_SEED = 1000
+"""Where the search for the trials' seed begins: far from those that users add to a suite later."""
 
 MOST_TRIALS = 1000
 """Limit for the combinations of values in a step."""
@@ -59,12 +74,14 @@ class Step(NamedTuple):
 
     - is_ladder: whether it walks along the values of its only option, instead of trying all
     - start: the value at which a ladder starts, unless an earlier step has chosen one
+    - number: its index among all steps of the suite file
     """
 
     options: dict[str, list[Any]]
     only: dict[str, list[str]]
     is_ladder: bool = False
     start: Any = None
+    number: int = 0
 
     def candidates(self, best: Choice) -> list[Choice]:
         """What the step compares. The best choice so far comes first, so that it wins ties."""
@@ -97,7 +114,7 @@ def check_ladders(steps: Sequence[Step]) -> None:
         if not step.is_ladder:
             continue
         ((name, values),) = step.options.items()
-        earlier = _values_of(name, steps[:index])
+        earlier = values_of(name, steps[:index])
         if not earlier and step.start is None:
             allowed = "expected a `start` beside it, since no earlier step chooses this option"
             raise UsageError(f"tuning.steps.{name}.ladder", values, allowed)
@@ -108,7 +125,7 @@ def check_ladders(steps: Sequence[Step]) -> None:
 
 def ends_of(name: str, steps: Sequence[Step]) -> tuple[float, ...]:
     """The values at both ends of an option's list; none unless it has several numbers."""
-    values = _values_of(name, steps)
+    values = values_of(name, steps)
     if any(type(value) not in (int, float) for value in values) or len(set(values)) < 2:
         return ()
     last = next(step for step in reversed(steps) if name in step.options)
@@ -116,7 +133,8 @@ def ends_of(name: str, steps: Sequence[Step]) -> tuple[float, ...]:
     return ordered[0], ordered[-1]
 
 
-def _values_of(name: str, steps: Sequence[Step]) -> list[Any]:
+def values_of(name: str, steps: Sequence[Step]) -> list[Any]:
+    """The values that these steps list for an option, each once."""
     values = [value for step in steps for value in step.options.get(name, ())]
     return [value for index, value in enumerate(values) if value not in values[:index]]
 
@@ -139,7 +157,7 @@ class Tuning:
 
     def key(self, labels: Mapping[str, str]) -> str:
         """The name under which the choice for an experiment is stored."""
-        return "-".join(labels[axis] for axis in self.for_each)
+        return "-".join(labels[axis] for axis in self.for_each) or "all"
 
     def steps_for(self, labels: Mapping[str, str]) -> list[Step]:
         """The steps that choose the values for an experiment."""
@@ -149,65 +167,27 @@ class Tuning:
             if all(labels[axis] in names for axis, names in step.only.items())
         ]
 
-    def choice_for(self, labels: Mapping[str, str]) -> Choice:
-        """The stored choice for an experiment. Raises UsageError if there is none."""
-        if (key := self.key(labels)) not in self.chosen:
-            allowed = f"expected values for {key}; run the same command with --tune first"
-            raise UsageError("tuned", key, allowed)
-        return self.chosen[key]
-
-    def summary(
-        self, labels: Mapping[str, str], forced: Collection[str], trial: Config
-    ) -> dict[str, Any]:
-        """How an experiment was tuned, see results.schema.SUITE; empty if it has no tuned value.
-
-        - forced: the options that overrides set, whatever was chosen
-        - trial: the configuration of one of its trials
-        """
-        chosen = {name: one for name, one in self.choice_for(labels).items() if name not in forced}
-        if not chosen:
-            return {}
-        steps = self.steps_for(labels)
-        tried = {name: _values_of(name, steps) for name in chosen}
-        return {
-            "tried": tried,
-            "chosen": chosen,
-            "seeds": [trial.run.seed],
-            "score": score_of(trial),
-        }
-
-
-def score_of(trial: Config) -> str:
-    """A few words on what decides between trials."""
-    score = trial.chosen.task.scores[0].name
-    if trial.task.goals:
-        score = f"time to {score} {hardest_goal(trial):g}"
-    return (
-        f"{score} on {100 * trial.data.validation_fraction:g} % of the training samples, held out"
-    )
-
 
 def read(
-    table: Mapping[str, Any], axes: Mapping[str, Collection[str]], out: Path | None
+    table: Mapping[str, Any],
+    axes: Mapping[str, Collection[str]],
+    out: Path | None,
+    usual_axes: Sequence[str] = (),
+    forced: Collection[str] = (),
 ) -> Tuning | None:
     """The tuning of a suite file, or None if it has none. Raises UsageError.
 
-    - axes: the names of the values of each axis
+    - axes: the labels of the values of each axis
     - out: the folder of the results
+    - usual_axes: the default of `for_each`
+    - forced: the options that overrides set, which are not tuned
     """
     if "tuning" not in table:
         if "tuned" in table:
             raise UsageError("tuned", table["tuned"], "it needs the table `tuning`")
         return None
-    given = table["tuning"]
-    if not isinstance(given, dict) or given.keys() - KEYS:
-        allowed = (
-            "expected a table with for_each, base and steps, and optionally axes, on and rank_by"
-        )
-        raise UsageError("tuning", given, allowed)
-    for_each, known = given.get("for_each"), [axis for axis in axes if axis != "seed"]
-    if not isinstance(for_each, list) or not for_each or any(one not in known for one in for_each):
-        raise UsageError("tuning.for_each", for_each, f"expected a list of {', '.join(known)}")
+    given = _with_first_step(table["tuning"])
+    for_each = _for_each(given, axes, usual_axes)
     base = given.get("base", {})
     if not _is_table_of(base, dict):
         raise UsageError("tuning.base", base, "expected a table of sections")
@@ -223,12 +203,64 @@ def read(
     return Tuning(
         for_each=tuple(for_each),
         base=base,
-        steps=tuple(_step(step, mine) for step in steps),
+        steps=_without(forced, [_step(step, mine) for step in steps]),
         chosen=chosen,
         on=_on(given.get("on", {}), others),
         rank_by=rank_by,
         axes=_changes_by_axis(given.get("axes", {}), mine),
     )
+
+
+def _with_first_step(given: Any) -> dict[str, Any]:
+    """The table `tuning`, with the options that stand beside its keys as the first step."""
+    allowed = (
+        'expected a table with lists such as "learner.learning_rate" = [0.001, 0.01], or with '
+        "for_each, base and steps, and optionally axes, on and rank_by"
+    )
+    if not isinstance(given, dict):
+        raise UsageError("tuning", given, allowed)
+    options = {name: value for name, value in given.items() if name not in KEYS}
+    for name, value in options.items():
+        if name.partition(".")[0] not in SECTIONS:
+            raise UsageError(f"tuning.{name}", value, allowed)
+    later = given.get("steps", [])
+    if options and isinstance(later, list):
+        return given | {"steps": [_dotted(options), *later]}
+    return given
+
+
+def _dotted(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Lists and ladders by 'section.option', also if TOML has read that name as nested tables."""
+    options: dict[str, Any] = {}
+    for name, value in table.items():
+        if isinstance(value, dict) and "ladder" not in value:
+            options |= _dotted(value, f"{prefix}{name}.")
+        else:
+            options[prefix + name] = value
+    return options
+
+
+def _for_each(
+    given: Mapping[str, Any], axes: Collection[str], usual_axes: Sequence[str]
+) -> list[str]:
+    if "for_each" not in given:
+        fixed = given["on"] if isinstance(given.get("on"), dict) else {}
+        return [axis for axis in usual_axes if axis not in fixed]
+    for_each = given["for_each"]
+    known = [axis for axis in axes if axis != "seed"]
+    if not isinstance(for_each, list) or not for_each or any(one not in known for one in for_each):
+        raise UsageError("tuning.for_each", for_each, f"expected a list of {', '.join(known)}")
+    return for_each
+
+
+def _without(forced: Collection[str], steps: Sequence[Step]) -> tuple[Step, ...]:
+    """The steps with their numbers, and without these options. Empty ones are left out."""
+    remaining = []
+    for number, step in enumerate(steps):
+        options = {name: values for name, values in step.options.items() if name not in forced}
+        if options:
+            remaining.append(step._replace(options=options, number=number))
+    return tuple(remaining)
 
 
 def _changes_by_axis(given: Any, axes: Mapping[str, Collection[str]]) -> dict[str, dict[str, Any]]:

@@ -64,6 +64,13 @@ def written(folder: Path, text: str = TINY) -> str:
 # Reading.
 
 
+@pytest.mark.parametrize("ranks", [1, 16])
+def test_without_a_number_of_nodes_a_suite_has_eight_on_any_number_of_ranks(tmp_path, ranks):
+    suite = suites.load(written(tmp_path, TINY.replace("nodes = 6\n", "")), ranks=ranks)
+    assert {one.config.run.nodes for one in suite.experiments} == {8}
+    assert "run.nodes is not set, so experiments have 8 nodes" in suite.notes()[0]
+
+
 def test_names_follow_the_axes_and_seeds_vary_slowest(tmp_path):
     suite = suites.load(written(tmp_path))
     assert suite.title == "Tiny"
@@ -139,7 +146,7 @@ def test_overrides_need_not_be_valid_for_omitted_experiments(tmp_path):
         ),
         (("nodes = 6", "cores = 6"), ["heal-none-s1: run.cores", "6", "unknown key"]),
         (
-            ("nodes = 6\n", ""),
+            ("nodes = 6\ncycles = 3\n[base.data]", "[base.data]\nlocal = true"),
             ["heal-none-s1: run.nodes", "does not depend on the number of ranks"],
         ),
         (("seed = [1, 2]", "seed = [1, 1]"), ["axes.seed", "each value once"]),

@@ -1,6 +1,7 @@
 """`healmpi suite --tune` chooses the values that reach the goal first on validation data."""
 
 import json
+import re
 import tomllib
 
 import h5py
@@ -123,8 +124,10 @@ def test_the_folder_overrides_the_suite_file_and_set_overrides_both(tuned, tmp_p
 
     out = tuned / "out"
     assert (period(), period(out=out), period("clock.period_s=2", out=out)) == (3, 0.5, 2)
-    with pytest.raises(UsageError, match=r"values for fedavg.*--tune"):
-        suites.load(file)
+    untuned = {
+        one.labels["algorithm"] for one in suites.load(file).experiments if one.needs_tuning()
+    }
+    assert untuned == {"fedavg"}
 
 
 @pytest.mark.parametrize("task", ["classification", "regression"])
@@ -167,9 +170,10 @@ def test_a_stop_file_in_the_folder_stops_the_trials(tmp_path):
     [
         ('for_each = ["algorithm"]', 'for_each = ["seed"]', "a list of algorithm, scenario"),
         ('for_each = ["algorithm"]', "each = 1", "for_each, base and steps"),
-        ("data.validation_fraction = 0.2", "", "must not be scored on the test samples"),
+        ("fraction = 0.2", "fraction = 0", "must not be scored on the test samples"),
         ('algorithm = ["fedavg"]', 'algorithm = ["heal"]', "expected one of fedavg, ring"),
         ('algorithm = ["fedavg"]', 'scenario = ["none"]', "quoted 'section.option'"),
+        ("[tuning]", "[tuning]\nlearning_rate = [0.1]", 'such as "learner.learning_rate"'),
         ("run.seed = 0", "seed = 0", "tuning.base = "),
         ('"clock.period_s"', "clock.period_s", "quoted 'section.option'"),
         ("[1.0, 0.5, 4.0]", "[]", "quoted 'section.option'"),
@@ -206,6 +210,18 @@ def test_the_trials_for_one_value_of_an_axis_can_be_smaller_and_have_another_sce
     fedavg = trials.experiment("fedavg", {}).config
     assert ring.run.nodes == 3 < fedavg.run.nodes
     assert (ring.faults.crash_fraction, fedavg.faults.crash_fraction) == (0, 0.5)
+
+
+def test_each_step_shows_its_candidates_with_the_choice_marked(tuned):
+    done = healmpi(*TUNE, "--only", "ring-*", cwd=tuned)
+    lines = done.out.splitlines()
+    (at,) = (index for index, line in enumerate(lines) if line.startswith("clock.period_s"))
+    assert lines[at].split() == ["clock.period_s", "0.5", "1.0", "4.0"]
+    trials = [read_record(path) for path in tuned.glob("out/tuning/ring-*.h5")]
+    best_s = np.nanmin([metrics.seconds_to(trial, 0.87) for trial in trials])
+    assert re.match(rf"ring +{best_s:.4g} s \([\d.]+\)\* ", lines[at + 1])
+    assert "tuned by time to accuracy 0.87 on 20 %" in done.out
+    assert "the trials see some of the experiments'" in done.err
 
 
 # Few trials.
