@@ -3,6 +3,7 @@
 # A task of suite S takes some seconds. Adapt jobs/site.sh, then from the top folder:
 #   SUITE=S sbatch jobs/slurm/array.sh [--set section.field=value ...]
 #   SUITE=my.toml DIR=out/my sbatch --array=0-199%20 jobs/slurm/array.sh
+# submit-array.sh chooses the size for you, and first tunes a suite that has a table `tuning`.
 # `healmpi suite S -o DIR --list` lists the experiments; tasks beyond the last one end immediately.
 # Results: DIR/NAME.h5 for each experiment. Near its time limit a task stops and is requeued. If you
 # submit the script again with the same DIR, it runs what is missing.
@@ -21,6 +22,7 @@ set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
 . jobs/slurm/functions.sh
 refuse --only "select experiments with sbatch --array" "$@"
+refuse --tune "use jobs/slurm/submit-array.sh, which tunes in one job" "$@"
 ranks=$(tasks 1)
 
 suite="${SUITE:-S}"
@@ -39,6 +41,10 @@ fi
 
 name="${names[$task]}"
 echo "task $task: $name"
+if [ "$(awk -v line=$((task + 1)) 'NR == line {print $2}' <<< "$listed")" = untuned ]; then
+    echo "$name is not tuned yet: submit with SUITE=$suite DIR=$dir bash jobs/slurm/submit-array.sh" >&2
+    exit 2
+fi
 mkdir -p "$dir"
 stoppable "$dir/$name.h5.stop" launch "$ranks" "$python" -m mpi4py -m healmpi suite "$suite" -o "$dir" --only "$name" \
     --set learner.threads="$cpus" "$@"

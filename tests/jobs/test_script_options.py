@@ -73,6 +73,10 @@ def test_every_job_script_gives_the_users_option_the_last_word_or_refuses_it(sub
         ("scaling.sh weak --set run.nodes=8", "PER_RANK"),
         ("scaling.sh weak --set learner.local_epochs=2", "learner.local_steps"),
         ("array.sh --only first", "--array"),
+        ("array.sh --tune", "submit-array.sh"),
+        ("submit-array.sh --array=0-3", "this script sets it"),
+        ("submit-array.sh -- --only first", "the whole suite"),
+        ("submit-array.sh", "SUITE is not set"),
     ],
 )
 def test_an_option_that_would_falsify_a_sweep_is_refused(submit, command, advice):

@@ -676,6 +676,57 @@ def test_an_array_task_beyond_the_suite_ends_with_a_message(slurm, tmp_path):
     assert "nothing to do for task 500" in log(folder)
 
 
+TUNING = '[tuning]\n"learner.learning_rate" = [1e-9, 0.1]\n'
+
+
+def with_tuning(tmp_path: Path, model: str = 'name = "logistic"') -> Path:
+    folder = checkout(tmp_path, "openmpi")
+    (folder / "two.toml").write_text(SUITE.format(model=model) + TUNING)
+    return folder
+
+
+def submit_array(slurm: Cluster, folder: Path) -> list[str]:
+    """Submit two.toml as the manual does, and return the numbers of the jobs."""
+    command = "bash", "jobs/slurm/submit-array.sh", "--ntasks=1"
+    done = slurm.tool(*command, cwd=folder, SUITE="two.toml", DIR="out/S")
+    return re.findall(r"^job (\d+)", done.out, re.MULTILINE)
+
+
+@on_slurm
+def test_one_submission_tunes_in_one_job_and_then_runs_the_array(slurm, tmp_path):
+    folder = with_tuning(tmp_path)
+    tuning, array = submit_array(slurm, folder)
+    tasks = slurm.ended(array)
+    (tuner,) = slurm.ended(tuning)
+    assert [job.state for job in (tuner, *tasks)] == ["COMPLETED"] * 3, log(folder)
+    assert all(task.facts["StartTime"] >= tuner.facts["EndTime"] for task in tasks)
+    assert log(folder).count("Tuning, step") == 1
+    for name in ("s1", "s2"):
+        with h5py.File(folder / f"out/S/{name}.h5") as file:
+            assert json.loads(file["config"].attrs["json"])["learner"]["learning_rate"] == 0.1
+    (again,) = submit_array(slurm, folder)
+    assert {task.state for task in slurm.ended(again)} == {"COMPLETED"}, log(folder)
+
+
+@on_slurm
+def test_the_array_is_cancelled_if_its_tuning_fails(slurm, tmp_path):
+    folder = with_tuning(tmp_path, 'name = "custom"\nfactory = "broken.py:make"')
+    (folder / "broken.py").write_text("def make(shape, classes):\n    raise ValueError\n")
+    tuning, array = submit_array(slurm, folder)
+    assert [job.state for job in slurm.ended(tuning)] == ["FAILED"], log(folder)
+    assert {task.state for task in slurm.ended(array)} == {"CANCELLED"}
+
+
+@on_slurm
+def test_a_task_of_an_array_neither_tunes_nor_runs_without_a_choice(slurm, tmp_path):
+    folder = with_tuning(tmp_path)
+    options = ("--array=1", "--ntasks=1")
+    (task,) = slurm.ended(slurm.submit(folder, "array.sh", options=options, SUITE="two.toml"))
+    assert task.code == 2
+    assert "s2 is not tuned yet" in log(folder)
+    assert not list(folder.glob("out/**/*.h5"))
+
+
 # Two clusters, one model.
 
 IN_SHIFTS = """
