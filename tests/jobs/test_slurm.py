@@ -687,7 +687,7 @@ def with_tuning(tmp_path: Path, model: str = 'name = "logistic"') -> Path:
 
 def submit_array(slurm: Cluster, folder: Path) -> list[str]:
     """Submit two.toml as the manual does, and return the numbers of the jobs."""
-    command = "bash", "jobs/slurm/submit-array.sh", "--ntasks=1"
+    command = "bash", "jobs/slurm/submit-array.sh", "--ntasks=1", "--", "--seeds", "3", "4"
     done = slurm.tool(*command, cwd=folder, SUITE="two.toml", DIR="out/S")
     return re.findall(r"^job (\d+)", done.out, re.MULTILINE)
 
@@ -701,7 +701,7 @@ def test_one_submission_tunes_in_one_job_and_then_runs_the_array(slurm, tmp_path
     assert [job.state for job in (tuner, *tasks)] == ["COMPLETED"] * 3, log(folder)
     assert all(task.facts["StartTime"] >= tuner.facts["EndTime"] for task in tasks)
     assert log(folder).count("Tuning, step") == 1
-    for name in ("s1", "s2"):
+    for name in ("s3", "s4"):
         with h5py.File(folder / f"out/S/{name}.h5") as file:
             assert json.loads(file["config"].attrs["json"])["learner"]["learning_rate"] == 0.1
     (again,) = submit_array(slurm, folder)

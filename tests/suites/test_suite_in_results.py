@@ -1,12 +1,14 @@
 """The results of a suite have its title, its name for the algorithm, and how it was tuned."""
 
 import json
+import shutil
 
 import h5py
 import pytest
-from support.launch import ROOT, healmpi, healmpi_mpi
+from support.launch import ROOT, SUPPORT, healmpi, healmpi_mpi
 
 from healmpi import Suite
+from healmpi.results.folder import PartsFolder
 from healmpi.suites import suite_file
 
 OURS = "QG-DSGDm (ours)"
@@ -73,6 +75,22 @@ def test_another_title_does_not_repeat_a_finished_run(tmp_path):
         done = healmpi("suite", "mine.toml", "-o", "out", "--only", "ring-none", cwd=tmp_path)
         assert done.code == 0, done.err
     assert stored(tmp_path / "out") == [{"title": "First", "algorithm": "ring"}]
+
+
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_a_run_that_is_resumed_from_a_checkpoint_has_it_too(tmp_path, ranks):
+    shutil.copy(SUPPORT / "extensions/fatal.py", tmp_path)
+    fatal = 'model = {name = "custom", factory = "fatal.py:make"}'
+    (tmp_path / "mine.toml").write_text(SUITE.replace('model.name = "logistic"', fatal))
+    (tmp_path / "armed").write_text(str(PartsFolder(tmp_path / "out/ring-none.h5").index))
+    arguments = "suite", "mine.toml", "-o", "out", "--only", "ring-none", "--checkpoint-every=1"
+    assert healmpi(*arguments, cwd=tmp_path).code != 0
+    (tmp_path / "armed").unlink()
+    done = healmpi_mpi("openmpi", ranks, *arguments, cwd=tmp_path)
+    assert done.code == 0, done.err
+    assert stored(tmp_path / "out") == [{"title": "mine", "algorithm": "ring"}]
+    with h5py.File(tmp_path / "out/ring-none.h5") as file:
+        assert ("earlier_jobs" in file["provenance"].attrs) == (ranks == 2)
 
 
 def test_a_dictionary_has_no_title_and_keeps_its_names(tmp_path):

@@ -99,7 +99,7 @@ def test_the_files_have_the_seeds_of_their_names(load):
             assert file["provenance"].attrs["seed"] == seed
 
 
-@pytest.mark.parametrize("words", ["7 7", "-1", "7 --set run.seed=7", "7 --tune"])
+@pytest.mark.parametrize("words", ["7 7", "-1", "7 --set run.seed=7"])
 def test_wrong_seeds_are_refused(load, words, capfd):
     load(LISTS)
     assert main(["suite", "a.toml", "-o", "out", "--seeds", *words.split()]) == 2
