@@ -67,6 +67,8 @@ class Kind(int):
     - weighs: a positive `number` is the weight of the sender's average among hubs
     - appends_ids: the vector ends with the bits of some ids, which are no part of the model. They do
       not grow with `network.model_mb`, and no attack alters them
+    - holds_integers: the last of these ids counts words before them that hold integers, such as
+      indices. They grow with `network.model_mb`, but no codec or attack alters them
     """
 
     name: str
@@ -77,6 +79,7 @@ class Kind(int):
     serves: str
     weighs: bool
     appends_ids: bool
+    holds_integers: bool
 
     def __repr__(self) -> str:
         return self.name
@@ -103,6 +106,7 @@ def kind(
     serves: str = "",
     weighs: bool = False,
     appends_ids: bool = False,
+    holds_integers: bool = False,
 ) -> Kind:
     """Declare a kind of message, or return the one that was declared with this name.
 
@@ -119,6 +123,7 @@ def kind(
         "serves": serves,
         "weighs": weighs,
         "appends_ids": appends_ids,
+        "holds_integers": holds_integers,
     }
     if known is not None:
         if vars(known) == meaning | {"name": name}:
@@ -234,15 +239,22 @@ def appended_ids(message: Message) -> int:
     return message.number & APPENDED_MASK if KIND_OF[message.kind].appends_ids else 0
 
 
-def values_in(message: Message) -> np.ndarray:
-    """The vector of a message without appended ids."""
+def _words_after_values(message: Message) -> int:
     count = appended_ids(message)
+    if count and KIND_OF[message.kind].holds_integers:
+        count += int(message.payload[-1:].view(np.uint32)[0])
+    return count
+
+
+def values_in(message: Message) -> np.ndarray:
+    """The vector of a message without appended ids and integers."""
+    count = _words_after_values(message)
     return message.payload[:-count] if count else message.payload
 
 
 def with_values(message: Message, values: np.ndarray) -> Message:
-    """The message with other values, and the same appended ids."""
-    if count := appended_ids(message):
+    """The message with other values, and the same appended ids and integers."""
+    if count := _words_after_values(message):
         values = np.concatenate((values, message.payload[-count:]))
         values.flags.writeable = False
     return message._replace(payload=values)

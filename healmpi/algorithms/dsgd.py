@@ -8,37 +8,28 @@ the topology has no weights, all models that arrive count equally.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import ClassVar
 
 import numpy as np
 
 from healmpi.algorithms.peer_round import PeerRound
-from healmpi.node import Action
+from healmpi.node import weights
 
 
 class DecentralizedSGD(PeerRound):
     """Train, wait for the models of neighbours, and average with the weights of the topology."""
 
     name: ClassVar[str] = "dsgd"
-    unsaved: ClassVar[frozenset[str]] = frozenset(("_weights",))
 
-    _weights: Mapping[int, int] | None = None
+    def mix(self, received: dict[int, np.ndarray]) -> np.ndarray:
+        return self.mean(received)
 
-    def begin(self, tick: int, cycle: int) -> list[Action]:
-        actions = super().begin(tick, cycle)
-        # The overlay may reach the next cycle while this round lasts.
-        self._weights = self.overlay.weights()
-        # The last round had other peers, so it does not tell how many will answer.
-        self._enough = len(self._peers)
-        return actions
+    def _expected(self, peers: Sequence[int]) -> int:
+        """The last round had other peers, so it does not tell how many will answer."""
+        return len(peers)
 
-    def weights(self, sources: Sequence[int]) -> tuple[int, ...]:
+    def _whole_weights(self, nodes: Sequence[int]) -> dict[int, int]:
         if self._weights is None:
-            return super().weights(sources)
-        found = {source: self._weights.get(source, 0) for source in sources}
-        found[self.node] += sum(self._weights.values()) - sum(found.values())
-        return tuple(found.values())
-
-    def merged(self, average: np.ndarray | None) -> np.ndarray:
-        return self.model if average is None else average
+            return super()._whole_weights(nodes)
+        return weights.with_rest_for(self.node, self._weights, nodes)

@@ -54,17 +54,18 @@ class GASLoC(PeerRound):
         self._ahead: np.ndarray | None = None
         self._before: np.ndarray | None = None
 
-    def offered(self, start: np.ndarray) -> np.ndarray:
+    def send(self) -> np.ndarray:
         rate = self.settings.outer_rate
         self._before = self._ahead
-        self._ahead = self.average.combine((start, self.model), (1.0 - rate, rate))
+        self._ahead = self.average.combine((self.start, self.model), (1.0 - rate, rate))
         if rate > 1.0 and self._buffers:
             self._ahead = with_buffers(self._ahead, self.model[-self._buffers :])
         return self._ahead
 
-    def merged(self, average: np.ndarray | None) -> np.ndarray:
+    def mix(self, received: dict[int, np.ndarray]) -> np.ndarray:
         assert self._ahead is not None
-        mixed, momentum = self._ahead if average is None else average, self.settings.outer_momentum
+        mixed: np.ndarray = self.mean(received)
+        momentum = self.settings.outer_momentum
         if self._before is None:
             return mixed
         return self.beyond(

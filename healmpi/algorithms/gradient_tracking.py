@@ -29,7 +29,7 @@ import numpy as np
 from healmpi.algorithms.averaging import is_finite, sum_in_order
 from healmpi.algorithms.peer_round import PeerRound
 from healmpi.messages import Message
-from healmpi.node import Action, Setup, Train, Trained
+from healmpi.node import Action, Setup, Train
 from healmpi.settings import UsageError
 
 SILENT_ROUNDS = 8
@@ -71,25 +71,18 @@ class GradientTracking(PeerRound):
         flows = [self._flows[peer] for peer in sorted(self._flows)]
         return sum_in_order(flows, [1] * len(flows)) if flows else None
 
-    @np.errstate(over="ignore", invalid="ignore")
-    def begin(self, tick: int, cycle: int) -> list[Action]:
-        super().begin(tick, cycle)
-        return [Train(self.model, self._correction() if self._rate else None)]
+    def train(self) -> Train:
+        return Train(self.model, self._correction() if self._rate else None)
 
-    @np.errstate(over="ignore", invalid="ignore")
-    def trained(self, event: Trained) -> list[Action]:
-        model = event.model
+    def send(self) -> dict[int, np.ndarray]:
         if not self._rate and (correction := self._correction()) is not None:
-            model = self.beyond(self.average.combine((model, correction), (1.0, -1.0)), model)
-        scale = 2 / (len(self._peers) + 1) / (self._rate * event.steps or 1.0)
-        given = (self.model - model) * np.float32(scale)
+            corrected = self.average.combine((self.model, correction), (1.0, -1.0))
+            self.model = self.beyond(corrected, self.model)
+        scale = 2 / (len(self.neighbours) + 1) / (self._rate * self.steps or 1.0)
+        given = (self.start - self.model) * np.float32(scale)
         given[len(given) - self._buffers :] = 0
-        self._offers = {peer: self._flows.get(peer, 0) - given for peer in self._peers}
-        payloads = {peer: self.joined(model=model, flow=one) for peer, one in self._offers.items()}
-        return [
-            one._replace(payload=payloads[one.target]) if type(one) is Message else one
-            for one in super().trained(event._replace(model=model))
-        ]
+        self._offers = {peer: self._flows.get(peer, 0) - given for peer in self.neighbours}
+        return {peer: self.joined(model=self.model, flow=one) for peer, one in self._offers.items()}
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         models = []
@@ -99,7 +92,7 @@ class GradientTracking(PeerRound):
             models.append(one._replace(payload=vectors["model"]))
         return super().receive(tick, models)
 
-    def merged(self, average: np.ndarray | None) -> np.ndarray:
+    def mix(self, received: dict[int, np.ndarray]) -> np.ndarray:
         for peer, offer in self._offers.items():
             answer = self._answers.get((self._cycle, peer))
             if answer is not None and is_finite(flow := (offer - answer) * np.float32(0.5)):
@@ -109,4 +102,4 @@ class GradientTracking(PeerRound):
                 self._flows.pop(peer, None)
         self._offers = {}
         self._answers = {key: one for key, one in self._answers.items() if key[0] > self._cycle}
-        return self.model if average is None else average
+        return self.mean(received, own=self.model)

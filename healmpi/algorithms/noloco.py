@@ -62,7 +62,6 @@ class NoLoCo(PeerRound):
     name: ClassVar[str] = "noloco"
     peak_models: ClassVar[float] = 5
     Settings: ClassVar[type[Section]] = NoLoCoSettings
-    unsaved: ClassVar[frozenset[str]] = frozenset(("_start",))
 
     @classmethod
     def vector_size(cls, settings: NoLoCoSettings, model_size: int) -> int:
@@ -70,24 +69,23 @@ class NoLoCo(PeerRound):
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
-        self._start = setup.model
         self._momentum = np.zeros_like(setup.model)
 
-    def offered(self, start: np.ndarray) -> np.ndarray:
-        self._start = start
+    def send(self) -> np.ndarray:
         if self.settings.beta == self.settings.gamma:
             return self.model
-        return np.concatenate((self.model, start - self.model))
+        return np.concatenate((self.model, self.start - self.model))
 
-    def merged(self, average: np.ndarray | None) -> np.ndarray:
-        if average is None:
+    def mix(self, received: dict[int, np.ndarray]) -> np.ndarray:
+        if not received:
             return self.model
+        average = self.mean(received)
         alpha, beta, gamma = self.settings.alpha, self.settings.beta, self.settings.gamma
         # The mean of theta and, if it was sent, that of phi - theta.
         means = [average] if beta == gamma else np.split(average, 2)
         momentum = self.average.combine(
-            (self._momentum, self._start, *means),
+            (self._momentum, self.start, *means),
             (alpha, -gamma, gamma, gamma - beta)[: 2 + len(means)],
         )
         self._momentum = momentum if is_finite(momentum) else np.zeros_like(momentum)
-        return self.beyond(self.average.combine((self._start, momentum), (1.0, 1.0)), means[0])
+        return self.beyond(self.average.combine((self.start, momentum), (1.0, 1.0)), means[0])

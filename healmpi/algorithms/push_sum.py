@@ -29,9 +29,8 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite, with_buffers
-from healmpi.algorithms.peer_round import PeerRound
 from healmpi.messages import MODEL, Kind, Message, kind, to_each
-from healmpi.node import Action, Rule, Setup, Train, Trained
+from healmpi.node import Action, MixingRule, Rule, Setup, Train, Trained
 from healmpi.node.pace import Pace
 
 INQUIRY = kind("parcel_inquiry")
@@ -76,7 +75,7 @@ class PushSum(Rule):
     @classmethod
     def least_period(cls, pace: Pace, peers: int) -> int:
         """Nodes never wait, but as published most parcels arrive before the next training."""
-        return PeerRound.least_period(pace, peers)
+        return MixingRule.least_period(pace, peers)
 
     def __init__(self, setup: Setup):
         super().__init__(setup)

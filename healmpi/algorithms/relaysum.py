@@ -11,7 +11,7 @@ So all models count equally, and one that is d links away arrives d - 1 rounds l
 of a message counts the models in it, and is negative in the second tree. The publication sends
 their sum; a mean is a model, so codecs, attacks and robust averages work on it.
 
-If messages take time, a node waits for its neighbours as in peer_round.py. A message that comes too
+If messages take time, a node waits for its neighbours as in node/mixing.py. A message that comes too
 late counts in the next round, unless there is a newer one.
 
 Attacks alter these means themselves, not an update.
@@ -28,9 +28,8 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.peer_round import PeerRound
 from healmpi.messages import MODEL, Message
-from healmpi.node import NEVER, TREES, Action, Rule, Setup, Train, Trained
+from healmpi.node import NEVER, TREES, Action, MixingRule, Rule, Setup, Train, Trained
 from healmpi.node.pace import Pace
 from healmpi.settings import Section, option
 
@@ -75,7 +74,7 @@ class RelaySum(Rule):
 
     @classmethod
     def least_period(cls, pace: Pace, peers: int) -> int:
-        return PeerRound.least_period(pace, peers)
+        return MixingRule.least_period(pace, peers)
 
     def __init__(self, setup: Setup):
         super().__init__(setup)

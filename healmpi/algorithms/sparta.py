@@ -63,15 +63,15 @@ class Sparta(PeerRound):
         self._count = self.vector_size(setup.settings, len(setup.model))
 
     def _places(self) -> np.ndarray:
-        return chosen(self._seed, self._cycle, len(self.model), self._count)
+        return chosen(self._seed, self.cycle, len(self.model), self._count)
 
-    def offered(self, start: np.ndarray) -> np.ndarray:
+    def send(self) -> np.ndarray:
         return self.model[self._places()]
 
-    def merged(self, average: np.ndarray | None) -> np.ndarray:
-        if average is None:
+    def mix(self, received: dict[int, np.ndarray]) -> np.ndarray:
+        if not received:
             return self.model
         model = self.model.copy()
-        model[self._places()] = average
+        model[self._places()] = self.mean(received)
         model.flags.writeable = False
         return model

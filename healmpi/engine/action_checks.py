@@ -45,6 +45,7 @@ class ActionChecks:
     def __init__(self, chosen: Chosen, ids: NodeIds, model_size: int):
         self._ids, self._model_size = ids, model_size
         self._vector_size = chosen.vector_size(model_size)
+        self._acts_in_steps = chosen.rule.acts_in_steps
         self._kinds, self._of_overlay = frozenset(chosen.kinds), frozenset(chosen.topology.kinds)
         self._has_trained: set[int] = set()  # nodes that have returned Train in their cycle
 
@@ -80,6 +81,11 @@ class ActionChecks:
                 if action.correction is not None:
                     what = f"node {node.id} passes a gradient correction that is"
                     self._check_vector(what, action.correction, self._model_size)
+                if action.step_gradient is not None and not self._acts_in_steps:
+                    raise Misuse(
+                        f"node {node.id} returns Train with a step_gradient; its rule must declare "
+                        "`acts_in_steps = True`"
+                    )
             elif type(action) is EnterGroup:
                 self._check_group(node_id, action)
             elif type(action) is not GroupReport:

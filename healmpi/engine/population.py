@@ -174,6 +174,7 @@ class Population:
             capacities=capacities,
             id_limit=self.ids.limit,
             first_cycle=max(1, cycle),
+            steps=steps,
         )
         if not chosen.restarts_ask:
             return Node(node, overlay, chosen.rule(setup), pace)

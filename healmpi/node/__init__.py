@@ -24,6 +24,8 @@ from healmpi.node.events import (
     Train,
     Trained,
 )
+from healmpi.node.mixing import MixingRule
+from healmpi.node.neighbours import PerNeighbour
 from healmpi.node.node import Node
 from healmpi.node.overlay import Overlay
 from healmpi.node.pace import NEVER, TICKS_IN_S
@@ -44,8 +46,10 @@ __all__ = [
     "GroupAbandoned",
     "GroupAveraged",
     "GroupReport",
+    "MixingRule",
     "Node",
     "Overlay",
+    "PerNeighbour",
     "Rule",
     "Setup",
     "Step",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -76,6 +76,9 @@ Event = CycleStarted | Step | Trained | GroupAveraged | GroupAbandoned
 
 # Actions, which a node returns. The host sends each `Message` among them.
 
+GradientAt = Callable[[np.ndarray], np.ndarray]
+"""Returns the gradient of a batch at a model, with zeros for buffers. Both are float32 [size]."""
+
 
 class Train(NamedTuple):
     """Train a model on the node's own shard.
@@ -83,11 +86,13 @@ class Train(NamedTuple):
     - model: float32 [size]
     - correction: added to each gradient, float32 [size], or None; ignored for buffers
     - poison: how to alter the samples, see learning/poisoning.py; '': not at all
+    - step_gradient: see `MixingRule.step_gradient`, or None; it needs `Rule.acts_in_steps`
     """
 
     model: np.ndarray
     correction: np.ndarray | None = None
     poison: str = ""
+    step_gradient: Callable[[np.ndarray, GradientAt], np.ndarray] | None = None
 
 
 class EnterGroup(NamedTuple):

@@ -56,6 +56,7 @@ class Setup(NamedTuple):
     - lineage: receives what the rule records about its averages; None: nobody does
     - capacities: the true rates of all links, and who accepts no connections
     - id_limit: all ids are below it. Under true churn it is larger than `nodes`; 0: the same
+    - steps: number of optimizer steps in a training of the node; 0: unknown
     """
 
     node: int
@@ -79,6 +80,7 @@ class Setup(NamedTuple):
     capacities: Capacities = UNLIMITED
     id_limit: int = 0
     first_cycle: int = 1
+    steps: int = 0
 
 
 class Rule(Stateful):
@@ -110,6 +112,8 @@ class Rule(Stateful):
     - all_reduces: all nodes average in one hub group
     - follows_rounds: its rounds are not bound to cycles. `begin_cycle` is called, and so is `begin`
       even if the last round continues
+    - needs_sgd: it is refused unless the optimizer is SGD without momentum
+    - acts_in_steps: its trainings have a `step_gradient`, so nodes are trained one after another
     - peak_models: the models that a run holds for each node at its peak, for the estimate of
       memory. Measured with 32 nodes in one process, in lockstep, from cycle 2 on
     - direct: if one process hosts all nodes, the rule's rounds may run without a transport
@@ -144,6 +148,8 @@ class Rule(Stateful):
     keeps_record: ClassVar[bool] = True
     all_reduces: ClassVar[bool] = False
     follows_rounds: ClassVar[bool] = False
+    needs_sgd: ClassVar[bool] = False
+    acts_in_steps: ClassVar[bool] = False
     peak_models: ClassVar[float] = 3
     direct: ClassVar[bool] = False
     unsaved: ClassVar[frozenset[str]] = frozenset(("overlay", "pace", "record", "model_ages"))

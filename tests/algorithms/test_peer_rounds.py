@@ -14,7 +14,7 @@ from healmpi.algorithms.noloco import NoLoCo, NoLoCoSettings
 from healmpi.algorithms.sparta import Sparta, SpartaSettings
 from healmpi.config.configuration import Config
 from healmpi.messages import HEADER_BYTES, MODEL, Message
-from healmpi.node import NEVER, Setup, Train, Trained
+from healmpi.node import NEVER, Overlay, Setup, Train, Trained
 from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.settings import UsageError
 
@@ -22,7 +22,7 @@ SIZE = 40
 TIMED = Pace(hop=10, model_hop=15, gather=15, scatter=15, work=100, lag=7, asynchronous=True)
 
 
-class Peers:
+class Peers(Overlay):
     """An overlay in which a node knows all others."""
 
     def __init__(self, node: int, nodes: int):

@@ -16,7 +16,7 @@ from healmpi.algorithms.codecs.codec import (
     carries_model,
     exact_floats,
 )
-from healmpi.messages import Message
+from healmpi.messages import Message, values_in, with_values
 from healmpi.node import Action
 
 
@@ -38,19 +38,20 @@ class Rounding(Codec):
                 assert type(action) is Message
                 model = action.payload
                 if id(model) not in packed:
-                    packed[id(model)] = self._pack(model)
+                    packed[id(model)] = with_values(action, self._pack(values_in(action))).payload
                     packed[id(model)].flags.writeable = False
                 action = action._replace(payload=packed[id(model)])
             found.append(action)
         return found
 
     def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
-        return [
-            one._replace(payload=self._unpacked(one, None, self._unpack))
-            if carries_model(one)
-            else one
-            for one in messages
-        ]
+        return [self._decoded(one) if carries_model(one) else one for one in messages]
+
+    def _decoded(self, message: Message) -> Message:
+        def unpack(packed: np.ndarray) -> np.ndarray:
+            return with_values(message, self._unpack(values_in(message))).payload
+
+        return message._replace(payload=self._unpacked(message, None, unpack))
 
     def as_received(self, node: int, actions: Sequence[Action]) -> list[Action]:
         return [self.decode(node, [one])[0] if type(one) is Message else one for one in actions]

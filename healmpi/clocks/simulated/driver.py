@@ -32,7 +32,10 @@ class SimulatedDriver(EventDriver):
         idle_ranks = self._transport.idle_ranks
         # With batched training, a single training is too short to be worth sending to another rank.
         # A job takes its samples along, which data.local forbids.
-        may_share = not (context.is_batched or context.config.data.local)
+        # It cannot take along a rule that acts in its steps.
+        config = context.config
+        stays_here = config.data.local or config.chosen.rule.acts_in_steps
+        may_share = not (context.is_batched or stays_here)
         if idle_ranks is not None and self._learner is not None and may_share:
             from healmpi.clocks.simulated.idle_ranks import WorkStealing  # it needs MPI
 

@@ -29,7 +29,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.sections import REALTIME, SIMULATED
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
-from healmpi.messages import HEADER_BYTES, Message, counts_as_model
+from healmpi.messages import HEADER_BYTES, Message, counts_as_model, values_in
 from healmpi.node import HUBS, Action, CycleStarted, EnterGroup, Node, Setup, Step, Train, Trained
 from healmpi.node.pace import Pace
 from healmpi.overlay.topology import Start
@@ -135,6 +135,7 @@ class Rehearsal:
             seed=run.seed,
             learning_rate=None if chosen.task.has_optimizer else rate,
             parameters=self._learner.places,
+            steps=self._steps(node),
         )
         return Node(node, overlay, chosen.rule(setup), PACE)
 
@@ -170,10 +171,11 @@ class Rehearsal:
         length = 0 if message.payload is None else len(message.payload)
         if not carries_model(message):
             return length
-        exact = exact_floats(length, self._learner.size, self._learner.buffers)
+        values = len(values_in(message))
+        exact = exact_floats(values, self._learner.size, self._learner.buffers)
         common_model = self._config.chosen.rule.common_model
-        _, largest = floats_sent(self._config.rule, length, exact, common_model=common_model)
-        return largest
+        _, largest = floats_sent(self._config.rule, values, exact, common_model=common_model)
+        return largest + length - values
 
     def _cycle(self, cycle: int) -> Iterator[Action]:
         """Play a cycle, and yield the actions of all nodes."""

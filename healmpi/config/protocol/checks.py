@@ -21,6 +21,9 @@ from healmpi.settings import UsageError
 
 def check_protocol(draft: Draft, chosen: ChosenProtocol) -> None:
     """All checks, for a loop whose optimizer is unknown."""
+    if chosen.rule.needs_sgd or chosen.rule.acts_in_steps:
+        allowed = "expected a rule that neither needs SGD nor acts inside the steps of your loop"
+        raise chosen.choices["rule"].refusal(allowed)
     check_learner(chosen, plain_rate=None)
     check_required(ProtocolRun(draft.sections, chosen), PROTOCOL_NEEDS)
     check_asynchronous(draft)

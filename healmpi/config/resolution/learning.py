@@ -31,11 +31,14 @@ from healmpi.datasets.formats.tables import TableData, TableFormat, TablesInMemo
 from healmpi.datasets.partition import Natural, Partition
 from healmpi.datasets.targets import KINDS, TOKENS
 from healmpi.datasets.user_files import UserData
+from healmpi.learning.learners.kinds import Auto, Serial
 from healmpi.learning.model import CustomModel, Model
 from healmpi.learning.models.files import Start
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.huggingface.model import HuggingFace
+from healmpi.learning.privacy.options import NONE as NO_PRIVACY
 from healmpi.learning.task import Task, check
+from healmpi.node import Rule
 from healmpi.plugins.finding import find, path_of
 from healmpi.settings import NoSettings, UsageError, pick, put_back, table_of
 
@@ -195,12 +198,40 @@ def resolve_partition(draft: Draft) -> Partition:
     return partition
 
 
-def resolve_learner(draft: Draft, task: Task, model: Model, learns: bool) -> Any:
+def resolve_learner(draft: Draft, task: Task, model: Model, rule: type[Rule]) -> Any:
     """The kind of learner. Automatic values that have no effect stay open in the configuration."""
     kind = LEARNERS[draft.sections["learner"].kind]
     settings: Any = pick(kind.Settings, draft.sections)
     kind.check(settings)
+    if rule.needs_sgd:
+        _check_sgd(draft, settings, task)
+    if rule.acts_in_steps:
+        _check_steps_by_rule(draft, kind)
+        kind = Serial
     filled = settings.of_task(task, model)
-    if learns and not task.has_optimizer:
+    if rule.learns and not task.has_optimizer:
         put_back(filled, draft.sections)
     return kind(filled)
+
+
+def _check_sgd(draft: Draft, settings: Any, task: Task) -> None:
+    """Raise UsageError unless the optimizer is SGD without momentum."""
+    why = f"since {draft.choices['rule'].label} declares `needs_sgd`"
+    if task.has_optimizer:
+        raise draft.choices["task"].refusal(f"expected a task without its own optimizer, {why}")
+    if settings.optimizer != "sgd":
+        raise settings.refusal("optimizer", f"expected 'sgd', {why}")
+    if settings.momentum:
+        raise settings.refusal("momentum", f"expected 0, {why}")
+
+
+def _check_steps_by_rule(draft: Draft, kind: type) -> None:
+    """Raise UsageError if the rule cannot compute the gradients of the training steps."""
+    why = f"since {draft.choices['rule'].label} acts inside each training step"
+    if kind not in (Auto, Serial):
+        allowed = f"expected {Auto.name!r} or {Serial.name!r}, {why}"
+        raise draft.sections["learner"].refusal("kind", allowed)
+    privacy = draft.sections["privacy"]
+    if privacy.unit != NO_PRIVACY:
+        allowed = f"expected {NO_PRIVACY!r}, {why}, which the privacy guarantee does not cover"
+        raise privacy.refusal("unit", allowed)

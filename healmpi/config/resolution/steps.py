@@ -72,7 +72,7 @@ def resolve(
     task = resolve_task(draft, data)
     model = resolve_model(draft, data, task)
     partition = resolve_partition(draft)
-    learner = resolve_learner(draft, task, model, protocol.rule.learns)
+    learner = resolve_learner(draft, task, model, protocol.rule)
     check_learner(protocol, learner.plain_rate(task))
     model.start = resolve_start(draft)
 

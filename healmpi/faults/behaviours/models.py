@@ -28,7 +28,7 @@ from healmpi.faults.behaviours.behaviour import (
     Behaviour,
 )
 from healmpi.learning.poisoning import BACKDOOR, FLIPPED
-from healmpi.messages import GROUP_REDUCTION, Message, numbered
+from healmpi.messages import GROUP_REDUCTION, Message, numbered, values_in, with_values
 from healmpi.node import PEERS, Action, Train
 from healmpi.state import Stateful, record
 from healmpi.streams import Picker
@@ -63,8 +63,10 @@ class Trace(Stateful):
             self._before, self._start = self._start, action.model
         elif is_trained(action):
             assert type(action) is Message
-            vector, origin = action.payload, self.origin(action.payload)
+            vector, origin = values_in(action), self.origin(action.payload)
             same = self.sent is not None and self.sent[0] is vector
+            if self.sent is not None and vector is not action.payload:
+                same = np.array_equal(self.sent[0], vector)
             if self.sent is not None and origin is not None and len(vector) > len(origin):
                 # The vectors behind the model can differ from target to target.
                 same = same or np.array_equal(self.sent[0][: len(origin)], vector[: len(origin)])
@@ -89,10 +91,12 @@ def split(
 
     Both are float64 [size], and their sum is the model. Numbers that follow the model in the
     vector, such as control variates, are mean gradients, so they are altered as a whole. Before the
-    first training there is no update yet.
+    first training there is no update yet. A vector that is shorter than a model is altered as a
+    whole, too.
     """
     stays = np.zeros(len(vector))
-    if not (group.whole_model or group.sends_updates):
+    is_shorter = origin is not None and len(vector) < len(origin)
+    if not (group.whole_model or group.sends_updates or is_shorter):
         start = vector if origin is None else origin
         stays[: len(start)] = start
     return stays, vector - stays
@@ -213,9 +217,10 @@ class ModelAttack(Behaviour):
         if not self.same_for_all or self._last is None or self._last[0] is not message.payload:
             # Values too large for float32 become infinite, and NaN stays NaN: both are intended.
             with np.errstate(all="ignore"):
-                altered = self.altered_model(message).astype(np.float32)
+                honest = message._replace(payload=values_in(message))
+                altered = self.altered_model(honest).astype(np.float32)
             altered.flags.writeable = False
-            self._last = message.payload, altered
+            self._last = message.payload, with_values(message, altered).payload
         return self._last[1]
 
     def altered_model(self, message: Message) -> np.ndarray:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import functools
 import math
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import numpy as np
@@ -46,6 +46,12 @@ MOST_LAZY_INPUTS = 2**24
 MOST_HELD_BYTES = 2**26
 """If a rank's share of mapped samples is no larger as tensors, it is read once and kept."""
 
+GradientAt = Callable[[np.ndarray], np.ndarray]
+"""Returns the gradient of a step's batch at a model. Both are float32 [size]."""
+
+StepGradient = Callable[[np.ndarray, GradientAt], np.ndarray]
+"""The method of a rule that returns the gradient of a step, given the model before it."""
+
 
 class Assignment(NamedTuple):
     """What the nodes of a rank learn.
@@ -79,6 +85,7 @@ class TrainJob(NamedTuple):
     - model: float32 [size], the model to start from; it is not modified
     - correction: float32 [size], added to each gradient; None: no correction
     - poison: how the samples are altered (learning/poisoning.py); '': not at all
+    - step_gradient: computes the gradient of each step (rule_steps.py); only for the serial learner
     """
 
     node: int
@@ -87,6 +94,7 @@ class TrainJob(NamedTuple):
     model: np.ndarray
     correction: np.ndarray | None = None
     poison: str = ""
+    step_gradient: StepGradient | None = None
 
 
 class TrainResult(NamedTuple):

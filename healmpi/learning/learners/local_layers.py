@@ -13,12 +13,20 @@ train, have the initial ones. Such a hub has no model that anybody would use, so
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
-from healmpi.learning.learners.learner import Learner, TrainingSteps, TrainJob, TrainResult
+from healmpi.learning.learners.learner import (
+    GradientAt,
+    Learner,
+    StepGradient,
+    TrainingSteps,
+    TrainJob,
+    TrainResult,
+)
 from healmpi.learning.local_names import local_names
 from healmpi.settings import UsageError
 
@@ -116,7 +124,23 @@ class LocalLayers:
 
     def _whole_job(self, job: TrainJob) -> TrainJob:
         correction = None if job.correction is None else self._joined(job.correction, 0.0)
-        return job._replace(model=self.whole(job.node, job.model), correction=correction)
+        job = job._replace(model=self.whole(job.node, job.model), correction=correction)
+        if job.step_gradient is None:
+            return job
+        return job._replace(step_gradient=functools.partial(self._whole_step, job.step_gradient))
+
+    def _whole_step(
+        self, step_gradient: StepGradient, whole: np.ndarray, gradient_at: GradientAt
+    ) -> np.ndarray:
+        """The rule sees only shared values. Local ones get the last gradient that it asks for."""
+        last = np.zeros_like(whole)
+
+        def shared_gradient_at(shared: np.ndarray) -> np.ndarray:
+            last[:] = gradient_at(self._joined(shared, whole[self._is_local]))
+            return last[self._is_shared]
+
+        gradient = step_gradient(self._shared(whole), shared_gradient_at)
+        return self._joined(gradient, last[self._is_local])
 
     def _divided(self, result: TrainResult) -> TrainResult:
         self._coming[result.node] = result.model[self._is_local]

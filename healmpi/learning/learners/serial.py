@@ -50,6 +50,7 @@ from healmpi.learning.learners.learner import (
     run_to_end,
 )
 from healmpi.learning.learners.options import LearnerSettings
+from healmpi.learning.learners.rule_steps import GradientByRule
 from healmpi.learning.learners.text_inputs import Inputs, check_lazy_tokens
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
@@ -339,6 +340,8 @@ class SerialLearner(Learner):
             int(key[0]) >> 1, self._device.type == "cuda", self._any_generator
         )
         gradient_of, adjust = self._gradient_of, self._adjustment(job)
+        if job.step_gradient is not None:
+            gradient_of = GradientByRule(self.flat, self.staging, gradient_of, job.step_gradient)
         step, augment = self._optimizer.step, self.dataset.augment
         total, targets = torch.zeros((2,), device=self._device)
         steps, empty, samples, has_ignored = 0, 0, 0, self._has_ignored
