@@ -40,6 +40,9 @@ class PeerRound(MixingRule):
             return mean
         return with_buffers(model, mean[len(model) - self._buffers :])
 
+    def waits_in_vain(self) -> bool:
+        return False
+
     def _expected(self, peers: Sequence[int]) -> int:
         """Wait for as many vectors as in the last round, even if the peers are others."""
         return min(len(self._heard) or len(peers), len(peers))

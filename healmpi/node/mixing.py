@@ -243,6 +243,13 @@ class MixingRule(Rule):
         self._start = self._sent = self._mixed_with = None  # the vectors can be large
         return []
 
+    def waits_in_vain(self) -> bool:
+        """Mix what has arrived if the next round is due, and nodes begin rounds at other times.
+
+        Neighbours would otherwise skip different rounds, and might never mix again.
+        """
+        return self.wake != NEVER and not self.pace.in_step
+
     def _exchange(self, tick: int) -> list[Action]:
         """Send, and begin to wait."""
         messages = self._messages(tick)
