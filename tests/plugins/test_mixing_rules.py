@@ -10,6 +10,7 @@ from support.runs import drawn
 from support.runs.simulate import bits, check_valid, execute, simulate
 
 from healmpi.config.configuration import Config
+from healmpi.config.protocol.configuration import ProtocolConfig
 from healmpi.engine.guard import RunFailed
 from healmpi.finished_runs.replay_run import replay
 from healmpi.messages import named
@@ -217,6 +218,13 @@ def test_what_cannot_work_is_refused_before_the_run(given, words):
         Config.load(None, [*BASE, *given]).resolve()
 
 
+@pytest.mark.parametrize("example", [QGM, DFEDSAM], ids=["qgm", "dfedsam"])
+def test_a_peer_refuses_a_rule_that_depends_on_the_steps_of_its_loop(example):
+    table = {"rule": {"factory": example.partition("=")[2]}, "topology": {"name": "newscast"}}
+    with pytest.raises(UsageError, match="neither needs SGD nor acts inside the steps"):
+        ProtocolConfig.resolved(table, None)
+
+
 # Mistakes.
 
 MISTAKES = {
@@ -248,3 +256,9 @@ def test_a_mistake_is_explained_in_a_sentence(name, capfd):
 def test_a_step_without_any_gradient_is_explained():
     with pytest.raises(RunFailed, match="must call gradient_at at least once"):
         simulate(*BASE, rule("NoGradient"))
+
+
+def test_a_step_gradient_that_the_rule_has_not_declared_is_explained():
+    """The batched learner would ignore it."""
+    with pytest.raises(RunFailed, match="must declare `acts_in_steps = True`"):
+        simulate(*BASE, rule("Undeclared"))

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from healmpi.node import MixingRule, PerNeighbour, Train
+from healmpi.node import MixingRule, PerNeighbour, Rule, Train
 
 
 class Plain(MixingRule):
@@ -157,3 +157,8 @@ class EarlyWeights(Plain):
 class MeanOfIndices(Plain):
     def send(self):
         return np.arange(3), self.model[:3]
+
+
+class Undeclared(Rule):
+    def begin(self, tick, cycle):
+        return [Train(self.model, step_gradient=lambda model, gradient_at: gradient_at(model))]
