@@ -466,4 +466,4 @@ def test_the_report_of_real_runs_agrees_with_their_figures_of_merit(tmp_path, ca
     printed, first = capsys.readouterr().out, min(expected, key=expected.get)
     assert f"{first} is first (without a win)" in printed and "too few seeds  " in printed
     text = (out / "index.html").read_text()
-    assert text.index('id="first"') < text.index("too few seeds</td>") < text.index('id="survive"')
+    assert text.index('id="first"') < text.index("too few seeds</td>") < text.index('id="cost"')

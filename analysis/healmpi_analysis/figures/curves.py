@@ -16,7 +16,6 @@ import pandas as pd
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
-from matplotlib.patches import Patch
 from matplotlib.ticker import MaxNLocator
 
 from healmpi_analysis import metrics
@@ -46,7 +45,9 @@ _START = 0.15
 """The share of a run whose scores need not be seen. They would leave no room for the differences."""
 
 _FAULT: dict[str, Any] = {"color": "#555555", "linewidth": 0.8, "linestyle": (0, (1, 1.5))}
-_LASTING_FAULT: dict[str, Any] = {"color": "#000000", "alpha": 0.07, "linewidth": 0}
+_LASTING_FAULT: dict[str, Any] = {"color": "#888888", "linewidth": 0}
+_STRIP = 0.025
+"""The height of the mark of a lasting fault, in panels. Shading would look like a band."""
 _REFERENCE = style.Look("#777777", (0, (6, 3)), "")
 
 
@@ -194,7 +195,7 @@ class Curves:
         for episode in episodes(run):
             span = np.interp([episode.begins, episode.ends], ends.index, ends.to_numpy())
             if episode.lasts:
-                axes.axvspan(*span, zorder=0, gid="lasting fault", **_LASTING_FAULT)
+                axes.axvspan(*span, ymax=_STRIP, zorder=1, gid="lasting fault", **_LASTING_FAULT)
             else:
                 axes.axvline(span[0], zorder=1, gid="fault", **_FAULT)
 
@@ -212,7 +213,10 @@ class Curves:
         lines = [child for child in drawn if isinstance(child, Line2D)]
         handles: dict[str, Any] = {style.series_name(line): line for line in lines}
         handles.pop("", None)
-        marks = {"fault": Line2D([], [], **_FAULT), "lasting fault": Patch(**_LASTING_FAULT)}
+        marks = {
+            "fault": Line2D([], [], **_FAULT),
+            "lasting fault": Line2D([], [], color=_LASTING_FAULT["color"], linewidth=3),
+        }
         kinds = {child.get_gid() for child in drawn}
         return handles | {name: mark for name, mark in marks.items() if name in kinds}
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from healmpi_analysis import metrics
 from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.formatting import extent, listed, plural
-from healmpi_analysis.groups import Group, data_and_model, name_of, suite_of
+from healmpi_analysis.groups import Group, data_and_model, is_own, name_of, suite_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.study.settings import Setting
@@ -27,6 +27,7 @@ def paragraph(settings: Sequence[Setting]) -> str:
     runs = [run for group in groups for run in group.one_of_each_seed]
     sentences = [
         f"We ran {_names(runs)} with healmpi {_each(runs, _version)}.",
+        *dict.fromkeys(_topology(run) for run in runs if is_own(run)),
         f"The data were {_each(runs, _data)}, divided among {_each(runs, _nodes)} nodes "
         f"{_partition(runs[0])}.",
         f"Nodes trained the model {data_and_model(runs[0])[-1]} with {_each(runs, _training)}, "
@@ -70,6 +71,12 @@ def _seeds(groups: Sequence[Group]) -> str:
 
 def _version(run: Record) -> str:
     return str(run.facts.provenance.get("healmpi", "of an unknown version"))
+
+
+def _topology(run: Record) -> str:
+    """The name of a shipped algorithm implies its topology, but that of a user's does not."""
+    topology = run.config.get("topology.factory") or run.config.get("topology.name")
+    return f"{name_of(run)} used the topology {topology}."
 
 
 def _data(run: Record) -> str:
