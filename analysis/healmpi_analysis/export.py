@@ -22,7 +22,6 @@ from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
 from healmpi_analysis.records import Record, read_all
 from healmpi_analysis.results.scores import ACCURACY
-from healmpi_analysis.series import column_of
 
 MANIFEST = ".healmpi-export"
 _SECTIONS = {
@@ -72,19 +71,17 @@ def _save(folder: Folder, name: str, record: Record, kind: str) -> Path:
 
 def names(records: Sequence[Record]) -> list[str]:
     """Name each run after its file; if names are not unique, after its folders as well."""
-    depth, found = 1, [_name(record.path, 1) for record in records]
-    while len(set(found)) < len(found) and depth < 64:
-        depth += 1
+    for depth in range(1, max(len(record.path.absolute().parts) for record in records)):
         found = [_name(record.path, depth) for record in records]
-    if len(set(found)) < len(found):
-        return [f"{number}-{name}" for number, name in enumerate(found, 1)]
-    return found
+        if len(set(found)) == len(found):
+            return found
+    return [f"{number}-{name}" for number, name in enumerate(found, 1)]
 
 
 def _name(path: Path, depth: int) -> str:
-    stem = path.name.removesuffix(".parts").removesuffix(".h5").removesuffix(".hdf5")
-    folders = list(path.absolute().parts[1:-1])
-    return "-".join([*folders[len(folders) - min(len(folders), depth - 1) :], stem])
+    _root, *folders, file = path.absolute().parts
+    stem = file.removesuffix(".parts").removesuffix(".h5").removesuffix(".hdf5")
+    return "-".join([*folders, stem][-depth:])
 
 
 def series(record: Record) -> pd.DataFrame:
@@ -126,10 +123,7 @@ def _tags(record: Record, table: pd.DataFrame) -> dict[str, str]:
         name: f"{sections.get(name.partition('_')[0], 'nodes')}/{name}" for name in table.columns
     }
     if record.facts.scores != (ACCURACY,):
-        parts = "", "std", record.score.worst_name, "settled"
-        names = [one.column(part) for one in (record.held, record) for part in parts]
-        names += map(column_of, record.facts.scores)
-        found |= {name: f"score/{name}" for name in names}
+        found |= {name: f"score/{name}" for name in record.score_units}
     return found
 
 

@@ -52,8 +52,9 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
     records = records_of(places, quiet, verify)
     cycles = np.unique(np.concatenate([record.cycles for record in records]))
     rows = [np.searchsorted(cycles, record.cycles) for record in records]
+    units = {name: unit for record in records for name, unit in record.score_units.items()}
     variables = {}
-    for name, unit in (_units_of_scores(records) | UNITS).items():
+    for name, unit in (units | UNITS).items():
         table = np.full((len(records), len(cycles)), np.nan)
         for mine, places, record in zip(table, rows, records, strict=True):
             if name in record.series:
@@ -77,17 +78,6 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
         variables,
         coordinates | {name: ("run", values) for name, values in _run_columns(records).items()},
     )
-
-
-def _units_of_scores(records: Sequence[Record]) -> dict[str, str]:
-    """Return the columns of Record.series that belong to scores, with their units."""
-    found: dict[str, str] = {}
-    for record in records:
-        main, *others = record.facts.scores
-        parts = ("", "std", main.worst_name, "settled")
-        found |= {one.column(part): main.unit for one in (record.held, record) for part in parts}
-        found |= {column_of(one): one.unit for one in others}
-    return found
 
 
 def frame(places: Places, *, quiet: bool = True, verify: bool = True) -> pd.DataFrame:

@@ -16,15 +16,15 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import settings, terminal
+from healmpi_analysis import settings, terminal, workers
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
+from healmpi_analysis.results import reader
 from healmpi_analysis.results.caveats import Conditions
 from healmpi_analysis.results.peer_log import is_peer_log
-from healmpi_analysis.results.reader import only_a_log
 from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore
 from healmpi_analysis.scenario import flatten, scenario_of
-from healmpi_analysis.series import TABLES, column_of, measure
-from healmpi_analysis.source import Facts, Source, find, open_source
+from healmpi_analysis.series import TABLES, column_of, measure, names_of_main
+from healmpi_analysis.source import Facts, find, open_source
 
 CHURN = "churn"
 """The kind of fault that replaces a node."""
@@ -169,9 +169,18 @@ class Record:
 
         part: '' for the mean, 'std', 'min' or 'max' (the worst node), or 'settled'.
         """
-        return AVERAGED * self.is_averaged + column_of(self.score) + f"_{part}" * bool(part)
+        mean = AVERAGED + column_of(self.score) if self.is_averaged else column_of(self.score)
+        return f"{mean}_{part}" if part else mean
 
     @property
+    def score_units(self) -> dict[str, str]:
+        """The columns of `series` that belong to the scores of the task, and their units."""
+        prefixes = ("", AVERAGED) if self.is_averaged else ("",)
+        of_main = [name for prefix in prefixes for name in names_of_main(self.score, prefix)]
+        of_others = {column_of(score): score.unit for score in self.facts.scores[1:]}
+        return dict.fromkeys(of_main, self.score.unit) | of_others
+
+    @functools.cached_property
     def main(self) -> pd.Series:
         """Mean of the main score in the evaluated cycles, index `cycle`; see `is_averaged`."""
         return self.series[self.column()].dropna()
@@ -217,14 +226,9 @@ def options_of(record: Record, without: str | tuple[str, ...] = ()) -> tuple:
 def read_record(path: Path | str) -> Record:
     """Read and reduce the run at this path. Raises AnalysisError."""
     with open_source(path, TABLES) as source:
-        record = reduce_source(source)
+        fields = measure(source)
         source.check_passed()
-        return record
-
-
-def reduce_source(source: Source) -> Record:
-    """Reduce an open run. Raises AnalysisError."""
-    return Record(facts=source.facts, config=flatten(source.facts.config), **measure(source))
+    return Record(facts=source.facts, config=flatten(source.facts.config), **fields)
 
 
 # Many runs.
@@ -257,7 +261,7 @@ class Reading:
             *(reason for _, reason in self.refused),
             *(f"{path} is a copy of {other}" for path, other in self.copies),
             *(
-                only_a_log(path)
+                reader.only_a_log(path)
                 if is_peer_log(path)
                 else f"{path} is an HDF5 file, but not a healmpi results file"
                 for path in self.foreign
@@ -271,30 +275,28 @@ def read_all(places: Sequence[Path], *, quiet: bool = True) -> Reading:
     Raises AnalysisError if a place does not exist or is empty, if a file that was named cannot be
     opened, or if too many files are open.
     """
-    found = find(places)
-    records, refused = read_records(
-        found.paths, quiet=quiet, named={Path(place) for place in places}
-    )
+    paths, foreign = find(places)
+    records, refused = read_records(paths, quiet=quiet, named=set(map(Path, places)))
     kept, copies = _each_once(records)
-    return Reading(harmonized(kept), refused, copies, found.foreign)
+    return Reading(harmonized(kept), refused, copies, foreign)
 
 
 def harmonized(records: Sequence[Record], corrections: bool = True) -> list[Record]:
     """Make runs comparable: see settings.py. Faults get their wording from runs that record one."""
-    runs = [settings.Run(one.config, one.facts.provenance) for one in records]
-    options = settings.comparable(runs, corrections)
-    found = [replace(record, config=own) for record, own in zip(records, options, strict=True)]
-    words = {_faults(record): record.facts.scenario for record in found if record.facts.scenario}
-    scenarios = [one.facts.scenario or words.get(_faults(one), "") for one in found]
-    return [
-        replace(record, facts=replace(record.facts, scenario=scenario))
-        for record, scenario in zip(found, scenarios, strict=True)
-    ]
+    runs = [settings.Run(dict(record.config), record.facts.provenance) for record in records]
+    settings.make_comparable(runs, corrections)
+    pairs = list(zip(runs, records, strict=True))
+    words = {_faults(run): record.facts.scenario for run, record in pairs if record.facts.scenario}
+    comparable = []
+    for run, record in pairs:
+        facts = replace(record.facts, scenario=record.facts.scenario or words.get(_faults(run), ""))
+        comparable.append(replace(record, config=run.options, facts=facts))
+    return comparable
 
 
-def _faults(record: Record) -> tuple:
+def _faults(run: settings.Run) -> str:
     """Return the fault section in a form that can be compared."""
-    return tuple(one for one in options_of(record) if one[0].startswith("faults."))
+    return repr(sorted(option for option in run.options.items() if option[0].startswith("faults.")))
 
 
 def without_damaged[Made](reading: Reading, work: Callable[[Reading], Made]) -> Made:
@@ -345,11 +347,23 @@ def read_records(
     TooManyOpen if no more files can be opened.
     """
     records, refused = [], []
-    for path in terminal.progress(paths, "reading", "run", quiet=quiet):
-        try:
-            records.append(read_record(path))
-        except AnalysisError as error:
-            if isinstance(error, TooManyOpen) or (isinstance(error, Unreachable) and path in named):
-                raise
-            refused.append((path, str(error)))
+    with workers.mapped(_attempt, [(path, path in named) for path in paths]) as attempts:
+        shown = terminal.progress(paths, "reading", "run", quiet=quiet)
+        for path, (outcome, marks) in zip(shown, attempts, strict=True):
+            reader.adopt(marks)
+            if isinstance(outcome, Record):
+                records.append(outcome)
+            else:
+                refused.append((path, outcome))
     return records, refused
+
+
+def _attempt(task: tuple[Path, bool]) -> tuple[Record | str, list[tuple]]:
+    """Return the record or why it cannot be read, and `reader.marks_of` its file."""
+    path, is_named = task
+    try:
+        return read_record(path), reader.marks_of(path)
+    except AnalysisError as error:
+        if isinstance(error, TooManyOpen) or (isinstance(error, Unreachable) and is_named):
+            raise
+        return str(error), []

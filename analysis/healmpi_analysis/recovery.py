@@ -17,6 +17,7 @@ by chance.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,7 +28,7 @@ import pandas as pd
 
 from healmpi_analysis.groups import Group, known_algorithms
 from healmpi_analysis.metrics import final_score, score_before
-from healmpi_analysis.records import Record, options_of
+from healmpi_analysis.records import CHURN, Record, by, options_of
 from healmpi_analysis.scenario import FAULT_FREE
 
 TOLERANCE = 0.005
@@ -144,31 +145,36 @@ def fault_free_runs(records: Sequence[Record]) -> dict[Path, Record]:
 
 def episodes(record: Record) -> list[Episode]:
     """Return the episodes of a run in order of time. Faults that matched no node do not count."""
-    found, hits = [], record.faults[~record.faults["kind"].isin((HIT_NOBODY, RESTART))]
-    for kind, faults in hits.groupby("kind", sort=True):
-        cycles = np.unique(faults["cycle"])
+    hits = [row for row in record.faults.itertuples() if row.kind not in (HIT_NOBODY, RESTART)]
+    found = []
+    for kind, faults in by(hits, lambda fault: fault.kind).items():
+        faults.sort(key=lambda fault: fault.cycle)
         # Lasting churn skips cycles if its share is small, or its turns are longer than a period.
-        is_one = record.facts.config.get("faults", {}).get("churn_fraction") and kind == "churn"
-        for run in np.split(cycles, [] if is_one else np.flatnonzero(np.diff(cycles) > 1) + 1):
-            found.append(_episode(record, str(kind), faults[faults["cycle"].isin(run)]))
+        is_one = kind == CHURN and record.facts.config["faults"]["churn_fraction"]
+        stretches = [[faults[0]]]
+        for earlier, fault in itertools.pairwise(faults):
+            if fault.cycle > earlier.cycle + 1 and not is_one:
+                stretches.append([])
+            stretches[-1].append(fault)
+        found += [_episode(record, kind, stretch) for stretch in stretches]
     return sorted(found, key=lambda episode: (episode.first, episode.kind))
 
 
-def _episode(record: Record, kind: str, faults: pd.DataFrame) -> Episode:
-    first, last = int(faults["cycle"].min()), int(faults["cycle"].max())
-    hit = faults["node"] >= 0
-    moments = [_moment(one) for one in faults.itertuples()]
+def _episode(record: Record, kind: str, faults: Sequence[Any]) -> Episode:
+    """faults: rows of Record.faults in order of time."""
+    first, last = faults[0].cycle, faults[-1].cycle
+    moments = [_moment(fault) for fault in faults]
     begins, ends = min(moments), max(moments)
-    if not hit.all():
-        # A fault without nodes, such as message loss, is recorded when it begins, and lasts to the
-        # end of its window.
-        windows = [_end_of_window(record, kind, int(cycle)) for cycle in faults["cycle"][~hit]]
+    # A fault without nodes, such as message loss, is recorded when it begins, and lasts to the end
+    # of its window.
+    if windows := [_end_of_window(record, kind, fault.cycle) for fault in faults if fault.node < 0]:
         last = max(last, *windows)
         begins, ends = first - 1.0, float(last)
     elif last > first:
         ends = float(last)
-    nodes, hubs = faults["node"][hit].nunique(), int(faults["was_hub"].sum())
-    return Episode(kind, first, last, nodes, hubs, begins, ends)
+    nodes = {fault.node for fault in faults if fault.node >= 0}
+    hubs = sum(fault.was_hub for fault in faults)
+    return Episode(kind, first, last, len(nodes), hubs, begins, ends)
 
 
 def _moment(fault: Any) -> float:
@@ -183,8 +189,8 @@ def _moment(fault: Any) -> float:
 
 def _end_of_window(record: Record, kind: str, first: int) -> int:
     """Return the last cycle of the fault that begins in cycle `first`, capped at the run's end."""
-    faults = record.facts.config.get("faults", {})
-    events = [event for event in faults.get("plan", []) if event.get("kind") == kind]
+    faults = record.facts.config["faults"]
+    events = [event for event in faults["plan"] if event["kind"] == kind]
     if faults.get(f"{kind}_fraction") or faults.get(f"{kind}_cut"):
         events.append(_of_short_options(faults, kind))
     lasts = [_last_cycle(record, event, first) for event in events]

@@ -55,8 +55,8 @@ def measure(source: Source) -> dict[str, Any]:
     clock, times = _Clock(facts, ranks), source.times()
     tables = [*TABLES, *(_OF_SIMULATED_TIME if times is not None else ())]
     attacks = curves.Attacks(faults, facts.nodes)
-    before_faults = set(faults["cycle"] - 1)
-    hubs_before: dict[int, np.ndarray] = {}
+    fault_cycles, victims = faults["cycle"].to_numpy(), faults["node"].to_numpy()
+    was_hub = np.zeros(len(faults), bool)
     incarnation = np.zeros((1, facts.nodes), np.int64)
     has_averaged_scores = False
     rounds = _Rounds(facts.nodes)
@@ -68,8 +68,8 @@ def measure(source: Source) -> dict[str, Any]:
         block = {name: source.read(name, start, stop) for name in tables}
         cycles = source.cycles[start:stop]
         alive, hub = curves.live_and_hubs(block)
-        known = zip(cycles.tolist(), hub, strict=True)
-        hubs_before |= {cycle: row for cycle, row in known if cycle in before_faults}
+        follows = np.isin(fault_cycles - 1, cycles) & (victims >= 0) & (victims < facts.nodes)
+        was_hub[follows] = hub[np.searchsorted(cycles, fault_cycles[follows] - 1), victims[follows]]
         counted = attacks.honest(alive, cycles)
         stayed = np.diff(block["incarnation"], axis=0, prepend=incarnation) == 0
         duration = None if times is None else np.diff(times, prepend=0.0)[start:stop]
@@ -97,27 +97,25 @@ def measure(source: Source) -> dict[str, Any]:
         incarnation = block["incarnation"][-1:]
     columns = {name: np.concatenate([piece[name] for piece in pieces]) for name in pieces[0]}
     arrays = {name: columns.pop(name) for name in ("kind_messages", "kind_bytes", "phase_seconds")}
-    series = pd.DataFrame(
-        {name: values.astype(np.float64) for name, values in columns.items()},
-        index=pd.Index(source.cycles, name="cycle"),
-    )
     if times is not None:
-        series["elapsed"] = times
-    for total, of_cycle in (("elapsed", "seconds"), ("wall_elapsed", "wall_seconds")):
-        series[of_cycle] = np.diff(series[total].to_numpy(), prepend=0.0)
-    is_averaged = has_averaged_scores or not series["evaluated"].any()
+        columns["elapsed"] = times
+    columns["seconds"] = np.diff(columns["elapsed"], prepend=0.0)
+    columns["wall_seconds"] = np.diff(columns["wall_elapsed"], prepend=0.0)
+    is_averaged = has_averaged_scores or not columns["evaluated"].any()
     if not is_averaged:  # these columns would only repeat those of the held models
-        series = series.drop(columns=_names_of_main(facts.scores[0], AVERAGED))
+        for name in names_of_main(facts.scores[0], AVERAGED):
+            del columns[name]
+    values = np.array(list(columns.values()), np.float64)
+    series = pd.DataFrame(
+        values.T, pd.Index(source.cycles, name="cycle"), list(columns), copy=False
+    )
     classes = source.class_accuracy()
-    was_hub = [
-        cycle - 1 in hubs_before and 0 <= node < facts.nodes and bool(hubs_before[cycle - 1][node])
-        for cycle, node in zip(faults["cycle"], faults["node"], strict=True)
-    ]
+    faults["was_hub"] = was_hub
     return arrays | {
         "series": series,
         "rank_seconds": clock.rank_seconds,
         "class_accuracy": np.empty((len(series), 0)) if classes is None else classes.astype(float),
-        "faults": faults.assign(was_hub=np.array(was_hub, bool)),
+        "faults": faults,
         "rank_table": ranks,
         "is_averaged": is_averaged,
         "rounds": rounds.shares(),
@@ -153,10 +151,11 @@ def _of_main(
 ) -> dict[str, np.ndarray]:
     settled = curves.OverNodes(values.values, values.nodes & stayed)
     columns = values.mean, values.std, values.worst(score), settled.mean
-    return dict(zip(_names_of_main(score, models), columns, strict=True))
+    return dict(zip(names_of_main(score, models), columns, strict=True))
 
 
-def _names_of_main(score: StoredScore, models: str) -> list[str]:
+def names_of_main(score: StoredScore, models: str) -> list[str]:
+    """Return the columns of the main score. models: AVERAGED, or '' for the held models."""
     parts = "", "_std", f"_{score.worst_name}", "_settled"
     return [models + column_of(score) + part for part in parts]
 
@@ -248,15 +247,14 @@ class _Clock:
     """
 
     def __init__(self, facts: Facts, ranks: pd.DataFrame):
-        hosting = ranks[ranks["node_count"] > 0].sort_values("first_node")
-        self._ranks = hosting.index.to_numpy(np.int64)
-        first, count = ranks[["first_node", "node_count"]].to_numpy(np.int64).T.tolist()
+        first, count = ranks["first_node"].tolist(), ranks["node_count"].tolist()
+        self._ranks = [rank for rank in np.argsort(first) if count[rank] > 0]
         hosted = of_ranks(facts.provenance, facts.nodes, first, count)
         self._nodes = [as_index(hosted[rank]) for rank in self._ranks]
         phases = facts.phases
         algorithm = [one for one, name in enumerate(phases) if name not in NOT_THE_ALGORITHM]
         self._phases = {"elapsed": algorithm, "wall_elapsed": list(range(len(phases)))}
-        self._so_far = dict.fromkeys(self._phases, np.zeros(len(hosting)))
+        self._so_far = dict.fromkeys(self._phases, np.zeros(len(self._ranks)))
         self.rank_seconds = np.full((facts.ranks, len(phases)), np.nan)
         self.rank_seconds[self._ranks] = 0.0
 

@@ -6,8 +6,10 @@ does.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from healmpi_analysis.files.stored_options import unused_in
 from healmpi_analysis.results.schema import COMPUTED_DIFFERENTLY, CORRECTED_IN, UNRECORDED
@@ -19,29 +21,32 @@ CORRECTION = "correction"
 """Stands among the options as 'before' or 'after', if a correction separates any runs."""
 
 
-class Run(NamedTuple):
+@dataclass
+class Run:
     """The flat configuration of a run, and the attributes of its /provenance."""
 
     options: dict[str, Any]
     provenance: Mapping[str, Any]
 
+    @functools.cached_property
+    def unused(self) -> frozenset[str]:
+        return unused_in(self.provenance)
 
-def comparable(runs: Sequence[Run], corrections: bool) -> list[dict[str, Any]]:
-    """The options of each run, which differ only in the seed for runs that may be averaged.
+
+def make_comparable(runs: Sequence[Run], corrections: bool) -> None:
+    """Change the options, so that they differ only in the seed for runs that may be averaged.
 
     corrections: whether these separate runs.
     """
-    runs = [Run(dict(run.options), run.provenance) for run in runs]
     for alike in _by_options(runs, ("run.algorithm",)):
         _adopt_used_values(alike)
     varying = _varying(runs)
-    for unused in dict.fromkeys(unused_in(run.provenance) & varying for run in runs):
+    for unused in dict.fromkeys(run.unused & varying for run in runs):
         for alike in _by_options(runs, varying - unused) if unused else ():
-            if any(unused <= unused_in(run.provenance) for run in alike):
+            if any(unused <= run.unused for run in alike):
                 _join(_by_options(alike, varying), unused)
     if corrections:
         _mark_corrections(runs, varying)
-    return [run.options for run in runs]
 
 
 def _adopt_used_values(runs: Sequence[Run]) -> None:
@@ -49,9 +54,8 @@ def _adopt_used_values(runs: Sequence[Run]) -> None:
 
     Some matter only under faults. They must not part a run with faults from the one without.
     """
-    unused = [unused_in(run.provenance) for run in runs]
     for name in (name for name in _varying(runs) if name.startswith("rule.")):
-        users = [run for run, idle in zip(runs, unused, strict=True) if name not in idle]
+        users = [run for run in runs if name not in run.unused]
         if len(_by_options(users, (name,))) == 1 and name in users[0].options:
             for run in runs:
                 run.options[name] = users[0].options[name]

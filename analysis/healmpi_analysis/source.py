@@ -15,7 +15,7 @@ import fnmatch
 import itertools
 import math
 import os
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,14 +29,9 @@ from healmpi_analysis import results
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.files import stored_options
 from healmpi_analysis.results import parts, peer_log, reader
-from healmpi_analysis.results.integrity import FAULTS, Passed, damage_of, table_of
+from healmpi_analysis.results.integrity import DIGEST, FAULTS, Passed, damage_of, table_of
 from healmpi_analysis.results.joining import Joined, joined
-from healmpi_analysis.results.schema import (
-    FAULT_COLUMNS,
-    OUTDATED,
-    PART_SCHEMA,
-    SCHEMA,
-)
+from healmpi_analysis.results.schema import FAULT_COLUMNS, OUTDATED, PART_SCHEMA, SCHEMA
 from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, scores_of
 from healmpi_analysis.results.upgrade import Upgraded
 
@@ -213,18 +208,18 @@ class Source:
 
     def faults(self) -> pd.DataFrame:
         """Return the faults in order of time: cycle, tick, node (-1: none), kind, detail."""
-        return self._frame("faults", [one.name for one in FAULT_COLUMNS])
+        return pd.DataFrame(self._columns("faults", [column.name for column in FAULT_COLUMNS]))
 
     def rank_table(self) -> pd.DataFrame:
         """Return one row per rank with the recorded columns of RANK_FACTS; `state` is text."""
         group = self._root["ranks"]
-        found = self._frame("ranks", [name for name in RANK_FACTS if name in group])
+        columns = self._columns("ranks", [name for name in RANK_FACTS if name in group])
         with damage_of(self._path, "/ranks"):
-            found["state"] = [text(group.attrs["states"][index]) for index in found["state"]]
-        return found.rename_axis("rank")
+            columns["state"] = [text(group.attrs["states"][index]) for index in columns["state"]]
+        return pd.DataFrame(columns, pd.RangeIndex(len(columns["state"]), name="rank"))
 
-    def _frame(self, group: str, names: Sequence[str]) -> pd.DataFrame:
-        return pd.DataFrame({name: _plain_column(self._table(group, name)) for name in names})
+    def _columns(self, group: str, names: Sequence[str]) -> dict[str, Any]:
+        return {name: _plain_column(self._table(group, name)) for name in names}
 
     def models(self) -> h5py.Dataset | None:
         """Return the final models, float32 [nodes, parameters], not yet read.
@@ -263,9 +258,9 @@ def open_source(path: Path | str, passing: Collection[str] = ()) -> Source:
     return _open_file(path if path.exists() else merged, passing)
 
 
-def open_merged(path: Path, later: Collection[str] = ()) -> h5py.File:
+def open_merged(path: Path) -> h5py.File:
     """Open a merged file after all checks, see reader.open_results. Raises AnalysisError."""
-    return reader.open_results(path, _verifying.get(), later=later)
+    return reader.open_results(path, _verifying.get())
 
 
 def _facts(path: Path, root: Upgraded | Joined) -> Facts:
@@ -304,15 +299,18 @@ def _plain_column(values: np.ndarray) -> np.ndarray | list[str]:
 
 
 def _open_file(path: Path, passing: Collection[str]) -> Source:
+    verify = _verifying.get()
     opened = contextlib.ExitStack()
     with reader.closed_on_error(opened):
-        file = opened.enter_context(open_merged(path, [f"/cycles/{name}" for name in passing]))
-        source = Source(path, Upgraded(file), opened.close)
-        if _verifying.get() and not reader.is_known(path, reader.CHECKED[True]):
-            worker, stored = opened.enter_context(ThreadPoolExecutor(1)), file["cycles"]
+        file = opened.enter_context(reader.open_unchecked(path))
+        root = reader.checked_root(path, file, verify, [f"/cycles/{name}" for name in passing])
+        source = Source(path, Upgraded(root), opened.close)
+        if verify and not reader.is_known(path, reader.CHECKED[True]):
+            worker = opened.enter_context(ThreadPoolExecutor(1))
+            cycles = root.member("cycles")
             for name in passing:
-                if name in stored and "sha256" in stored[name].attrs:
-                    source.passed[name] = Passed(stored[name], worker)
+                if name in cycles.names and DIGEST in cycles.member(name).attrs:
+                    source.passed[name] = Passed(cycles.member(name), worker)
     return source
 
 
@@ -352,40 +350,30 @@ def _state(run: parts.Run) -> str:
 _SUFFIXES = (".h5", ".hdf5", ".hdf")
 """A file with such a name is reported, not skipped, if it is not HDF5."""
 
-
-@dataclass(frozen=True, slots=True)
-class Found:
-    """The result of a search for runs.
-
-    - paths: paths of the runs, sorted by name
-    - foreign: HDF5 files in the folders that are not healmpi results
-    """
-
-    paths: list[Path]
-    foreign: list[Path]
+_SCHEMAS = (SCHEMA, PART_SCHEMA)
 
 
 def find_sources(places: Sequence[Path]) -> list[Path]:
     """Return the paths of all runs in files and folders; see `find`."""
-    return find(places).paths
+    paths, _ = find(places)
+    return paths
 
 
-def find(places: Sequence[Path]) -> Found:
-    """Find all runs in files and folders, each once, sorted by name.
+def find(places: Sequence[Path]) -> tuple[list[Path], list[Path]]:
+    """Find all runs in files and folders, and the other HDF5 files in these folders.
 
     Folders are searched to any depth, and links are followed. A folder OUT.h5.parts counts if
     OUT.h5 does not exist. Raises AnalysisError if a place does not exist, or if nothing is found.
     """
-    paths: dict[str, Path] = {}
-    foreign: dict[str, Path] = {}
-    for place in map(Path, places):
-        place = _existing(place)
-        for path in [place] if _is_run(place) else _inside(place):
-            known = foreign if path != place and path.is_file() and _is_foreign(path) else paths
-            known.setdefault(os.path.realpath(path), path)
-    if not paths:
+    named = dict.fromkeys(_existing(Path(place)) for place in places)
+    runs: list[Path] = []
+    foreign: list[Path] = []
+    for path in _candidates(named):
+        is_foreign = path not in named and path.is_file() and _is_foreign(path)
+        (foreign if is_foreign else runs).append(path)
+    if not runs:
         raise AnalysisError(f"found no healmpi results file in {', '.join(map(str, places))}")
-    return Found(list(paths.values()), list(foreign.values()))
+    return runs, foreign
 
 
 def find_peer_logs(places: Sequence[Path]) -> list[Path]:
@@ -393,21 +381,19 @@ def find_peer_logs(places: Sequence[Path]) -> list[Path]:
 
     Raises AnalysisError if a place does not exist, or if a log is named beside runs.
     """
-    places = [_existing(Path(place)) for place in places]
-    paths: dict[str, Path] = {}
-    for place in places:
-        for path in [place] if _is_run(place) else _inside(place):
-            if path.is_dir() or _has_results(path):
-                if named := next(filter(peer_log.is_peer_log, places), None):
-                    raise AnalysisError(f"{reader.only_a_log(named)}, without runs such as {path}")
-                return []
-            paths.setdefault(os.path.realpath(path), path)
-    return [*paths.values()] if any(map(peer_log.is_peer_log, paths.values())) else []
+    named = [_existing(Path(place)) for place in places]
+    paths = _candidates(named)
+    run = next(filter(_has_results, paths), None)
+    if run is None:
+        return paths if any(map(peer_log.is_peer_log, paths)) else []
+    if log := next(filter(peer_log.is_peer_log, named), None):
+        raise AnalysisError(f"{reader.only_a_log(log)}, without runs such as {run}")
+    return []
 
 
 def _has_results(path: Path) -> bool:
     try:
-        return reader.schema_of(path) in (SCHEMA, PART_SCHEMA)
+        return path.is_dir() or reader.schema_of(path) in _SCHEMAS
     except (AnalysisError, *FAULTS):
         return False
 
@@ -425,27 +411,23 @@ def _existing(place: Path) -> Path:
     return place
 
 
-def _is_run(place: Path) -> bool:
-    return not place.is_dir() or bool(parts.part_files(place)) or place.name.endswith(".parts")
-
-
 def _is_foreign(path: Path) -> bool:
     """Whether this is an intact HDF5 file, but not one of healmpi. Raises Unreachable."""
     try:
-        known = (SCHEMA, PART_SCHEMA)
-        return reader.has_signature(path) and reader.schema_of(path) not in known
+        return reader.has_signature(path) and reader.schema_of(path) not in _SCHEMAS
     except FAULTS:
         # The file is damaged. The error is reported when it is read.
         return False
 
 
-def _inside(folder: Path) -> list[Path]:
-    """Return possible runs: files that look like HDF5, and folders of unmerged parts."""
-    return sorted(
-        path
-        for path in _walk(folder, set())
-        if path.is_dir() or path.suffix in _SUFFIXES or reader.has_signature(path)
-    )
+def _candidates(places: Iterable[Path]) -> list[Path]:
+    """Return possible runs, each once. Those of a folder are sorted by name."""
+    paths: dict[str, Path] = {}
+    for place in places:
+        is_run = not place.is_dir() or parts.part_files(place) or place.name.endswith(".parts")
+        for path in [place] if is_run else sorted(_walk(place, set())):
+            paths.setdefault(os.path.realpath(path), path)
+    return list(paths.values())
 
 
 def _is_set_aside(folder: Path) -> bool:
@@ -455,7 +437,7 @@ def _is_set_aside(folder: Path) -> bool:
 
 
 def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
-    """Yield files and folders of parts to any depth.
+    """Yield files that look like HDF5, and folders of unmerged parts, to any depth.
 
     seen: real paths of the folders visited so far, to stop at circular links.
     """
@@ -468,7 +450,7 @@ def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
     except OSError as error:
         raise AnalysisError(f"{folder} cannot be searched ({error.strerror})") from None
     for entry in entries:
-        if entry.is_file():
+        if entry.is_file() and (entry.suffix in _SUFFIXES or reader.has_signature(entry)):
             yield entry
         elif entry.is_dir() and entry.name.endswith(".parts"):
             merged = entry.with_name(entry.name.removesuffix(".parts"))

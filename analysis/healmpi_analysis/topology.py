@@ -7,12 +7,13 @@ Edges go from a node to the entries of its view. Distances and clustering use th
 A node's own id in its view counts for the in-degree, but is not an edge. Views of dead nodes, and
 dead nodes in views, do not count.
 
-All breadth-first searches run in parallel, one bit per start, so 1000 nodes take milliseconds. With
+64 breadth-first searches run at a time, one bit per start, so 1000 nodes take milliseconds. With
 more than 1024 nodes, only 1024 evenly spaced nodes are starts, and the diameter is a lower bound.
 """
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass
 
 import numpy as np
@@ -22,7 +23,7 @@ from healmpi_analysis.source import Source
 
 MOST_STARTS = 1024
 PIECE_BYTES = 32 * 1024 * 1024
-"""Memory for one step of the searches."""
+"""Memory for one step of counting triangles."""
 
 ALL_CLUSTERED = 2048
 """Up to this number of nodes, the clustering coefficient uses all nodes. Larger graphs use 1024
@@ -132,45 +133,33 @@ def _distances(edges: np.ndarray, count: int) -> tuple[float, float]:
 
     edges: in both directions, sorted.
     """
-    starts = np.unique(np.linspace(0, count - 1, min(count, MOST_STARTS)).astype(int))
-    reached = np.zeros((count, -(-len(starts) // 64) * 8), np.uint8)
-    bits = np.arange(len(starts))
-    reached[starts, bits // 8] = 1 << (bits % 8)
-    words = reached.view(np.uint64)
-    pieces = _pieces(edges, len(words[0]) if count else 1)
-    hops, total, found = 0, 0, len(starts)
-    while found < count * len(starts):
-        wider = words.copy()
-        for nodes, first, neighbours in pieces:
-            # A node is reached by all searches that have reached one of its neighbours.
-            wider[nodes] |= np.bitwise_or.reduceat(words[neighbours], first, axis=0)
-        now = int(_ONES[wider.view(np.uint8)].sum(dtype=np.int64))
-        if now == found:
-            return np.inf, np.inf
-        hops += 1
-        total += hops * (now - found)
-        words, found = wider, now
-    return total / (len(starts) * (count - 1)), float(hops)
-
-
-def _pieces(edges: np.ndarray, words: int) -> list[tuple[np.ndarray, np.ndarray, np.ndarray]]:
-    """Split the edges into blocks whose searches fit into PIECE_BYTES.
-
-    Each block is (nodes, index of the first neighbour of each, neighbours).
-    """
     nodes, first = np.unique(edges[:, 0], return_index=True)
-    ends = np.append(first[1:], len(edges))
-    found, start = [], 0
-    while start < len(nodes):
-        fits = np.searchsorted(ends, first[start] + PIECE_BYTES // (8 * words), side="right")
-        stop = max(start + 1, int(fits))
-        neighbours = edges[first[start] : ends[stop - 1], 1]
-        found.append((nodes[start:stop], first[start:stop] - first[start], neighbours))
-        start = stop
-    return found
+    if len(nodes) < count:
+        return np.inf, np.inf
+    starts = _evenly(count, MOST_STARTS)
+    total_hops = 0
+    diameter = 0
+    for batch in itertools.batched(starts, 64, strict=False):
+        reached = np.zeros(count, np.uint64)
+        reached[list(batch)] = 1 << np.arange(len(batch), dtype=np.uint64)
+        missing = (count - 1) * len(batch)
+        hops = 0
+        while missing:
+            # A node is reached by all searches that have reached one of its neighbours.
+            fresh = np.bitwise_or.reduceat(reached[edges[:, 1]], first) & ~reached
+            if not fresh.any():
+                return np.inf, np.inf
+            hops += 1
+            total_hops += missing
+            missing -= int(np.bitwise_count(fresh).sum())
+            reached |= fresh
+        diameter = max(diameter, hops)
+    return total_hops / (len(starts) * (count - 1)), float(diameter)
 
 
-_ONES = np.unpackbits(np.arange(256, dtype=np.uint8)[:, None], axis=1).sum(axis=1).astype(np.uint8)
+def _evenly(count: int, most: int) -> np.ndarray:
+    """Return all of `count` nodes, or `most` evenly spaced ones."""
+    return np.unique(np.linspace(0, count - 1, min(count, most)).astype(int))
 
 
 def _clustering(edges: np.ndarray, count: int) -> float:
@@ -178,8 +167,7 @@ def _clustering(edges: np.ndarray, count: int) -> float:
 
     A node with fewer than two neighbours counts as 0.
     """
-    starts = min(count, MOST_STARTS) if count > ALL_CLUSTERED else count
-    nodes = np.unique(np.linspace(0, count - 1, starts).astype(int))
+    nodes = _evenly(count, MOST_STARTS if count > ALL_CLUSTERED else count)
     links = scipy.sparse.csr_array(
         (np.ones(len(edges)), (edges[:, 0], edges[:, 1])), (count, count)
     )

@@ -21,11 +21,11 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import h5py
 import numpy as np
-from h5py import h5a, h5d, h5g, h5l, h5o, h5s, h5t
+from h5py import h5a, h5d, h5f, h5g, h5l, h5o, h5r, h5s, h5t
 
 from ..files import nesting
 from . import Damage
@@ -35,6 +35,9 @@ CHANGED = "does not match its stored SHA-256"
 
 BLOCK_BYTES = 16 * 1024 * 1024
 """Amount of data that is held in memory at a time."""
+
+SMALL_BYTES = 256 * 1024
+"""Up to this size, calling h5py or waking a thread takes longer than the work on the data."""
 
 LONGEST_ATTRIBUTE_BYTES = 64 * 1024 * 1024
 
@@ -179,7 +182,7 @@ def seal(file: h5py.File, known: Mapping[str, Written] | None = None) -> None:
     set_attributes(file, {ROOT_DIGEST: np.bytes_(total.hexdigest())})
 
 
-def is_sealed(file: h5py.File) -> bool:
+def is_sealed(file: h5py.Group) -> bool:
     """Whether the file has digests. Files up to schema 1.4 have none."""
     return ROOT_DIGEST in file.attrs
 
@@ -194,26 +197,33 @@ def check(
 
     Raises Damage for the first object that healmpi does not write or whose digest is wrong.
     """
-    found, total = plain_objects(file, path), hashlib.sha256()
-    if not digests or not is_sealed(file):
+    with damage_of(path):
+        has_digests = digests and is_sealed(file)
+    found = plain_objects(file, path, with_attributes=has_digests)
+    if not has_digests:
         return found
+    total = hashlib.sha256()
     tree = {f"/{name}": one for name, one in found.items()}
     names = _names(tree)
     for table, one in tree.items():
         with damage_of(path, table):
             is_table = isinstance(one, h5py.Dataset)
-            known = _text(attribute_of(one, DIGEST.encode())) if is_table else ""
+            if is_table and DIGEST not in one.attributes:
+                raise Wrong(table, f"lacks the attribute {DIGEST!r}")
+            known = _text(one.attributes[DIGEST]) if is_table else ""
             if known and table not in later and digest(one) != known:
                 raise Wrong(table, CHANGED)
             total.update(_described(names, table, one, known))
     with damage_of(path):
-        if _text(file.attrs[ROOT_DIGEST]) != total.hexdigest():
+        if _text(found[""].attributes[ROOT_DIGEST]) != total.hexdigest():
             raise Wrong("/", f"{CHANGED}, which covers all names and attributes")
     return found
 
 
-def plain_objects(file: h5py.File, path: Path) -> dict[str, Any]:
+def plain_objects(file: h5py.File, path: Path, with_attributes: bool = False) -> dict[str, Any]:
     """All objects of a file after `check_plain`, by paths such as 'cycles/loss'; the root is ''.
+
+    - with_attributes: whether to read all attributes as well, so that each is opened only once
 
     Raises Damage.
     """
@@ -221,7 +231,7 @@ def plain_objects(file: h5py.File, path: Path) -> dict[str, Any]:
     table, size = "/", file.id.get_filesize()
     try:
         for table, one in objects(file):
-            check_plain(one, size)
+            check_plain(one, size, with_attributes)
             found[table.removeprefix("/")] = one
         return found
     except FAULTS as error:
@@ -242,12 +252,12 @@ def root_text(file: h5py.File, name: str) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
 
-def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
+def objects(file: h5py.File) -> Iterator[tuple[str, FixedGroup | FixedTable]]:
     """The root and all objects in it by path, parents first.
 
     Raises ValueError for links to other places.
     """
-    waiting: list[tuple[str, Any]] = [("/", file)]
+    waiting: list[tuple[str, Any]] = [("/", FixedGroup(file.id))]
     seen = set()
     while waiting:
         path, one = waiting.pop()
@@ -256,14 +266,36 @@ def objects(file: h5py.File) -> Iterator[tuple[str, h5py.Group | h5py.Dataset]]:
         if place in seen:
             raise ValueError("it is linked under two names, or contains itself")
         seen.add(place)
-        if not isinstance(one, h5py.Group):
+        if not isinstance(one, FixedGroup):
             continue
-        names: list[bytes] = []
-        one.id.links.iterate(names.append)
-        for name in sorted((name.decode() for name in names), reverse=True):
-            if one.id.links.get_info(name.encode()).type != h5l.TYPE_HARD:
+        links = one.id.links
+        for name in reversed(one.names):
+            if links.get_info(name.encode()).type != h5l.TYPE_HARD:
                 raise ValueError(f"it contains a link to another place: {name}")
-            waiting.append((f"{path.rstrip('/')}/{name}", member_of(one, name)))
+            waiting.append((f"{path.rstrip('/')}/{name}", one.member(name)))
+
+
+# Objects that remember. A results file has 150 objects and 600 attributes, nearly all of them small,
+# so the time to read it is that of the calls to h5py.
+
+
+class _Type(NamedTuple):
+    """An HDF5 type of a file: how numpy names it, and the HDF5 type that reads it into memory."""
+
+    dtype: np.dtype
+    memory: h5t.TypeID
+
+
+_types: dict[bytes, _Type] = {}
+"""The types that were met so far, by HDF5's encoding of them."""
+
+
+def _type_of(stored: h5t.TypeID) -> _Type:
+    key = stored.encode()
+    if key not in _types:
+        dtype = stored.dtype
+        _types[key] = _Type(dtype, h5t.py_create(dtype))
+    return _types[key]
 
 
 class FixedTable(h5py.Dataset):
@@ -276,14 +308,66 @@ class FixedTable(h5py.Dataset):
         super().__init__(table, readonly=True)  # this turns on h5py's caches, and forbids nothing
 
     @functools.cached_property
+    def _type(self) -> _Type:
+        return _type_of(self.id.get_type())
+
+    @property
     def dtype(self) -> np.dtype:
         """The type of its values."""
-        return self.id.dtype
+        return self._type.dtype
 
     @property
     def ndim(self) -> int:
         """The number of its dimensions."""
         return len(self.shape or ())
+
+    @functools.cached_property
+    def attributes(self) -> dict[str, Any]:
+        """All attributes, as they were at the first use."""
+        return attributes_of(self)
+
+    def __getitem__(self, rows: Any, new_dtype: Any = None) -> Any:
+        if isinstance(rows, slice) and self.ndim and new_dtype is None:
+            count = self.shape[0]
+            if rows.indices(count) == (0, count, 1):
+                return self.whole()
+        return super().__getitem__(rows, new_dtype)
+
+    def whole(self) -> np.ndarray:
+        """Like `table[...]`, but without a selection, which takes most of the time."""
+        values = np.zeros(self.shape, self.dtype)
+        if values.size:
+            self.id.read(space_of(values.shape), h5s.ALL, values, self._type.memory)
+        return values
+
+
+class FixedGroup(h5py.Group):
+    """A group that does not change while it is open, and so opens each of its members once."""
+
+    def __init__(self, group: h5g.GroupID):
+        super().__init__(group)
+        self._members: dict[str, Any] = {}
+
+    @functools.cached_property
+    def names(self) -> list[str]:
+        """The names of its members, in ascending order."""
+        names: list[bytes] = []
+        self.id.links.iterate(names.append)
+        return sorted(name.decode() for name in names)
+
+    @functools.cached_property
+    def attributes(self) -> dict[str, Any]:
+        """All attributes, as they were at the first use."""
+        return attributes_of(self)
+
+    def member(self, name: str) -> Any:
+        """A FixedTable or FixedGroup in it. Raises KeyError."""
+        if name not in self._members:
+            member = member_of(self, name)
+            self._members[name] = (
+                FixedGroup(member.id) if isinstance(member, h5py.Group) else member
+            )
+        return self._members[name]
 
 
 def member_of(group: h5py.Group, path: str) -> FixedTable | h5py.Group | h5py.Datatype:
@@ -294,46 +378,14 @@ def member_of(group: h5py.Group, path: str) -> FixedTable | h5py.Group | h5py.Da
     return h5py.Group(member) if isinstance(member, h5g.GroupID) else h5py.Datatype(member)
 
 
-class Opened(Mapping[str, Any]):
-    """A group that opens each of its members once.
-
-    h5py takes ten times as long to find a small table as to read it.
-    """
-
-    def __init__(self, group: h5py.Group):
-        self._group = group
-        self._known: dict[str, Any] = {}
-
-    def __getitem__(self, path: str) -> Any:
-        name, _, rest = path.partition("/")
-        if name not in self._known:
-            one = member_of(self._group, name)
-            self._known[name] = Opened(one) if isinstance(one, h5py.Group) else one
-        return self._known[name][rest] if rest else self._known[name]
-
-    def __contains__(self, path: object) -> bool:
-        return path in self._known or path in self._group
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._group)
-
-    def __len__(self) -> int:
-        return len(self._group)
-
-    @functools.cached_property
-    def attrs(self) -> dict[str, Any]:
-        """All attributes, as h5py returns them."""
-        one = self._group
-        return {name.decode(): attribute_of(one, name) for name in attribute_names(one)}
-
-
 def plain_attributes(one: h5py.Group) -> dict[str, Any]:
     """The attributes as plain Python values, arrays as tuples.
 
     Bytes that are not UTF-8 are escaped. In files with digests they count as damage.
     """
     found = {}
-    for name, value in Opened(one).attrs.items():
+    attributes = one.attributes if isinstance(one, FixedGroup) else attributes_of(one)
+    for name, value in attributes.items():
         plain = value.tolist() if isinstance(value, np.ndarray | np.generic) else value
         found[name] = tuple(map(storable, plain)) if isinstance(plain, list) else storable(plain)
     return found
@@ -346,17 +398,22 @@ def attribute_names(one: h5py.Group | h5py.Dataset) -> list[bytes]:
     return sorted(names)
 
 
-def check_plain(one: h5py.Group | h5py.Dataset, file_bytes: int) -> None:
+def check_plain(one: FixedGroup | FixedTable, file_bytes: int, with_attributes: bool) -> None:
     """Raise ValueError if the object is not one that healmpi writes.
 
     - file_bytes: size of the file
+    - with_attributes: whether its attributes are read after their check
     """
-    for name in attribute_names(one):
-        _check_attribute(name.decode(), h5a.open(one.id, name))
-    if isinstance(one, h5py.Group):
-        return
-    if not isinstance(one, h5py.Dataset) or one.shape is None:
+    is_group = isinstance(one, FixedGroup)
+    if not is_group and (not isinstance(one, FixedTable) or one.shape is None):
         raise ValueError("it is neither a group nor a table")
+    if with_attributes:
+        one.attributes = attributes_of(one)
+    else:
+        for name in attribute_names(one):
+            _open_attribute(one, name)
+    if is_group:
+        return
     dtype, texts = one.dtype, is_text(one)
     if dtype.kind not in "biufS" and not texts:
         raise ValueError(f"it contains {dtype}, which healmpi does not write")
@@ -389,7 +446,7 @@ def _check_texts(table: h5py.Dataset) -> None:
     place = table.id.get_offset()
     if place is None:
         return
-    references = np.fromfile(table.file.filename, _TEXT, table.size, offset=place)
+    references = np.fromfile(h5f.get_name(table.id), _TEXT, table.size, offset=place)
     most = references["length"].max(initial=0)
     if most > LONGEST_TEXT_BYTES:
         raise ValueError(f"it contains a string that is too long: {most} bytes")
@@ -398,15 +455,26 @@ def _check_texts(table: h5py.Dataset) -> None:
 _PLAIN_TYPES = (h5t.TypeIntegerID, h5t.TypeFloatID, h5t.TypeStringID)
 
 
-def _check_attribute(name: str, attribute: h5a.AttrID) -> None:
-    """Allow only numbers, texts, and HDF5's references between tables and dimensions."""
-    count, kind = math.prod(attribute.shape), attribute.get_type()
-    if count * kind.get_size() > LONGEST_ATTRIBUTE_BYTES:
-        raise ValueError(f"its attribute {name} is too large: {count} elements")
-    if not isinstance(kind, _PLAIN_TYPES) and not _is_of_dimensions(name, kind.dtype):
+def _open_attribute(
+    one: h5py.Group | h5py.Dataset, name: bytes
+) -> tuple[h5a.AttrID, tuple[int, ...], _Type]:
+    """Return an attribute, its shape and its type.
+
+    Raises ValueError unless it has numbers, texts, or references between tables and dimensions.
+    """
+    attribute = h5a.open(one.id, name)
+    shown = name.decode()
+    shape = attribute.shape
+    stored = attribute.get_type()
+    count = math.prod(shape)
+    if count * stored.get_size() > LONGEST_ATTRIBUTE_BYTES:
+        raise ValueError(f"its attribute {shown} is too large: {count} elements")
+    kind = _type_of(stored)
+    if not isinstance(stored, _PLAIN_TYPES) and not _is_of_dimensions(shown, kind.dtype):
         raise ValueError(
-            f"its attribute {name} contains {kind.dtype}, which healmpi does not write"
+            f"its attribute {shown} contains {kind.dtype}, which healmpi does not write"
         )
+    return attribute, shape, kind
 
 
 def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
@@ -449,10 +517,10 @@ def digest(data: h5py.Dataset | np.ndarray) -> str:
 class Passed:
     """Computes the SHA-256 of a table while the caller reads it, so that it is read only once.
 
-    - worker: the thread that computes the digest
+    - worker: the thread that computes the digest of large blocks
     """
 
-    def __init__(self, table: h5py.Dataset, worker: Executor):
+    def __init__(self, table: FixedTable, worker: Executor):
         self._table, self._worker = table, worker
         self._found, self._rows = begin(table), 0
         self._last: Future | None = None
@@ -462,10 +530,15 @@ class Passed:
 
         Waits until the previous rows are processed, to limit memory.
         """
-        if start == self._rows:
-            self._wait()
-            self._last = self._worker.submit(self._found.update, np.ascontiguousarray(block).data)
-            self._rows += len(block)
+        if start != self._rows:
+            return
+        self._wait()
+        data = np.ascontiguousarray(block).data
+        if block.nbytes > SMALL_BYTES:
+            self._last = self._worker.submit(self._found.update, data)
+        else:
+            self._found.update(data)
+        self._rows += len(block)
 
     def _wait(self) -> None:
         if self._last is not None:
@@ -476,7 +549,7 @@ class Passed:
         self._wait()
         complete = self._rows == len(self._table)
         now = self._found.hexdigest() if complete else digest(self._table)
-        if now != _text(self._table.attrs[DIGEST]):
+        if now != _text(self._table.attributes[DIGEST]):
             raise Wrong(self._table.name, CHANGED)
 
 
@@ -493,13 +566,14 @@ def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.nd
     - start: fixed indices on the leading axes; only that slice is read
     """
     axis, shape = len(start), dataset.shape
+    if isinstance(dataset, FixedTable) and not start and _is_small(dataset):
+        yield dataset.whole()
+        return
     if dataset.ndim == 0:
         yield np.asarray(dataset[()], dataset.dtype)
     if dataset.ndim == 0 or not dataset.size:
         return
-    row = math.prod(shape[axis + 1 :]) * (
-        LONGEST_TEXT_BYTES if is_text(dataset) else dataset.dtype.itemsize
-    )
+    row = math.prod(shape[axis + 1 :]) * _item_bytes(dataset)
     if row > BLOCK_BYTES and axis + 1 < dataset.ndim:
         for place in range(shape[axis]):
             yield from blocks(dataset, (*start, place))
@@ -510,15 +584,24 @@ def blocks(dataset: h5py.Dataset, start: tuple[int, ...] = ()) -> Iterator[np.nd
         yield dataset[(*start, slice(place, place + step))]
 
 
+def _item_bytes(table: h5py.Dataset) -> int:
+    return LONGEST_TEXT_BYTES if is_text(table) else table.dtype.itemsize
+
+
+def _is_small(table: h5py.Dataset) -> bool:
+    """Whether the table has data, and they fit into one block."""
+    return 0 < math.prod(table.shape) * _item_bytes(table) <= BLOCK_BYTES
+
+
 def _names(found: Mapping[str, Any]) -> Names:
     """Map object addresses to paths. HDF5 would search the whole file to find each path."""
-    return {h5py.h5o.get_info(one.id).addr: path for path, one in found.items()}
+    return {h5o.get_info(one.id).addr: path for path, one in found.items()}
 
 
 def _described(
     names: Names,
     path: str,
-    one: h5py.Group | h5py.Dataset,
+    one: FixedGroup | FixedTable,
     sha256: str,
     known: Mapping[str, str] | None = None,
 ) -> bytes:
@@ -533,30 +616,33 @@ def _described(
     if sha256:
         lines = [f"dataset {path} {_type(one)} {shape_text(one.shape)} {sha256}"]
     texts = known or {
-        name.decode(): value_text(one, attribute_of(one, name), names)
-        for name in attribute_names(one)
-        if name not in _NOT_IN_ROOT
+        name: value_text(one, value, names)
+        for name, value in one.attributes.items()
+        if name not in (DIGEST, ROOT_DIGEST)
     }
     lines += [f"attribute {name} {text}" for name, text in sorted(texts.items())]
     return "\n".join([*lines, ""]).encode()
 
 
-_NOT_IN_ROOT = (DIGEST.encode(), ROOT_DIGEST.encode())
+def attributes_of(one: h5py.Group | h5py.Dataset) -> dict[str, Any]:
+    """Like `dict(one.attrs)`; see `attribute_of`."""
+    return {name.decode(): attribute_of(one, name) for name in attribute_names(one)}
 
 
 def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
-    """Like `one.attrs[name]`, but three times as fast for a single text or number."""
-    attribute = h5a.open(one.id, name)
-    kind = attribute.get_type()
-    if attribute.shape != () or not isinstance(kind, _PLAIN_TYPES):
-        return one.attrs[name]
-    if not isinstance(kind, h5t.TypeStringID) or not kind.is_variable_str():
-        value = np.empty((), kind.dtype)
-        attribute.read(value)
-        return value[()]
-    text = np.empty((), object)
-    attribute.read(text, _TEXT_IN_MEMORY)
-    return text.item().decode("utf-8", "surrogateescape")
+    """Like `one.attrs[name]`, but three times as fast.
+
+    Raises ValueError, before it is read, if it is not an attribute that healmpi writes.
+    """
+    attribute, shape, kind = _open_attribute(one, name)
+    values = np.zeros(shape, kind.dtype)
+    attribute.read(values, kind.memory)
+    if not (kind.dtype.hasobject and h5py.check_string_dtype(kind.dtype)):
+        return values[()]
+    if not shape:
+        return values.item().decode("utf-8", "surrogateescape")
+    texts = [text.decode("utf-8", "surrogateescape") for text in values.flat]
+    return np.array(texts, kind.dtype).reshape(shape)
 
 
 def set_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) -> None:
@@ -571,7 +657,7 @@ def set_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) ->
         attribute.write(array, memory)
 
 
-@functools.lru_cache(maxsize=64)
+@functools.lru_cache(maxsize=256)
 def space_of(shape: tuple[int, ...]) -> h5s.SpaceID:
     """Return the HDF5 dataspace of a shape. It is shared, so nothing may be selected in it."""
     return h5s.create_simple(shape)
@@ -582,9 +668,6 @@ def types_of(dtype: np.dtype) -> tuple[h5t.TypeID, h5t.TypeID]:
     """Return the HDF5 types for the file and for memory. The numpy type `object` means text."""
     dtype = h5py.string_dtype() if dtype.hasobject else dtype
     return h5t.py_create(dtype, logical=True), h5t.py_create(dtype)
-
-
-_TEXT_IN_MEMORY = types_of(np.dtype(object))[1]
 
 
 def _type(data: h5py.Dataset | np.ndarray) -> str:
@@ -610,18 +693,17 @@ def value_text(one: h5py.Group | h5py.Dataset, value: Any, names: Names | None =
             raise ValueError("it has an attribute that is not UTF-8")
         return json.dumps(value)
     if isinstance(value, h5py.Reference):
-        place = h5py.h5o.get_info(h5py.h5r.dereference(value, one.id)).addr
+        place = h5o.get_info(h5r.dereference(value, one.id)).addr
         return json.dumps((names or {})[place])
     array = np.asarray(value)
-    if array.dtype.names:
-        return (
-            "["
-            + ", ".join(value_text(one, item, names) for row in array.reshape(-1) for item in row)
-            + "]"
-        )
-    if array.dtype.kind == "O":
-        return "[" + ", ".join(value_text(one, item, names) for item in array.reshape(-1)) + "]"
-    return f"{array.dtype.str} {shape_text(array.shape)} {array.tobytes().hex()}"
+    dtype = array.dtype
+    if dtype.names:
+        items = [row[field] for row in array.flat for field in dtype.names]
+    elif dtype.hasobject:
+        items = array.ravel().tolist()
+    else:
+        return f"{dtype.str} {shape_text(array.shape)} {array.tobytes().hex()}"
+    return "[" + ", ".join([value_text(one, item, names) for item in items]) + "]"
 
 
 def _text(value: Any) -> str:

@@ -22,7 +22,7 @@ from typing import Any
 import h5py
 
 from . import Damage, ResultsError, TooManyOpen, Unreachable, integrity, printable, validation
-from .integrity import Wrong, damage_of
+from .integrity import FixedGroup, Wrong, damage_of
 from .schema import (
     ATTRIBUTES,
     PART_SCHEMA,
@@ -57,22 +57,37 @@ def open_file(path: Path, mode: str, **options: Any) -> h5py.File:
         return h5py.File(path, mode, **options)
 
 
-def open_results(path: Path, verify: bool = True, *, later: Collection[str] = ()) -> h5py.File:
+def open_results(path: Path, verify: bool = True) -> h5py.File:
     """Open a merged results file for reading, and check it. An unchanged file is checked once.
 
     - verify: whether to check the SHA-256 of all data
-    - later: tables whose digests the caller checks while it reads them, see `integrity.Passed`
 
     Raises ResultsError.
     """
     file = open_unchecked(path)
-    with closed_on_error(file), damage_of(path):
-        check_schema(path, file, SCHEMA)
-        if not is_known(path, CHECKED[verify]):
-            _validate(integrity.check(file, path, verify, later))
-            if not later:
-                once(path, CHECKED[verify], lambda: None)
+    with closed_on_error(file):
+        checked_root(path, file, verify)
     return file
+
+
+def checked_root(
+    path: Path, file: h5py.File, verify: bool, later: Collection[str] = ()
+) -> FixedGroup:
+    """Make the checks of `open_results`. Returns the root, with all that they have opened and read.
+
+    - later: tables whose digests the caller checks while it reads them, see `integrity.Passed`
+
+    Raises ResultsError.
+    """
+    with damage_of(path):
+        check_schema(path, file, SCHEMA)
+        if is_known(path, CHECKED[verify]):
+            return FixedGroup(file.id)
+        found = integrity.check(file, path, verify, later)
+        _validate(found)
+        if not later:
+            once(path, CHECKED[verify], lambda: None)
+    return found[""]
 
 
 @contextlib.contextmanager
@@ -160,7 +175,7 @@ def schema_of(path: Path) -> str:
             # Other files may be very large, so they are not searched.
             if "schema" not in file.attrs:
                 return ""
-            integrity.check_heaps(path)
+            once(path, "heaps", lambda: integrity.check_heaps(path))
             return integrity.root_text(file, "schema")
     except OSError as error:
         if error.errno in (errno.EMFILE, errno.ENFILE):
@@ -226,6 +241,20 @@ def once[Made](path: Path, what: Hashable, work: Callable[[], Made]) -> Made:
 def is_known(path: Path, what: Hashable) -> bool:
     """Whether `once` has cached a result for this file. Raises OSError."""
     return _key(path, what)[0] in _known
+
+
+def marks_of(path: Path) -> list[tuple]:
+    """What this process knows of the checks of a merged file, for `adopt` in another one."""
+    try:
+        keys = [_key(path, what)[0] for what in CHECKED.values()]
+    except OSError:
+        return []  # parts that have been merged in the meantime
+    return [key for key in keys if key in _known]
+
+
+def adopt(marks: list[tuple]) -> None:
+    """Do not repeat the checks of another process, unless the file has changed since."""
+    _known.update(dict.fromkeys(marks))
 
 
 def _key(path: Path, what: Hashable) -> tuple[tuple, bool]:

@@ -19,7 +19,7 @@ import h5py
 import numpy as np
 
 from ..files import stored_options
-from .integrity import Opened
+from .integrity import FixedGroup
 from .schema import SINCE, TABLES, Column
 
 EARLIER_KINDS = {
@@ -36,27 +36,39 @@ _LATER_TABLES = {
 """Group -> name -> a table that the first version did not have."""
 
 
-class Upgraded(Opened):
+class Upgraded(Mapping[str, Any]):
     """An open merged file, to be read like an h5py.File. Its owner closes it.
 
     It has all tables of schema.TABLES, except those that can be absent from a new file too. It has
     the attributes `title`, `run_id` and, in `faults`, `scenario`; the last two are empty if unknown.
     Tables can be indexed, and have `shape`, `ndim` and `dtype`.
+
+    - file: the file, or its root. What a FixedGroup has opened and read is used again
     """
+
+    def __init__(self, file: h5py.Group):
+        self._root = file if isinstance(file, FixedGroup) else FixedGroup(file.id)
+        self._groups: dict[str, _Group] = {}
 
     def __getitem__(self, path: str) -> Any:
         name, _, rest = path.partition("/")
-        if name not in self._known:
-            self._known[name] = _Group(name, super().__getitem__(name))
-        return self._known[name][rest] if rest else self._known[name]
+        if name not in self._groups:
+            self._groups[name] = _Group(name, self._root.member(name))
+        return self._groups[name][rest] if rest else self._groups[name]
 
     def __contains__(self, path: object) -> bool:
         name, _, rest = str(path).partition("/")
-        return super().__contains__(name) and (not rest or rest in self[name])
+        return name in self._root.names and (not rest or rest in self[name])
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._root)
+
+    def __len__(self) -> int:
+        return len(self._root.names)
 
     @functools.cached_property
     def attrs(self) -> dict[str, Any]:
-        attrs = {"run_id": ""} | super().attrs
+        attrs = {"run_id": ""} | self._root.attributes
         if not attrs.get("title"):
             config = stored_options.of_file(self)
             attrs["title"] = config["run"]["algorithm"]
@@ -66,19 +78,21 @@ class Upgraded(Opened):
 class _Group(Mapping[str, Any]):
     """A group of an `Upgraded` file."""
 
-    def __init__(self, name: str, stored: Opened):
+    def __init__(self, name: str, stored: FixedGroup):
         self._name, self._stored = name, stored
         self._later = _LATER_TABLES.get(name, {})
         self._tables = _moved_to_dead_rank(stored) if name == "ranks" else {}
 
     def __getitem__(self, name: str) -> Any:
         if name not in self._tables:
-            is_missing = name in self._later and name not in self._stored
-            self._tables[name] = self._made(self._later[name]) if is_missing else self._stored[name]
+            is_missing = name in self._later and name not in self._stored.names
+            self._tables[name] = (
+                self._made(self._later[name]) if is_missing else self._stored.member(name)
+            )
         return self._tables[name]
 
     def __contains__(self, name: object) -> bool:
-        return name in self._later or name in self._stored
+        return name in self._later or name in self._stored.names
 
     def __iter__(self) -> Iterator[str]:
         return iter(dict.fromkeys([*self._stored, *self._later]))
@@ -88,7 +102,7 @@ class _Group(Mapping[str, Any]):
 
     @functools.cached_property
     def attrs(self) -> dict[str, Any]:
-        return ({"scenario": ""} if self._name == "faults" else {}) | self._stored.attrs
+        return ({"scenario": ""} if self._name == "faults" else {}) | self._stored.attributes
 
     def _made(self, column: Column) -> Any:
         """A table that the file does not have."""
@@ -113,12 +127,12 @@ class _RealBytes:
         return np.asarray(self._bytes_out[rows].sum(axis=-1), self.dtype)
 
 
-def _moved_to_dead_rank(ranks: Opened) -> dict[str, Any]:
+def _moved_to_dead_rank(ranks: FixedGroup) -> dict[str, Any]:
     """`noticed_us` and `healed_us`, with a value in the row of the rank that has died first.
 
     Before schema 1.13 each survivor had its own times. So has a new file from parts of that age.
     """
-    if "died_us" not in ranks or not (died := ranks["died_us"][:]).any():
+    if "died_us" not in ranks.names or not (died := ranks.member("died_us")[:]).any():
         return {}
     first = np.argmin(np.where(died > 0, died, died.max() + 1))
     survives = ranks["killed"][:] != 1 if "killed" in ranks else True

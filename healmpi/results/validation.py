@@ -80,7 +80,7 @@ def check_tables(
             raise Wrong(place, f"contains {table.dtype}, not {np.dtype(column.dtype)}")
         if table.ndim != len(column.dims):
             raise Wrong(place, f"has {table.ndim} dimensions, not {len(column.dims)}")
-        if not column.dims and "unit" not in found.get(path).attrs:
+        if not column.dims and not h5py.h5a.exists(found.get(path).id, b"unit"):
             raise Wrong(place, "has no unit")
         fixed = slice(1 if growing and column.in_parts in COMMITTED else 0, None)
         for dim, length in zip(column.dims[fixed], table.shape[fixed], strict=True):

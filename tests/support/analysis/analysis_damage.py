@@ -34,7 +34,7 @@ import numpy as np
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.loading import load
 from healmpi_analysis.metrics import final_distance
-from healmpi_analysis.records import read_record, reduce_source
+from healmpi_analysis.records import read_record
 from healmpi_analysis.source import open_source
 from support.analysis.analysis_sample import config, tables, write, write_parts
 
@@ -171,8 +171,8 @@ def _put(data: bytes, start: int, block: bytes) -> bytes:
 def fingerprint(path: Path) -> str:
     """Return a hash of everything that the package reads of a run."""
     found = hashlib.sha256()
+    record = read_record(path)
     with open_source(path) as source:
-        record = reduce_source(source)
         found.update(repr(dataclasses.asdict(record.facts)).encode())
         arrays = [
             record.series,
