@@ -42,6 +42,7 @@ SHARED = {
     for name in (
         "schema",
         "integrity",
+        "file_digest",
         "reader",
         "part_integrity",
         "part_file",

@@ -133,12 +133,14 @@ class Source:
     root: the contents of a merged file, or parts that are joined like one.
     close: closes the files. It may be called twice.
     passed: the tables of /cycles whose digests are computed while they are read.
+    is_pending: whether `check_passed` completes the checks of the file.
     cycles: int [C], the recorded cycles in ascending order.
     """
 
     def __init__(self, path: Path, root: Upgraded | Joined, close: Callable[[], None]):
         self._path, self._root, self.close = path, root, close
         self.passed: dict[str, Passed] = {}
+        self.is_pending = False
         self.cycles = self._table("cycles", "cycle").astype(np.int64)
         with damage_of(path):
             self.facts = _facts(path, root)
@@ -168,7 +170,7 @@ class Source:
         for name, passed in self.passed.items():
             with damage_of(self._path, f"/cycles/{name}"):
                 passed.check()
-        if _verifying.get() and isinstance(self._root, Upgraded):
+        if self.is_pending:
             reader.once(self._path, reader.CHECKED[True], lambda: None)
 
     def times(self) -> np.ndarray | None:
@@ -212,9 +214,9 @@ class Source:
 
     def rank_table(self) -> pd.DataFrame:
         """Return one row per rank with the recorded columns of RANK_FACTS; `state` is text."""
-        group = self._root["ranks"]
-        columns = self._columns("ranks", [name for name in RANK_FACTS if name in group])
         with damage_of(self._path, "/ranks"):
+            group = self._root["ranks"]
+            columns = self._columns("ranks", [name for name in RANK_FACTS if name in group])
             columns["state"] = [text(group.attrs["states"][index]) for index in columns["state"]]
         return pd.DataFrame(columns, pd.RangeIndex(len(columns["state"]), name="rank"))
 
@@ -226,11 +228,13 @@ class Source:
 
         None if they were not saved, and for parts.
         """
-        return self._root.get("models", {}).get("parameters")
+        with damage_of(self._path, "/models"):
+            return self._root.get("models", {}).get("parameters")
 
     def blocks(self, names: Sequence[str]) -> Iterator[tuple[int, int]]:
         """Yield ranges of rows for which these tables together take about BLOCK_BYTES."""
-        of_node = sum(math.prod(self._root["cycles"][name].shape[2:]) for name in names)
+        with damage_of(self._path, "/cycles"):
+            of_node = sum(math.prod(self._root["cycles"][name].shape[2:]) for name in names)
         row_bytes = 8 * self.facts.nodes * of_node
         step = max(1, BLOCK_BYTES // max(1, row_bytes))
         # A power of two, like the chunks of the files, so that no chunk is decompressed twice.
@@ -303,9 +307,12 @@ def _open_file(path: Path, passing: Collection[str]) -> Source:
     opened = contextlib.ExitStack()
     with reader.closed_on_error(opened):
         file = opened.enter_context(reader.open_unchecked(path))
+        if (root := reader.root_as_written(path, file)) is not None:
+            return Source(path, Upgraded(root), opened.close)
         root = reader.checked_root(path, file, verify, [f"/cycles/{name}" for name in passing])
         source = Source(path, Upgraded(root), opened.close)
         if verify and not reader.is_known(path, reader.CHECKED[True]):
+            source.is_pending = True
             worker = opened.enter_context(ThreadPoolExecutor(1))
             cycles = root.member("cycles")
             for name in passing:

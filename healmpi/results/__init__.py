@@ -2,6 +2,7 @@
 
     schema          declares every dataset of a results file (docs/results.md)
     integrity       checks objects and SHA-256 of an HDF5 file
+    file_digest     shows quickly that a small merged file is exactly as it was written
     validation      checks a results file or a part against the schema
     reader          opens results files
     upgrade         shows a file of any schema version in today's form

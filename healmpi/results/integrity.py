@@ -221,7 +221,7 @@ def check(
 
 
 def plain_objects(file: h5py.File, path: Path, with_attributes: bool = False) -> dict[str, Any]:
-    """All objects of a file after `check_plain`, by paths such as 'cycles/loss'; the root is ''.
+    """Check all objects of a file, and return them by paths such as 'cycles/loss'; the root is ''.
 
     - with_attributes: whether to read all attributes as well, so that each is opened only once
 
@@ -231,7 +231,13 @@ def plain_objects(file: h5py.File, path: Path, with_attributes: bool = False) ->
     table, size = "/", file.id.get_filesize()
     try:
         for table, one in objects(file):
-            check_plain(one, size, with_attributes)
+            if not isinstance(one, FixedGroup):
+                _check_table(one, size)
+            if with_attributes:
+                one.attributes = attributes_of(one)
+            else:
+                for name in attribute_names(one):
+                    _open_attribute(one, name)
             found[table.removeprefix("/")] = one
         return found
     except FAULTS as error:
@@ -268,10 +274,7 @@ def objects(file: h5py.File) -> Iterator[tuple[str, FixedGroup | FixedTable]]:
         seen.add(place)
         if not isinstance(one, FixedGroup):
             continue
-        links = one.id.links
         for name in reversed(one.names):
-            if links.get_info(name.encode()).type != h5l.TYPE_HARD:
-                raise ValueError(f"it contains a link to another place: {name}")
             waiting.append((f"{path.rstrip('/')}/{name}", one.member(name)))
 
 
@@ -284,6 +287,7 @@ class _Type(NamedTuple):
 
     dtype: np.dtype
     memory: h5t.TypeID
+    is_text: bool  # of variable length
 
 
 _types: dict[bytes, _Type] = {}
@@ -294,7 +298,8 @@ def _type_of(stored: h5t.TypeID) -> _Type:
     key = stored.encode()
     if key not in _types:
         dtype = stored.dtype
-        _types[key] = _Type(dtype, h5t.py_create(dtype))
+        is_text = dtype.hasobject and h5py.check_string_dtype(dtype) is not None
+        _types[key] = _Type(dtype, h5t.py_create(dtype), is_text)
     return _types[key]
 
 
@@ -342,10 +347,15 @@ class FixedTable(h5py.Dataset):
 
 
 class FixedGroup(h5py.Group):
-    """A group that does not change while it is open, and so opens each of its members once."""
+    """A group that does not change while it is open, and so opens each of its members once.
 
-    def __init__(self, group: h5g.GroupID):
+    - file_bytes: the size of a file whose objects have not been checked. Each member is then checked
+      when it is opened
+    """
+
+    def __init__(self, group: h5g.GroupID, file_bytes: int | None = None):
         super().__init__(group)
+        self._file_bytes = file_bytes
         self._members: dict[str, Any] = {}
 
     @functools.cached_property
@@ -361,13 +371,22 @@ class FixedGroup(h5py.Group):
         return attributes_of(self)
 
     def member(self, name: str) -> Any:
-        """A FixedTable or FixedGroup in it. Raises KeyError."""
+        """A FixedTable or FixedGroup in it. Raises KeyError, and ValueError if a check fails."""
         if name not in self._members:
-            member = member_of(self, name)
-            self._members[name] = (
-                FixedGroup(member.id) if isinstance(member, h5py.Group) else member
-            )
+            self._members[name] = self._open(name)
         return self._members[name]
+
+    def _open(self, name: str) -> Any:
+        if name not in self.names:
+            raise KeyError(f"{name} is missing")
+        if self.id.links.get_info(name.encode()).type != h5l.TYPE_HARD:
+            raise ValueError(f"it contains a link to another place: {name}")
+        member = member_of(self, name)
+        if isinstance(member, h5py.Group):
+            return FixedGroup(member.id, self._file_bytes)
+        if self._file_bytes is not None:
+            _check_table(member, self._file_bytes)
+        return member
 
 
 def member_of(group: h5py.Group, path: str) -> FixedTable | h5py.Group | h5py.Datatype:
@@ -398,22 +417,10 @@ def attribute_names(one: h5py.Group | h5py.Dataset) -> list[bytes]:
     return sorted(names)
 
 
-def check_plain(one: FixedGroup | FixedTable, file_bytes: int, with_attributes: bool) -> None:
-    """Raise ValueError if the object is not one that healmpi writes.
-
-    - file_bytes: size of the file
-    - with_attributes: whether its attributes are read after their check
-    """
-    is_group = isinstance(one, FixedGroup)
-    if not is_group and (not isinstance(one, FixedTable) or one.shape is None):
+def _check_table(one: FixedTable | h5py.Datatype, file_bytes: int) -> None:
+    """Raise ValueError if this is not a table that healmpi writes. file_bytes: size of the file."""
+    if not isinstance(one, FixedTable) or one.shape is None:
         raise ValueError("it is neither a group nor a table")
-    if with_attributes:
-        one.attributes = attributes_of(one)
-    else:
-        for name in attribute_names(one):
-            _open_attribute(one, name)
-    if is_group:
-        return
     dtype, texts = one.dtype, is_text(one)
     if dtype.kind not in "biufS" and not texts:
         raise ValueError(f"it contains {dtype}, which healmpi does not write")
@@ -637,7 +644,7 @@ def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
     attribute, shape, kind = _open_attribute(one, name)
     values = np.zeros(shape, kind.dtype)
     attribute.read(values, kind.memory)
-    if not (kind.dtype.hasobject and h5py.check_string_dtype(kind.dtype)):
+    if not kind.is_text:
         return values[()]
     if not shape:
         return values.item().decode("utf-8", "surrogateescape")

@@ -17,7 +17,7 @@ import h5py
 import numpy as np
 from h5py import h5ds, h5s
 
-from healmpi.results import integrity, verdict
+from healmpi.results import file_digest, integrity, verdict
 from healmpi.results.blocks import of_all_nodes
 from healmpi.results.hosting import as_index
 from healmpi.results.integrity import set_attributes
@@ -77,9 +77,11 @@ def write(path: Path, run: Run) -> None:
         _write_summary(Group(file, "summary", written), verdict.conclude(file))
         reserve(file, 0)
         integrity.seal(file, written)
+        file_digest.prepare(file)
     finally:
         run.file.close()
         close_trimmed(file, path)
+    file_digest.complete(path)
 
 
 def _write_root(file: h5py.File, root: Joined) -> None:

@@ -21,7 +21,16 @@ from typing import Any
 
 import h5py
 
-from . import Damage, ResultsError, TooManyOpen, Unreachable, integrity, printable, validation
+from . import (
+    Damage,
+    ResultsError,
+    TooManyOpen,
+    Unreachable,
+    file_digest,
+    integrity,
+    printable,
+    validation,
+)
 from .integrity import FixedGroup, Wrong, damage_of
 from .schema import (
     ATTRIBUTES,
@@ -88,6 +97,20 @@ def checked_root(
         if not later:
             once(path, CHECKED[verify], lambda: None)
     return found[""]
+
+
+def root_as_written(path: Path, file: h5py.File) -> FixedGroup | None:
+    """The root of a merged file that is exactly as it was written; None: use `checked_root`.
+
+    Digests can be forged, so the root still checks each object that is opened through it.
+
+    Raises ResultsError.
+    """
+    with damage_of(path):
+        if not once(path, "bytes", lambda: file_digest.matches(path)):
+            return None
+        check_schema(path, file, SCHEMA)
+        return FixedGroup(file.id, file.id.get_filesize())
 
 
 @contextlib.contextmanager

@@ -135,10 +135,10 @@ def _moved_to_dead_rank(ranks: FixedGroup) -> dict[str, Any]:
     if "died_us" not in ranks.names or not (died := ranks.member("died_us")[:]).any():
         return {}
     first = np.argmin(np.where(died > 0, died, died.max() + 1))
-    survives = ranks["killed"][:] != 1 if "killed" in ranks else True
+    survives = ranks.member("killed")[:] != 1 if "killed" in ranks.names else True
     tables = {}
     for name, of_all in (("noticed_us", np.max), ("healed_us", np.min)):
-        if name in ranks and not (times := ranks[name][:])[first]:
+        if name in ranks.names and not (times := ranks.member(name)[:])[first]:
             later = times[survives & (times > died[first])]
             times[first] = of_all(later) if later.size else 0
             tables[name] = times

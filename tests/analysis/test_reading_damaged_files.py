@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 import shutil
@@ -25,7 +26,7 @@ from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.figures import network, style
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import read_all, read_record, without_damaged
-from healmpi_analysis.results import integrity, reader
+from healmpi_analysis.results import file_digest, integrity, reader
 from healmpi_analysis.series import TABLES
 from support.analysis import analysis_damage as damage
 from support.analysis.analysis_sample import (
@@ -187,6 +188,8 @@ def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block
 
 
 def test_a_file_is_verified_once_and_again_after_it_has_changed(sealed, monkeypatch):
+    with h5py.File(sealed, "a") as file:
+        del file.attrs["sha256"]  # like a large file, it has no digest of all bytes
     calls = []
     monkeypatch.setattr(
         integrity,
@@ -203,6 +206,49 @@ def test_a_file_is_verified_once_and_again_after_it_has_changed(sealed, monkeypa
     flip(sealed, "cycles/accuracy")
     with pytest.raises(AnalysisError, match=r"is damaged.*cycles/accuracy"):
         read_record(sealed)
+
+
+def test_a_file_that_is_as_it_was_written_needs_no_check_of_each_table(sealed, monkeypatch):
+    calls = []
+    real = integrity.check
+    monkeypatch.setattr(integrity, "check", lambda *given: calls.append(given) or real(*given))
+    quick = read_record(sealed)
+    assert not calls
+    with h5py.File(sealed, "a") as file:
+        file.attrs["title"] = file.attrs["title"]  # the same content in other bytes
+    checked = read_record(sealed)
+    assert len(calls) == 1
+    assert quick.facts == checked.facts and quick.series.equals(checked.series)
+
+
+def test_the_digest_of_all_bytes_is_the_documented_one(sealed):
+    with h5py.File(sealed) as file:
+        digits = file.attrs["sha256"].removeprefix("all bytes: ")
+    blank = sealed.read_bytes().replace(digits.encode(), b"-" * 64)
+    assert hashlib.sha256(blank).hexdigest() == digits
+
+
+@pytest.mark.parametrize("table", ["cycles/loss", "groups/size", "summary/wall_s"])
+def test_damage_that_the_digest_of_all_bytes_shows_is_named(sealed, table):
+    with pytest.raises(AnalysisError, match=f"is damaged: /{table} "):
+        read_record(flip(sealed, table))
+
+
+@pytest.mark.parametrize("is_link", [True, False])
+def test_a_right_digest_of_all_bytes_does_not_let_another_file_be_read(tmp_path, is_link):
+    path = write(tmp_path / "a.h5")
+    with h5py.File(path, "a") as file:
+        shape = file["cycles/alive"].shape
+        del file["cycles/alive"]
+        if is_link:
+            file["cycles/alive"] = h5py.ExternalLink(str(tmp_path / "other.h5"), "/alive")
+        else:
+            file.create_dataset("cycles/alive", shape, "i1", external=str(tmp_path / "other.bin"))
+        file_digest.prepare(file)
+    file_digest.complete(path)
+    assert file_digest.matches(path)
+    with pytest.raises(AnalysisError, match=r"link to another place|data are in another file"):
+        read_record(path)
 
 
 def test_a_report_names_a_damaged_file_and_includes_the_others(tmp_path, capsys, sealed):
