@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import h5py
 import numpy as np
@@ -360,27 +360,32 @@ _SUFFIXES = (".h5", ".hdf5", ".hdf")
 _SCHEMAS = (SCHEMA, PART_SCHEMA)
 
 
+class Found(NamedTuple):
+    """The paths of runs, and those of the HDF5 files beside them that are not healmpi results."""
+
+    paths: list[Path]
+    foreign: list[Path]
+
+
 def find_sources(places: Sequence[Path]) -> list[Path]:
     """Return the paths of all runs in files and folders; see `find`."""
-    paths, _ = find(places)
-    return paths
+    return find(places).paths
 
 
-def find(places: Sequence[Path]) -> tuple[list[Path], list[Path]]:
-    """Find all runs in files and folders, and the other HDF5 files in these folders.
+def find(places: Sequence[Path]) -> Found:
+    """Find all runs in files and folders, each once. Those of a folder are sorted by name.
 
     Folders are searched to any depth, and links are followed. A folder OUT.h5.parts counts if
     OUT.h5 does not exist. Raises AnalysisError if a place does not exist, or if nothing is found.
     """
     named = dict.fromkeys(_existing(Path(place)) for place in places)
-    runs: list[Path] = []
-    foreign: list[Path] = []
+    found = Found([], [])
     for path in _candidates(named):
         is_foreign = path not in named and path.is_file() and _is_foreign(path)
-        (foreign if is_foreign else runs).append(path)
-    if not runs:
+        (found.foreign if is_foreign else found.paths).append(path)
+    if not found.paths:
         raise AnalysisError(f"found no healmpi results file in {', '.join(map(str, places))}")
-    return runs, foreign
+    return found
 
 
 def find_peer_logs(places: Sequence[Path]) -> list[Path]:
@@ -428,7 +433,7 @@ def _is_foreign(path: Path) -> bool:
 
 
 def _candidates(places: Iterable[Path]) -> list[Path]:
-    """Return possible runs, each once. Those of a folder are sorted by name."""
+    """Return the files and folders that may be runs, each once."""
     paths: dict[str, Path] = {}
     for place in places:
         is_run = not place.is_dir() or parts.part_files(place) or place.name.endswith(".parts")
