@@ -180,7 +180,7 @@ class Record:
         of_others = {column_of(score): score.unit for score in self.facts.scores[1:]}
         return dict.fromkeys(of_main, self.score.unit) | of_others
 
-    @functools.cached_property
+    @property
     def main(self) -> pd.Series:
         """Mean of the main score in the evaluated cycles, index `cycle`; see `is_averaged`."""
         return self.series[self.column()].dropna()
