@@ -15,11 +15,11 @@ import fnmatch
 import itertools
 import math
 import os
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import h5py
 import numpy as np
@@ -29,14 +29,9 @@ from healmpi_analysis import results
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.files import stored_options
 from healmpi_analysis.results import parts, peer_log, reader
-from healmpi_analysis.results.integrity import FAULTS, Passed, damage_of, table_of
+from healmpi_analysis.results.integrity import DIGEST, FAULTS, Passed, damage_of, table_of
 from healmpi_analysis.results.joining import Joined, joined
-from healmpi_analysis.results.schema import (
-    FAULT_COLUMNS,
-    OUTDATED,
-    PART_SCHEMA,
-    SCHEMA,
-)
+from healmpi_analysis.results.schema import FAULT_COLUMNS, OUTDATED, PART_SCHEMA, SCHEMA
 from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, scores_of
 from healmpi_analysis.results.upgrade import Upgraded
 
@@ -138,12 +133,14 @@ class Source:
     root: the contents of a merged file, or parts that are joined like one.
     close: closes the files. It may be called twice.
     passed: the tables of /cycles whose digests are computed while they are read.
+    is_pending: whether `check_passed` completes the checks of the file.
     cycles: int [C], the recorded cycles in ascending order.
     """
 
     def __init__(self, path: Path, root: Upgraded | Joined, close: Callable[[], None]):
         self._path, self._root, self.close = path, root, close
         self.passed: dict[str, Passed] = {}
+        self.is_pending = False
         self.cycles = self._table("cycles", "cycle").astype(np.int64)
         with damage_of(path):
             self.facts = _facts(path, root)
@@ -173,7 +170,7 @@ class Source:
         for name, passed in self.passed.items():
             with damage_of(self._path, f"/cycles/{name}"):
                 passed.check()
-        if _verifying.get() and isinstance(self._root, Upgraded):
+        if self.is_pending:
             reader.once(self._path, reader.CHECKED[True], lambda: None)
 
     def times(self) -> np.ndarray | None:
@@ -213,29 +210,31 @@ class Source:
 
     def faults(self) -> pd.DataFrame:
         """Return the faults in order of time: cycle, tick, node (-1: none), kind, detail."""
-        return self._frame("faults", [one.name for one in FAULT_COLUMNS])
+        return pd.DataFrame(self._columns("faults", [column.name for column in FAULT_COLUMNS]))
 
     def rank_table(self) -> pd.DataFrame:
         """Return one row per rank with the recorded columns of RANK_FACTS; `state` is text."""
-        group = self._root["ranks"]
-        found = self._frame("ranks", [name for name in RANK_FACTS if name in group])
         with damage_of(self._path, "/ranks"):
-            found["state"] = [text(group.attrs["states"][index]) for index in found["state"]]
-        return found.rename_axis("rank")
+            group = self._root["ranks"]
+            columns = self._columns("ranks", [name for name in RANK_FACTS if name in group])
+            columns["state"] = [text(group.attrs["states"][index]) for index in columns["state"]]
+        return pd.DataFrame(columns, pd.RangeIndex(len(columns["state"]), name="rank"))
 
-    def _frame(self, group: str, names: Sequence[str]) -> pd.DataFrame:
-        return pd.DataFrame({name: _plain_column(self._table(group, name)) for name in names})
+    def _columns(self, group: str, names: Sequence[str]) -> dict[str, Any]:
+        return {name: _plain_column(self._table(group, name)) for name in names}
 
     def models(self) -> h5py.Dataset | None:
         """Return the final models, float32 [nodes, parameters], not yet read.
 
         None if they were not saved, and for parts.
         """
-        return self._root.get("models", {}).get("parameters")
+        with damage_of(self._path, "/models"):
+            return self._root.get("models", {}).get("parameters")
 
     def blocks(self, names: Sequence[str]) -> Iterator[tuple[int, int]]:
         """Yield ranges of rows for which these tables together take about BLOCK_BYTES."""
-        of_node = sum(math.prod(self._root["cycles"][name].shape[2:]) for name in names)
+        with damage_of(self._path, "/cycles"):
+            of_node = sum(math.prod(self._root["cycles"][name].shape[2:]) for name in names)
         row_bytes = 8 * self.facts.nodes * of_node
         step = max(1, BLOCK_BYTES // max(1, row_bytes))
         # A power of two, like the chunks of the files, so that no chunk is decompressed twice.
@@ -263,9 +262,9 @@ def open_source(path: Path | str, passing: Collection[str] = ()) -> Source:
     return _open_file(path if path.exists() else merged, passing)
 
 
-def open_merged(path: Path, later: Collection[str] = ()) -> h5py.File:
+def open_merged(path: Path) -> h5py.File:
     """Open a merged file after all checks, see reader.open_results. Raises AnalysisError."""
-    return reader.open_results(path, _verifying.get(), later=later)
+    return reader.open_results(path, _verifying.get())
 
 
 def _facts(path: Path, root: Upgraded | Joined) -> Facts:
@@ -304,15 +303,21 @@ def _plain_column(values: np.ndarray) -> np.ndarray | list[str]:
 
 
 def _open_file(path: Path, passing: Collection[str]) -> Source:
+    verify = _verifying.get()
     opened = contextlib.ExitStack()
     with reader.closed_on_error(opened):
-        file = opened.enter_context(open_merged(path, [f"/cycles/{name}" for name in passing]))
-        source = Source(path, Upgraded(file), opened.close)
-        if _verifying.get() and not reader.is_known(path, reader.CHECKED[True]):
-            worker, stored = opened.enter_context(ThreadPoolExecutor(1)), file["cycles"]
+        file = opened.enter_context(reader.open_unchecked(path))
+        if (root := reader.root_as_written(path, file)) is not None:
+            return Source(path, Upgraded(root), opened.close)
+        root = reader.checked_root(path, file, verify, [f"/cycles/{name}" for name in passing])
+        source = Source(path, Upgraded(root), opened.close)
+        if verify and not reader.is_known(path, reader.CHECKED[True]):
+            source.is_pending = True
+            worker = opened.enter_context(ThreadPoolExecutor(1))
+            cycles = root.member("cycles")
             for name in passing:
-                if name in stored and "sha256" in stored[name].attrs:
-                    source.passed[name] = Passed(stored[name], worker)
+                if name in cycles.names and DIGEST in cycles.member(name).attrs:
+                    source.passed[name] = Passed(cycles.member(name), worker)
     return source
 
 
@@ -352,14 +357,11 @@ def _state(run: parts.Run) -> str:
 _SUFFIXES = (".h5", ".hdf5", ".hdf")
 """A file with such a name is reported, not skipped, if it is not HDF5."""
 
+_SCHEMAS = (SCHEMA, PART_SCHEMA)
 
-@dataclass(frozen=True, slots=True)
-class Found:
-    """The result of a search for runs.
 
-    - paths: paths of the runs, sorted by name
-    - foreign: HDF5 files in the folders that are not healmpi results
-    """
+class Found(NamedTuple):
+    """The paths of runs, and those of the HDF5 files beside them that are not healmpi results."""
 
     paths: list[Path]
     foreign: list[Path]
@@ -371,21 +373,19 @@ def find_sources(places: Sequence[Path]) -> list[Path]:
 
 
 def find(places: Sequence[Path]) -> Found:
-    """Find all runs in files and folders, each once, sorted by name.
+    """Find all runs in files and folders, each once. Those of a folder are sorted by name.
 
     Folders are searched to any depth, and links are followed. A folder OUT.h5.parts counts if
     OUT.h5 does not exist. Raises AnalysisError if a place does not exist, or if nothing is found.
     """
-    paths: dict[str, Path] = {}
-    foreign: dict[str, Path] = {}
-    for place in map(Path, places):
-        place = _existing(place)
-        for path in [place] if _is_run(place) else _inside(place):
-            known = foreign if path != place and path.is_file() and _is_foreign(path) else paths
-            known.setdefault(os.path.realpath(path), path)
-    if not paths:
+    named = dict.fromkeys(_existing(Path(place)) for place in places)
+    found = Found([], [])
+    for path in _candidates(named):
+        is_foreign = path not in named and path.is_file() and _is_foreign(path)
+        (found.foreign if is_foreign else found.paths).append(path)
+    if not found.paths:
         raise AnalysisError(f"found no healmpi results file in {', '.join(map(str, places))}")
-    return Found(list(paths.values()), list(foreign.values()))
+    return found
 
 
 def find_peer_logs(places: Sequence[Path]) -> list[Path]:
@@ -393,21 +393,19 @@ def find_peer_logs(places: Sequence[Path]) -> list[Path]:
 
     Raises AnalysisError if a place does not exist, or if a log is named beside runs.
     """
-    places = [_existing(Path(place)) for place in places]
-    paths: dict[str, Path] = {}
-    for place in places:
-        for path in [place] if _is_run(place) else _inside(place):
-            if path.is_dir() or _has_results(path):
-                if named := next(filter(peer_log.is_peer_log, places), None):
-                    raise AnalysisError(f"{reader.only_a_log(named)}, without runs such as {path}")
-                return []
-            paths.setdefault(os.path.realpath(path), path)
-    return [*paths.values()] if any(map(peer_log.is_peer_log, paths.values())) else []
+    named = [_existing(Path(place)) for place in places]
+    paths = _candidates(named)
+    run = next(filter(_has_results, paths), None)
+    if run is None:
+        return paths if any(map(peer_log.is_peer_log, paths)) else []
+    if log := next(filter(peer_log.is_peer_log, named), None):
+        raise AnalysisError(f"{reader.only_a_log(log)}, without runs such as {run}")
+    return []
 
 
 def _has_results(path: Path) -> bool:
     try:
-        return reader.schema_of(path) in (SCHEMA, PART_SCHEMA)
+        return path.is_dir() or reader.schema_of(path) in _SCHEMAS
     except (AnalysisError, *FAULTS):
         return False
 
@@ -425,27 +423,23 @@ def _existing(place: Path) -> Path:
     return place
 
 
-def _is_run(place: Path) -> bool:
-    return not place.is_dir() or bool(parts.part_files(place)) or place.name.endswith(".parts")
-
-
 def _is_foreign(path: Path) -> bool:
     """Whether this is an intact HDF5 file, but not one of healmpi. Raises Unreachable."""
     try:
-        known = (SCHEMA, PART_SCHEMA)
-        return reader.has_signature(path) and reader.schema_of(path) not in known
+        return reader.has_signature(path) and reader.schema_of(path) not in _SCHEMAS
     except FAULTS:
         # The file is damaged. The error is reported when it is read.
         return False
 
 
-def _inside(folder: Path) -> list[Path]:
-    """Return possible runs: files that look like HDF5, and folders of unmerged parts."""
-    return sorted(
-        path
-        for path in _walk(folder, set())
-        if path.is_dir() or path.suffix in _SUFFIXES or reader.has_signature(path)
-    )
+def _candidates(places: Iterable[Path]) -> list[Path]:
+    """Return the files and folders that may be runs, each once."""
+    paths: dict[str, Path] = {}
+    for place in places:
+        is_run = not place.is_dir() or parts.part_files(place) or place.name.endswith(".parts")
+        for path in [place] if is_run else sorted(_walk(place, set())):
+            paths.setdefault(os.path.realpath(path), path)
+    return list(paths.values())
 
 
 def _is_set_aside(folder: Path) -> bool:
@@ -455,7 +449,7 @@ def _is_set_aside(folder: Path) -> bool:
 
 
 def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
-    """Yield files and folders of parts to any depth.
+    """Yield files that look like HDF5, and folders of unmerged parts, to any depth.
 
     seen: real paths of the folders visited so far, to stop at circular links.
     """
@@ -468,7 +462,7 @@ def _walk(folder: Path, seen: set[str]) -> Iterator[Path]:
     except OSError as error:
         raise AnalysisError(f"{folder} cannot be searched ({error.strerror})") from None
     for entry in entries:
-        if entry.is_file():
+        if entry.is_file() and (entry.suffix in _SUFFIXES or reader.has_signature(entry)):
             yield entry
         elif entry.is_dir() and entry.name.endswith(".parts"):
             merged = entry.with_name(entry.name.removesuffix(".parts"))
