@@ -59,7 +59,12 @@ SHARED = {
         "peer_log",
         "peer_events",
     )
-} | {"healmpi.files.atomic", "healmpi.files.locks", "healmpi.files.stored_options"}
+} | {
+    "healmpi.files.atomic",
+    "healmpi.files.locks",
+    "healmpi.files.standard_streams",
+    "healmpi.files.stored_options",
+}
 
 # library -> folders and files that may import it
 ALLOWED_IMPORTERS = {

@@ -6,51 +6,15 @@ that a stream cannot encode are escaped.
 
 from __future__ import annotations
 
-import contextlib
-import os
 import signal
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
+from healmpi_analysis.files.standard_streams import guard_output
+
 LINES_EVERY_S = 5.0
-
-
-class _Tolerant:
-    """A text stream that drops what it cannot write.
-
-    Everything else is passed to the original stream.
-    """
-
-    def __init__(self, stream: Any):
-        self._stream = stream
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._stream, name)
-
-    def write(self, text: str) -> int:
-        try:
-            return self._stream.write(text)
-        except OSError:
-            self._drop()
-            return len(text)
-
-    def flush(self) -> None:
-        try:
-            self._stream.flush()
-        except OSError:
-            self._drop()
-
-    def _drop(self) -> None:
-        """Redirect the stream to /dev/null.
-
-        Otherwise Python would fail on the rest of the buffer at exit.
-        """
-        with contextlib.suppress(OSError):
-            nowhere = os.open(os.devnull, os.O_WRONLY)
-            os.dup2(nowhere, self._stream.fileno())
-            os.close(nowhere)
 
 
 _interrupted = False
@@ -59,22 +23,9 @@ _interrupted = False
 def prepare() -> None:
     """Make stdout and stderr tolerant, and remember interrupts.
 
-    Closed descriptors are opened first; otherwise a results file could get the descriptor of
-    stdout. Interrupts are remembered because Python drops a KeyboardInterrupt that is raised in a
-    callback from C.
+    Python drops a KeyboardInterrupt that is raised in a callback from C.
     """
-    for number in (0, 1, 2):
-        try:
-            os.fstat(number)
-        except OSError:
-            os.open(os.devnull, os.O_RDWR)  # gets the lowest free number
-    for name in ("stdout", "stderr"):
-        stream = getattr(sys, name)
-        if stream is None:
-            stream = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (stays open until the process ends)
-        else:
-            stream.reconfigure(errors="backslashreplace")
-        setattr(sys, name, _Tolerant(stream))
+    guard_output()
     signal.signal(signal.SIGINT, _interrupt)
     sys.unraisablehook = _hide_interrupt
 

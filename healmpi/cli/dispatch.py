@@ -20,10 +20,10 @@ from types import ModuleType
 
 from healmpi.api.hygiene import borrowed_process
 from healmpi.engine.stop_conditions import Rejoining
+from healmpi.files.standard_streams import guard_output
 from healmpi.job import process
 from healmpi.job.process import STOPPED, USAGE, VALID, complain
 from healmpi.job.ranks import Refused
-from healmpi.job.standard_streams import guard_output
 from healmpi.machine import signals
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
