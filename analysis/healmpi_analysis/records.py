@@ -105,7 +105,7 @@ class Record:
         """Whether the run stops once it is good enough, so that its final score ranks nothing."""
         return bool(self.config.get("run.until_goal"))
 
-    @property
+    @functools.cached_property
     def has_died_out(self) -> bool:
         """Whether no node is left at the end."""
         return bool((self.series["live"].iloc[-1:] == 0).any())
@@ -180,7 +180,7 @@ class Record:
         of_others = {column_of(score): score.unit for score in self.facts.scores[1:]}
         return dict.fromkeys(of_main, self.score.unit) | of_others
 
-    @property
+    @functools.cached_property
     def main(self) -> pd.Series:
         """Mean of the main score in the evaluated cycles, index `cycle`; see `is_averaged`."""
         return self.series[self.column()].dropna()

@@ -274,7 +274,7 @@ def _around(axes: Axes, group: Group, name: str, looks: style.Palette, band: flo
     for run in group.one_of_each_seed:
         series = run.main if name == run.held.column() else run.series[name].dropna()
         if faults := episodes(run):
-            series.index = series.index - (faults[0].first - 1)
+            series = series.set_axis(series.index - (faults[0].first - 1))
         found.append(series[(series.index >= _AROUND[0]) & (series.index <= _AROUND[1])])
     if name != "hubs" or any(series.any() for series in found):
         curve = over_seeds(found, None if name == "hubs" else score_of([group]))
