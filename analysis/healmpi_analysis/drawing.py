@@ -95,7 +95,10 @@ class Drawing:
             name = f"{group.label} ({result.task.name})" if result.place else group.label
             shown.append((name, group.one_of_each_seed[0], picture, html))
         shown.sort(key=lambda one: dullness(one[1]))
-        panels = [(name, section.panel(*parts)) for name, *parts in shown[:MOST_ANIMATED]]
+        panels = [
+            (name, section.panel(run, picture, html))
+            for name, run, picture, html in shown[:MOST_ANIMATED]
+        ]
         others = [html for *_, html in shown[MOST_ANIMATED:]]
         more = page.fold("Further runs", page.pictures(others)) if others else ""
         self._drawn.of_all[HUBS].append(section.section(panels) + more)

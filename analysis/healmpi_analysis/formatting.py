@@ -5,7 +5,6 @@ Sizes are decimal: 1 kB is 1000 B. Only the message sizes of benchmarks are in p
 
 from __future__ import annotations
 
-import itertools
 import math
 import textwrap
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -165,11 +164,8 @@ def extent(values: Collection[float], form: str = "") -> str:
 
 # Tables.
 
-_ONE_COLUMN = 56
-"""So many letters of a table fit into one of the two columns of a paper."""
-
-_MOST_COLUMNS = 7
-"""A table for LaTeX with more columns is cut into blocks, which each repeat the first."""
+_ONE_COLUMN, _TWO_COLUMNS = 56, 120
+"""So many letters of a table fit into one column of a paper, and into both."""
 
 _HEADER_LETTERS = 16
 
@@ -256,16 +252,20 @@ class Table:
         body = "\n".join(f"| {' | '.join(line)} |" for line in (headers, rule, *rows))
         return f"## {escaping.markdown(self.title)}\n\n{body}\n\n{escaping.markdown(self.note)}\n"
 
-    def text(self) -> str:
-        """Return headers and rows in aligned columns, for a terminal."""
+    def text(self, width: float = math.inf) -> str:
+        """Return aligned columns for a terminal, in blocks of at most `width` letters."""
         rows = [[emphasized(text, "text", str) for text in row] for row in self.rows()]
         lines = [[column.header for column in self.columns], *rows]
-        forms = [
-            f"{'>' if column.numeric else '<'}{max(map(len, texts))}"
-            for column, texts in zip(self.columns, zip(*lines, strict=True), strict=True)
-        ]
+        widths = [max(map(len, texts)) for texts in zip(*lines, strict=True)]
+
+        def aligned(line: Sequence[str], place: int) -> str:
+            pad = line[place].rjust if self.columns[place].numeric else line[place].ljust
+            return pad(widths[place])
+
         return "\n".join(
-            "  ".join(map(format, line, forms, strict=True)).rstrip() for line in lines
+            "  ".join(aligned(line, place) for place in places).rstrip()
+            for places in _blocks(widths, width)
+            for line in lines
         )
 
     def latex(self) -> str:
@@ -276,21 +276,19 @@ class Table:
         headers = [textwrap.wrap(column.header, _HEADER_LETTERS) for column in self.columns]
         rows = self.rows()
         widths = [
-            2 + max(map(len, [*header, *(row[place] for row in rows)]), default=0)
+            max(map(len, [*header, *(row[place] for row in rows)]), default=0)
             for place, header in enumerate(headers)
         ]
-        kind = "table" if sum(widths) <= _ONE_COLUMN else "table*"
+        kind = "table" if len(_blocks(widths, _ONE_COLUMN)) == 1 else "table*"
         lines = [
             "% needs \\usepackage{booktabs}",
             rf"\begin{{{kind}}}",
             r"\centering",
             rf"\caption{{{escaping.latex(self.title)}. {escaping.latex(self.note)}}}",
             rf"\label{{tab:{escaping.latex_label(self.name)}}}",
-            r"\footnotesize\setlength{\tabcolsep}{4pt}",
+            r"\smallskip\footnotesize\setlength{\tabcolsep}{4pt}\renewcommand{\arraystretch}{1.15}",
         ]
-        blocks = itertools.batched(range(1, len(headers)), _MOST_COLUMNS - 1, strict=False)
-        for others in list(blocks) or [()]:
-            places = [0, *others]
+        for places in _blocks(widths, _TWO_COLUMNS):
             alignment = "".join("r" if self.columns[place].numeric else "l" for place in places)
             head = " & ".join(_stacked(headers[place]) for place in places)
             lines += ["", rf"\begin{{tabular}}{{{alignment}}}"]
@@ -300,6 +298,17 @@ class Table:
                 lines.append(" & ".join(cells) + r" \\")
             lines += [r"\bottomrule", r"\end{tabular}"]
         return "\n".join([*lines, rf"\end{{{kind}}}", ""])
+
+
+def _blocks(widths: Sequence[int], most: float) -> list[list[int]]:
+    """Divide columns into blocks of at most so many letters. Each block repeats the first column."""
+    blocks = [[0]]
+    for place in range(1, len(widths)):
+        used = sum(widths[other] + 2 for other in blocks[-1])
+        if len(blocks[-1]) > 1 and used + widths[place] > most:
+            blocks.append([0])
+        blocks[-1].append(place)
+    return blocks
 
 
 def _stacked(lines: Sequence[str]) -> str:

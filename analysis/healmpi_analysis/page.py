@@ -50,7 +50,8 @@ th, td { padding: .28rem .6rem; border-bottom: 1px solid var(--line); text-align
 th { border-bottom: 2px solid #8d97a3; white-space: nowrap; }
 td.n, th.n { text-align: right; white-space: nowrap; }
 td:first-child { min-width: clamp(10rem, 22vw, 18rem); }
-.matrix td:first-child { min-width: 0; } .matrix th { white-space: normal; vertical-align: bottom; }
+.matrix td:first-child { min-width: 0; white-space: nowrap; }
+.matrix th { white-space: normal; vertical-align: bottom; }
 .matrix td:has(b) { background: #dcecf7; print-color-adjust: exact; }
 .matrix + .note { max-width: none; margin-bottom: .8rem; }
 header figure h4 { display: none; }
@@ -133,10 +134,11 @@ def escape(text: object) -> str:
     return html.escape(str(text))
 
 
-def answer(sentence: str, details: str = "") -> str:
+def answer(sentence: str, details: str = "", is_bad: bool = False) -> str:
     """Return an answer box: one plain sentence, then the details, which are HTML."""
     rest = f' <span class="details">{details}</span>' if details else ""
-    return f'<p class="answer"><b>{escape(sentence)}</b>{rest}</p>'
+    look = "answer warn" if is_bad else "answer"
+    return f'<p class="{look}"><b>{escape(sentence)}</b>{rest}</p>'
 
 
 def picture(one: Picture, place: str, files: Mapping[str, bytes]) -> str:
@@ -195,7 +197,8 @@ def table(one: Table) -> str:
 def matrix(one: Table, remark: str = "") -> str:
     """Return a small table as HTML, with title, note and a remark below it."""
     caption = escape(f"{one.title}. {one.note}{remark}")
-    return f'<div class="matrix">{_body(one)}</div><p class="note">{caption}</p>'
+    body = _body(one).replace("] ", "]<br>")  # a verdict stands below its interval
+    return f'<div class="matrix">{body}</div><p class="note">{caption}</p>'
 
 
 def _body(one: Table) -> str:

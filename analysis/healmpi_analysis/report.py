@@ -233,7 +233,7 @@ class _Writer:
             if result.comparisons:
                 tables.append(paired_texts.matrix(result.comparisons))
             paragraphs += [
-                f"{table.title} ({result.task.name})\n{table.text()}" for table in tables
+                f"{table.title} ({result.task.name})\n{table.text(100)}" for table in tables
             ]
         if self._contest:
             paragraphs.append(contest_tables.for_terminal(self._contest, self._races[0]))

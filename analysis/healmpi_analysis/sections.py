@@ -177,12 +177,16 @@ def first(contest: Contest, tables: Sequence[Table], drawn: Iterable[str], answe
     """Return the races. tables: that of the races first. answer: the one on the first screen."""
     races, *details = tables
     summary = contest_tables.summary(contest)
+    # The sentence on a single race would repeat its row, unless it says why there is no verdict.
+    is_new = summary != answer and (len(contest.results) > 1 or contest.withheld)
     folds = [
         page.fold(table.title, f'<div class="races">{page.table(table)}</div>') for table in details
     ]
     return (
-        (page.answer(summary) if summary != answer else "")
-        + f'{_races(contest, races)}<p class="note">{escape(races.note)}</p>{page.pictures(drawn)}'
+        (page.answer(summary) if is_new else "")
+        + _races(contest, races)
+        + page.pictures(drawn)
+        + page.fold("What the columns mean", f"<p>{escape(races.note)}</p>")
         + verdict_rules.of_races()
         + "".join(folds)
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,11 +17,13 @@ from healmpi_analysis.study import matrices
 from healmpi_analysis.study.settings import Setting, settings_of, subject_of
 from healmpi_analysis.study.standings import standings_of
 
+from healmpi.results.caveats import CYCLES, SECONDS
 from healmpi.results.overview import Overview
 from healmpi.results.scores import AVERAGED, HONEST, leading_name
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
+    from healmpi_analysis.figures.curves import Curves
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
@@ -80,45 +83,53 @@ class Comparison:
         if columns not in curves.WIDTHS_IN:
             raise UsageError("columns", columns, "expected 1 or 2")
         settings = self._valid_settings()
-        shown = [group for setting in settings for group in setting.groups]
         column = y or self._score or "hubs"
+        shown = [group for setting in settings for group in setting.groups]
         for group in shown:
             self._check(group, x or "cycle", column)
         runs = [run for group in shown for run in group.runs]
-        usual = curves.Curves.of_scores(settings, {run.algorithm for run in runs})
-        axis = usual.x if x is None else curves.AXES["seconds" if x == "seconds" else "cycles"]
-        is_main = column.rpartition("_")[0].endswith(runs[0].score.name)
-        score = runs[0].score if is_main else None
+        score = runs[0].score
+        drawing = replace(curves.Curves.of_scores(settings), settings=settings)
+        if x is not None:
+            drawing = replace(drawing, x=curves.AXES[SECONDS if x == "seconds" else CYCLES])
+        if column != f"{AVERAGED}{score.name}_mean":
+            is_score = column.rpartition("_")[0].endswith(score.name)
+            drawing = replace(
+                drawing, y_label=_described(column), score=score if is_score else None
+            )
         has_seeds = any(len(group.one_of_each_seed) > 1 for group in shown)
-
-        def points(run: Record, name: str) -> seeds.Curve:
-            overview = self._overviews[run.path]
-            values = overview.column(name)
-            values = np.full(len(overview.curve["cycle"]), np.nan) if values is None else values
-            is_known = ~np.isnan(overview.column(column))
-            places = axis.at(run)[overview.curve["cycle"][is_known]]
-            return seeds.Curve(places.to_numpy(), values[is_known])
-
-        def curve_of(own: Sequence[Record]) -> seeds.MeanCurve:
-            curve = seeds.mean_curve([points(run, column) for run in own], score)
-            if has_seeds:
-                return curve
-            stem = column.removesuffix("_mean")
-            worst, best = (points(own[0], f"{stem}_{end}").y for end in ("min", "max"))
-            return curve._replace(low=worst, high=best)
-
-        is_usual = column == f"{AVERAGED}{runs[0].score.name}_mean"
-        label = usual.y_label if is_usual else _described(column)
-        figure_of = replace(
-            usual, settings=settings, x=axis, y_label=label, curve_of=curve_of, score=score
-        )
+        drawing = replace(drawing, curve_of=partial(self._curve, drawing, column, has_seeds))
         if ax is not None:
-            figure_of.draw_into(ax)
+            drawing.draw_into(ax)
             return ax.figure.figure
         with style.house_style():
             figure = new_figure()
-            figure_of.draw(figure, columns)
+            drawing.draw(figure, columns)
         return figure
+
+    def _curve(
+        self, drawing: Curves, column: str, has_seeds: bool, runs: Sequence[Record]
+    ) -> seeds.MeanCurve:
+        """The mean of a column. If no line has seeds, its band reaches from the worst node to the best."""
+
+        def points(run: Record, name: str) -> seeds.Curve:
+            is_known = ~np.isnan(self._values(run, column))
+            places = drawing.x.at(run)[self._values(run, "cycle")[is_known]]
+            return seeds.Curve(places.to_numpy(), self._values(run, name)[is_known])
+
+        curve = seeds.mean_curve([points(run, column) for run in runs], drawing.score)
+        if has_seeds:
+            return curve
+        stem = column.removesuffix("_mean")
+        return curve._replace(
+            low=points(runs[0], f"{stem}_min").y, high=points(runs[0], f"{stem}_max").y
+        )
+
+    def _values(self, run: Record, column: str) -> np.ndarray:
+        """A column of `Result.curve`; NaN if the run lacks it."""
+        overview = self._overviews[run.path]
+        values = overview.column(column)
+        return np.full(len(overview.curve["cycle"]), np.nan) if values is None else values
 
     def _check(self, group: groups.Group, x: str, y: str) -> None:
         for overview in (self._overviews[run.path] for run in group.runs):

@@ -11,6 +11,7 @@ import pytest
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 from healmpi_analysis.cli import main
+from healmpi_analysis.formatting import pivoted
 from healmpi_analysis.records import read_all
 from healmpi_analysis.report import make_report
 from healmpi_analysis.study.standings import who_is_best
@@ -132,6 +133,14 @@ def test_no_text_of_the_figure_overlaps_and_its_lines_differ_in_grey(folder, col
     assert all(line.get_color() == crashed[name].get_color() for name, line in quiet.items())
     assert quiet[OURS].get_color() == "#000000"
     assert len({line.get_marker() for line in quiet.values()}) == 4
+
+
+def test_a_wide_table_is_cut_into_blocks_that_repeat_the_names():
+    cells = {("ours", f"fault {number}"): "0.800 ± 0.248" for number in range(10)}
+    table = pivoted("wide", "Title", "Note.", cells)
+    assert max(map(len, table.text(50).splitlines())) <= 50 and table.text(50).count("ours") == 4
+    assert table.latex().count("ours &") == 2 and table.latex().count("0.800") == 10
+    assert r"\begin{table*}" in table.latex()
 
 
 def test_the_method_names_data_faults_seeds_and_version(report):

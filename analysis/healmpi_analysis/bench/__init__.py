@@ -94,8 +94,8 @@ def _head(title: str, benches: Sequence[Bench], names: Sequence[str]) -> str:
     for bench in benches:
         reasons = "; ".join(bench.reasons) or "the file contains no reason"
         verdict = "VALID" if bench.valid else f"INVALID: {reasons}"
-        look = "good" if bench.valid else "bad"
-        parts.append(page.answer(f"{bench.path.name}: {verdict}", escape(about(bench)), look))
+        details = escape(about(bench))
+        parts.append(page.answer(f"{bench.path.name}: {verdict}", details, is_bad=not bench.valid))
         # Show every warning, since problems of the machine affect all numbers.
         parts += [f'<p class="warn">{escape(line)}</p>' for line in bench.warnings]
     parts += [f"<p>{escape(text)}</p>" for name in names if (text := sentence(name, benches))]

@@ -195,7 +195,9 @@ class Curves:
         for episode in episodes(run):
             span = np.interp([episode.begins, episode.ends], ends.index, ends.to_numpy())
             if episode.lasts:
-                axes.axvspan(*span, ymax=_STRIP, zorder=1, gid="lasting fault", **_LASTING_FAULT)
+                axes.axvspan(
+                    span[0], span[1], ymax=_STRIP, zorder=1, gid="lasting fault", **_LASTING_FAULT
+                )
             else:
                 axes.axvline(span[0], zorder=1, gid="fault", **_FAULT)
 

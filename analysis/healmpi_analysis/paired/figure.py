@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import COLOURS, GREY, PALE, legend_below, new_figure, wrapped
@@ -36,9 +36,6 @@ MARKS = {
 }
 """The colour and the marker of each verdict."""
 
-_LABEL: dict[str, Any] = {"fontsize": 8, "va": "bottom", "bbox": {"color": "white", "pad": 0}}
-"""A difference stands above its row."""
-
 Row = tuple[str, str]
 """A task and a setting. The row without a setting is the heading of its task."""
 
@@ -54,7 +51,7 @@ def paired_picture(comparisons: Sequence[Comparison]) -> Picture:
 
     columns = min(COLUMNS, len(panels))
     lines = math.ceil(len(panels) / columns)
-    figure = new_figure(lines * (0.9 + 0.4 * len(rows)) + 0.3, width_in=3.0 + 2.4 * columns)
+    figure = new_figure(lines * (0.8 + 0.33 * len(rows)) + 0.3, width_in=3.0 + 2.4 * columns)
     all_axes = figure.subplots(lines, columns, sharey=True, squeeze=False).flatten().tolist()
     for axes, duels in zip(all_axes, panels, strict=False):
         _name_rows(axes, rows)
@@ -64,9 +61,7 @@ def paired_picture(comparisons: Sequence[Comparison]) -> Picture:
     legend_below(figure, all_axes, columns=len(MARKS))
 
     drawn = [duel for duels in panels for duel in duels]
-    caption = f"{texts.METHOD} Each panel has its own scale."
-    if any(duel.caveat for duel in drawn):
-        caption += " A star marks unlike conditions, which the table names."
+    caption = "Means over paired seeds, with 95 % intervals. Each panel has its own scale."
     if len(drawn) < len(comparisons):
         caption += (
             f" The picture has {len(drawn)} of {len(comparisons)} differences, the table all."
@@ -102,12 +97,11 @@ def _draw_panel(axes: Axes, duels: Sequence[Comparison], rows: Sequence[Row]) ->
     axes.axvline(0, color="black", linewidth=0.8, zorder=1)
     for duel in duels:
         row = rows.index((duel.task, duel.setting))
-        text = texts.with_interval(duel) if duel.is_shown else duel.verdict
-        if duel.caveat:
-            text = f"* {text}"
-        axes.annotate(text, (0, row), (0, 5), ("axes fraction", "data"), "offset points", **_LABEL)
         if duel.is_shown:
             mean, low, high = texts.in_shown_unit(duel)
             colour, marker = MARKS[duel.verdict]
             axes.plot([low, high], [row, row], color=colour)
             axes.plot(mean, row, marker, color=colour, markersize=5, label=duel.verdict)
+        else:
+            label = axes.text(0.5, row, duel.verdict, transform=axes.get_yaxis_transform())
+            label.set(ha="center", va="center", fontsize=8, backgroundcolor="white")
