@@ -30,6 +30,8 @@ NAP_S = 0.01
 
 _TAG = 0
 
+_STOPPED = ".stopped-"
+
 _IDLE, _ALIVE, _ALL_IDLE = "idle", "alive", "all idle"
 
 Report = tuple[Any, ...]
@@ -46,7 +48,7 @@ class Claims:
 
     def __init__(self, folder: Path, job: str):
         self._folder, self._job = folder, job
-        self.stop_file = folder / f".stopped-{job}"
+        self.stop_file = folder / f"{_STOPPED}{job}"
 
     def take(self, names: Sequence[str], rank: int, takers: int) -> Iterator[int]:
         """Yield the index of each name that this rank gets, until none is left. Raises OSError.
@@ -78,7 +80,12 @@ class Claims:
 
 
 def remove_claims(folder: Path, done: Sequence[str]) -> None:
-    """Remove the claims to these complete runs, which a job leaves behind if it is killed."""
+    """Remove what a killed job leaves behind: its claims to these complete runs, and its stop file.
+
+    A stop file may be that of a job that is stopping, for as long as any run has parts.
+    """
+    if not any(folder.glob("*.parts")):
+        _remove(folder, lambda name: name.startswith(_STOPPED))
     prefixes = {_prefix(name) for name in done}
     _remove(folder, lambda name: name[: len(_prefix(""))] in prefixes)
 

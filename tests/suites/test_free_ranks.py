@@ -104,6 +104,17 @@ def test_each_run_is_taken_once_and_no_file_is_left(tmp_path):
     assert len([*tmp_path.iterdir()]) == 1, "that of job b to run2, which is not done"
 
 
+def test_the_stop_file_of_a_killed_job_goes_once_no_run_is_under_way(tmp_path):
+    claims = Claims(tmp_path, "killed")
+    claims.stop()
+    (tmp_path / "a.h5.parts").mkdir()
+    remove_claims(tmp_path, [])
+    assert claims.stop_file.exists()
+    (tmp_path / "a.h5.parts").rmdir()
+    remove_claims(tmp_path, [])
+    assert not claims.stop_file.exists()
+
+
 def test_an_idle_rank_gives_up_on_a_silent_one(monkeypatch):
     monkeypatch.setattr(free_ranks, "NAP_S", 0)
     sent = queue.SimpleQueue()
