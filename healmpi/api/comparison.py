@@ -102,8 +102,8 @@ class Comparison:
         if ax is not None:
             drawing.draw_into(ax)
             return ax.figure.figure
+        figure = new_figure()  # with the user's backend, and as interactive as that is
         with style.house_style():
-            figure = new_figure()
             drawing.draw(figure, columns)
         return figure
 

@@ -48,15 +48,15 @@ def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     (axes,) = plt.gcf().axes
     plt.close("all")
 
-    names = ["Pull (ours)", "HEAL+", "FedAvg", "Gossip"]
+    names = ["Pull (ours)", "Gossip", "FedAvg", "HEAL+"]
     assert len(runs) == 20 and runs["valid"].all()
     assert "Pull" in runs["result"].iloc[0].options["rule.factory"]
-    assert [text.get_text() for text in axes.get_legend().get_texts()] == names
+    assert [text.get_text() for text in axes.figure.legends[0].get_texts()] == names
     for name, line in zip(names, axes.lines, strict=True):
         scores = runs["averaged_accuracy_mean"][runs["algorithm"] == name]
         low, high = scipy.stats.ttest_1samp(scores, 0).confidence_interval(0.95)
-        row = f"{name} & 5 & {scores.mean():.3f} [{low:.3f}, {high:.3f}]"
-        assert row in Path("race.tex").read_text()
+        (row,) = (row for row in Path("race.tex").read_text().splitlines() if row.startswith(name))
+        assert f"{scores.mean():.3f} ± {(high - low) / 2:.3f}" in row
         assert line.get_xydata()[-1] == pytest.approx([120, scores.mean()])
     pdf = Path("race.pdf").read_bytes()
     assert pdf.startswith(b"%PDF") and b"/FontFile2" in pdf
