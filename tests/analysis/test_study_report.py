@@ -90,6 +90,13 @@ def test_a_lead_is_clear_only_if_the_paired_differences_show_it(tmp_path, heal, 
     assert who_is_best(result_of(tmp_path).standings) == sentence
 
 
+def test_a_setting_without_rivals_is_not_counted(tmp_path):
+    write_runs(tmp_path, "heal", (0.8, 0.9, 0.7))
+    write_runs(tmp_path, "gossip", (0.7, 0.8, 0.6))
+    write_runs(tmp_path, "heal", (0.8, 0.9, 0.7), crash=True)
+    assert who_is_best(result_of(tmp_path).standings) == "heal ends best, with a clear lead."
+
+
 def test_a_longer_run_wins_nothing(tmp_path):
     write_runs(tmp_path, "heal", (0.8, 0.9, 0.7), run__cycles=99)
     write_runs(tmp_path, "gossip", (0.7, 0.8, 0.6))

@@ -127,4 +127,5 @@ def test_a_report_says_where_newcomers_were_unlike(start, tmp_path):
     assert (unlike in page) == (start == "auto")
     assert "federated-standby, 25% churn 3-8 (reused ids" in page
     assert "federated-standby, 25% churn 3-8 (new ids" not in page
-    assert "heal+ ends better than federated-standby" in " ".join(report.answer.split())
+    (row,) = (row for row in report.answer.splitlines() if row.startswith("heal+ minus federated"))
+    assert row.endswith("undecided")

@@ -95,13 +95,14 @@ def who_is_best(every: Sequence[Standings]) -> str:
     if not judged:
         reasons = (entry.withheld for standings in every for entry in standings.entries)
         return next(filter(None, reasons), "")
+    contested = sum(bool(standings.names(BEST, NO_VERDICT)) for standings in every)
     wins = Counter(name for standings in judged for name in standings.names(BEST))
     most = max(wins.values())
     winners = [name for name, count in wins.items() if count == most]
     clear = sum(one.has_clear_lead and one.names(BEST)[0] in winners for one in judged)
 
     ends = "each end" if len(winners) > 1 else "ends"
-    sentence = f"{listed(winners)} {ends} best{_how_often(most, len(every))}"
+    sentence = f"{listed(winners)} {ends} best{_how_often(most, contested)}"
     if not clear:
         sentence += ", but without a clear lead"
     elif clear == most * len(winners):
@@ -109,7 +110,7 @@ def who_is_best(every: Sequence[Standings]) -> str:
     else:
         sentence += f", with a clear lead in {clear}"
     subject = judged[0].setting.groups[0].variant
-    if subject not in winners and len(every) > 1:
+    if subject not in winners and contested > 1:
         sentence += f"; {subject} ends best in {wins[subject] or 'none'}"
     return f"{sentence}."
 
