@@ -1,13 +1,11 @@
 """The measurements behind the manual's pages of results. Each file is a script.
 
-docs/costs.md     run.py, beside_release.py, opacus_rate.py
+docs/costs.md     rivals.py, run.py, beside_release.py, opacus_rate.py
 docs/library.md   recipes.py, drawn_teams.py, gain.py, spot.py, bad_links.py, sizes.py
 docs/contest.md   peer_contest.py
 docs/findings.md  differences.py, round_times.py, on_hosts.py, decentralizepy_check.py
 docs/claim.md     healing.py
 docs/scale.md     simgrid_cycles.py
-
-federated_rate.py and gossipy_rate.py compare healmpi's speed with that of other simulators.
 
 NAME_parts/  the parts of NAME.py
 racing/      the parts of peer_contest.py

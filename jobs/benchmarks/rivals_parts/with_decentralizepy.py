@@ -1,0 +1,124 @@
+"""Runs decentralizepy (Dhasade et al. 2023): a process for each node, over TCP on 127.0.0.1."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import logging
+import multiprocessing
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+import torch
+from decentralizepy.communication.TCP import TCP
+from decentralizepy.mappings.Linear import Linear
+from decentralizepy.node.DPSGDNodeFederated import DPSGDNodeFederated
+from decentralizepy.node.FederatedParameterServer import FederatedParameterServer
+from decentralizepy.sharing.Sharing import Sharing
+from decentralizepy.training.Training import Training
+
+from .workloads import Job, Samples, loss
+
+SERVER = -1
+PORT = 19000
+"""Node n listens on PORT + 2 n + 1."""
+DEADLINE_S = 600
+
+
+class Team(NamedTuple):
+    """- kinds: the class of each node
+    - links: the neighbours of each node but the server
+    - batches: returns one pass over the shard of a node
+    - optimizer: the arguments of SGD
+    - fanout: partners of a node in epidemic learning
+    """
+
+    kinds: dict[int, Callable[..., Any]]
+    sharing: type
+    links: Sequence[list[int]]
+    build: Callable[[], torch.nn.Module]
+    batches: Callable[[int], Iterable[Samples]]
+    optimizer: dict[str, Any]
+    cycles: int
+    seed: int
+    fanout: int = 0
+
+
+def train(job: Job, cycles: int) -> torch.nn.Module:
+    """FedAvg with its parameter server. Nodes keep their optimizer, which is torch's fused SGD."""
+    nodes = job.workload.nodes
+    client = functools.partial(DPSGDNodeFederated, reset_optimizer=0)
+    kinds = {SERVER: FederatedParameterServer} | dict.fromkeys(range(nodes), client)
+    optimizer = {"lr": job.workload.rate, "fused": True}
+    links = [[SERVER]] * nodes
+    team = Team(
+        kinds, Sharing, links, lambda: job.network, job.batches, optimizer, cycles, job.seed
+    )
+    network = copy.deepcopy(job.network)
+    network.load_state_dict(run(team)[SERVER])
+    return network
+
+
+def run(team: Team) -> dict[int, dict[str, torch.Tensor]]:
+    """Return the final state of each node that stores one."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        (folder / "addresses.json").write_text('{"0": "127.0.0.1"}')
+        create = functools.partial(multiprocessing.get_context("fork").Process, daemon=True)
+        processes = [create(target=_run_node, args=(team, node, folder)) for node in team.kinds]
+        for process in processes:
+            process.start()
+        for process in processes:
+            process.join(DEADLINE_S)
+            if process.exitcode != 0:
+                sys.exit("a node of decentralizepy has failed or does not end")
+        return {int(path.stem): torch.load(path) for path in folder.glob("*.pt")}
+
+
+def _run_node(team: Team, node: int, folder: Path) -> None:
+    def model() -> torch.nn.Module:
+        torch.set_num_threads(1)  # the node has just taken its share of all cores
+        network = team.build()
+        network.shared_parameters_counter = None
+        network.dump_weights = lambda *_: torch.save(network.state_dict(), folder / f"{node}.pt")
+        return network
+
+    def dataset(*place: object, random_seed: int) -> SimpleNamespace:
+        return SimpleNamespace(
+            get_trainset=lambda *_: team.batches(node),
+            get_testset=lambda: None,
+            random_seed=random_seed,
+            __testing__=False,
+        )
+
+    def named(part: str) -> dict[str, str]:
+        return {f"{part}_package": "given", f"{part}_class": part}
+
+    # Its configuration names each part by a module and an attribute.
+    given = {"dataset": dataset, "model": model, "optimizer": torch.optim.SGD, "loss": lambda: loss}
+    sys.modules["given"] = SimpleNamespace(
+        **given, training=Training, comm=TCP, sharing=team.sharing
+    )
+    # By default a waiting node wakes every 50 ms, which would cost processor time.
+    sockets = {"addresses_filepath": folder / "addresses.json", "offset": PORT, "recv_timeout": -1}
+    seed = 1000 * team.seed + node
+    config = {
+        "DATASET": named("dataset") | {"model_class": "model", "random_seed": seed},
+        "OPTIMIZER_PARAMS": named("optimizer") | team.optimizer,
+        "TRAIN_PARAMS": named("training") | named("loss") | {"rounds": 1, "full_epochs": True},
+        "COMMUNICATION": named("comm") | sockets,
+        "SHARING": named("sharing"),
+        "NODE": {"graph_degree": team.fanout},
+    }
+    # Its own graph has sets, from which `random.sample` does not draw.
+    nodes = len(team.links)
+    graph = SimpleNamespace(
+        n_procs=nodes, neighbors=team.links.__getitem__, get_all_nodes=lambda: list(range(nodes))
+    )
+    quiet = {"log_dir": folder, "log_level": logging.ERROR, "train_evaluate_after": team.cycles + 1}
+    ended = team.kinds[node](node, 0, Linear(1, nodes), graph, config, team.cycles, **quiet)
+    ended.communication.context.destroy(linger=5000)  # others wait for its last message
