@@ -79,7 +79,7 @@ def works(flat: FlatModel, x: torch.Tensor, sizes: Collection[int]) -> bool:
     with global_generators.isolated():
         global_generators.seed_all(0)
         # A layer that begins with zeros would hide what the layers before it compute.
-        trained += 0.01 * torch.randn_like(trained) * (trained == 0)
+        trained.add_(torch.randn_like(trained) * (trained == 0), alpha=0.01)
         start = flat.vector.clone()
         for seed, (is_training, size) in enumerate(cases):
             results = []
