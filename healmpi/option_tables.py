@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.files.nesting import DEEPEST, TooDeep
 from healmpi.files.stored_options import with_todays_values
 from healmpi.plugins.finding import path_of
 from healmpi.plugins.objects import offered
@@ -29,6 +30,9 @@ OPTIONS = {
 }
 """Arguments that take a class or function, and the options that they set."""
 
+LONGEST_RANGE = 1_000_000
+"""A range costs nothing until it is turned into a list. No run has more nodes than this."""
+
 
 def plain(
     value: Any, leaf: Callable[[str, Any], Any] = lambda name, value: value, name: str = ""
@@ -36,6 +40,8 @@ def plain(
     """A copy of a value with the types of TOML.
 
     - leaf: converts anything else, given the name of its option
+
+    Raises UsageError.
     """
     if isinstance(value, Mapping):
         return {
@@ -48,6 +54,8 @@ def plain(
         return value.item()
     if isinstance(value, np.ndarray) and not value.ndim:
         return plain(value[()], leaf, name)
+    if isinstance(value, range) and value[LONGEST_RANGE:]:
+        raise UsageError(name, value, f"expected at most {LONGEST_RANGE:,} values")
     if isinstance(value, list | tuple | range | np.ndarray):
         return [plain(element, leaf, name) for element in value]
     if isinstance(value, os.PathLike):
@@ -60,6 +68,8 @@ def nested(options: Mapping[str, Any]) -> Table:
     tables: Table = {}
     for key, value in flat(options).items():
         *path, last = key.split(".")
+        if len(path) >= DEEPEST:
+            raise UsageError("options", f"{key:.40}...", str(TooDeep()))
         inner = tables
         for part in path:
             inner = inner.setdefault(part, {})

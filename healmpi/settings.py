@@ -35,7 +35,7 @@ from dataclasses import dataclass, field, fields
 from datetime import date, time
 from typing import Any, ClassVar
 
-from healmpi.files.nesting import DEEPEST, TooDeep, parse_toml
+from healmpi.files.nesting import DEEPEST, TooDeep, TooLarge, parse_toml, toml_bytes
 
 COLUMNS = 80
 """Width of text for people, in characters."""
@@ -560,10 +560,10 @@ def read_toml(name: str, path: Any, missing: str = "it cannot be read ({})") -> 
     Raises UsageError.
     """
     try:
-        return parse_toml(as_text(path.read_bytes()))
+        return parse_toml(as_text(toml_bytes(path)))
     except OSError as error:
         raise UsageError(name, str(path), missing.format(error.strerror)) from None
-    except TooDeep as error:
+    except (TooDeep, TooLarge) as error:
         raise UsageError(name, str(path), str(error)) from None
     except ValueError as error:  # of the encoding or of the TOML
         raise UsageError(name, str(path), f"the file is not valid TOML ({error})") from None

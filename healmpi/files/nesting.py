@@ -1,4 +1,4 @@
-"""Reads TOML and JSON up to a stated depth.
+"""Reads TOML and JSON up to a stated depth, and TOML up to a stated size.
 
 The parsers, and code that copies or prints what they return, call themselves for each level. On a
 deep file Python would end with a traceback, and pyarrow would crash. This module imports nothing of
@@ -11,10 +11,25 @@ import itertools
 import json
 import re
 import tomllib
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from importlib.resources.abc import Traversable
+    from pathlib import Path
 
 DEEPEST = 100
 """Largest number of lists and tables inside each other. The outermost one counts."""
+
+LARGEST_TOML_BYTES = 4_000_000
+"""The parser takes a few seconds for so much. A larger file has probably been named by mistake."""
+
+_NAME = r"""[A-Za-z0-9_-]++|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?"""
+"""A part of a dotted name in TOML. Short strings look the same."""
+
+_DOTTED = rf"(?:{_NAME})(?:[ \t]*+\.[ \t]*+(?:{_NAME}))*+"
+
+_NO_NAME = r'''#.*+|"""(?:[^"\\]|\\[\s\S]|"(?!""))*+"*+|''' + r"'''(?:[^']|'(?!''))*+'*+"
+"""A comment, or a string of several lines."""
 
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 """Turns a bracket into its change of the depth, as a signed byte."""
@@ -29,17 +44,43 @@ class TooDeep(ValueError):
         return f"lists and tables are nested more than {DEEPEST} levels deep"
 
 
+class TooLarge(ValueError):
+    """A TOML file has more than LARGEST_TOML_BYTES."""
+
+    def __str__(self) -> str:
+        return f"expected a TOML file of at most {LARGEST_TOML_BYTES / 1e6:g} MB"
+
+
+def toml_bytes(path: Path | Traversable) -> bytes:
+    """The content of a TOML file, which may be a pipe. Raises OSError and TooLarge."""
+    with path.open("rb") as file:
+        content = file.read(LARGEST_TOML_BYTES + 1)
+    if len(content) > LARGEST_TOML_BYTES:
+        raise TooLarge
+    return content
+
+
 def parse_toml(text: str) -> dict[str, Any]:
     """Like `tomllib.loads`. Raises ValueError, which may be TooDeep."""
+    _check_dotted_names(text)
     try:
         table = tomllib.loads(text)
     except RecursionError:
         raise TooDeep from None
-    check_depth(table)
+    _check_depth(table)
     return table
 
 
-def check_depth(table: dict[str, Any]) -> None:
+def _check_dotted_names(text: str) -> None:
+    """Raise TooDeep for a name of too many parts. The parser's cost grows with their square."""
+    if all(line.count(".") < DEEPEST for line in text.split("\n")):
+        return
+    for name in re.findall(f"{_NO_NAME}|({_DOTTED})", text):
+        if name.count(".") >= DEEPEST and len(re.findall(_NAME, name)) > DEEPEST:
+            raise TooDeep
+
+
+def _check_depth(table: dict[str, Any]) -> None:
     """Raise TooDeep for a table that is nested too deeply. Dotted names nest without brackets."""
     level: list[Any] = [table]
     for _ in range(DEEPEST):

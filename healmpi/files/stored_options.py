@@ -13,10 +13,11 @@ import copy
 import functools
 import hashlib
 import json
-import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
+
+from .nesting import parse_toml
 
 Table = Mapping[str, Mapping[str, Any]]
 """A configuration as nested dictionaries: section -> field -> value."""
@@ -60,7 +61,7 @@ _USED_BY = {
 @functools.cache
 def first_defaults() -> Table:
     """The first default of each option, and under PLAN those of an entry of the fault plan."""
-    return tomllib.loads(Path(__file__).with_name("first_defaults.toml").read_text("utf-8"))
+    return parse_toml(Path(__file__).with_name("first_defaults.toml").read_text("utf-8"))
 
 
 def read(stored: Table) -> dict[str, dict[str, Any]]:

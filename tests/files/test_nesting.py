@@ -4,18 +4,20 @@ import gzip
 import hashlib
 import json
 import random
+import tomllib
 from pathlib import Path
 
 import pytest
 from support import launch
 
+from healmpi import option_tables
 from healmpi.clocks.realtime import journal
 from healmpi.datasets.pretrained_folders import Folder
 from healmpi.files import nesting
 from healmpi.files.nesting import TooDeep, parse_json, parse_toml
 from healmpi.finished_runs import reference_file
 from healmpi.results import integrity
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, override, read_toml
 
 ROOT = Path(__file__).parents[2]
 SENTENCE = "lists and tables are nested more than 100 levels deep"
@@ -126,3 +128,46 @@ def test_deep_files_of_models_references_and_journals_are_refused(tmp_path):
     path.write_text(f'{body}{{"sha256":"{hashlib.sha256(body.encode()).hexdigest()}"}}\n')
     with pytest.raises(UsageError, match="expected the format"):
         reference_file.read(path)
+
+
+LONG_NAMES = {
+    "key": ".".join("a" * 200) + " = 1",
+    "quoted parts": " . ".join(['"a.b"', "'c'", '"\\""'] * 50) + " = 1",
+    "table": f"[[{'.'.join('a' * 200)}]]",
+    "inline table": f"""a = {{b = "#", {".".join("c" * 200)} = 1}}""",
+    "after a string of several lines": f'''a = """\n"x" """"\n{".".join("b" * 200)} = 1''',
+}
+
+
+@pytest.mark.parametrize("place", LONG_NAMES)
+def test_a_long_dotted_name_is_refused_before_it_is_parsed(place, monkeypatch):
+    assert tomllib.loads(LONG_NAMES[place])
+    monkeypatch.delattr(tomllib, "loads")
+    with pytest.raises(TooDeep):
+        parse_toml(LONG_NAMES[place])
+
+
+@pytest.mark.parametrize(
+    "form", ['a = "%s"', "a = '%s'", 'a = """\n%s\n"""', "a = '''\n%s'''", "# %s", '"%s" = 1']
+)
+def test_dots_in_strings_comments_and_numbers_do_not_count(form):
+    text = form % ".".join("b" * 200) + f"\nc = {[0.5] * 200}"
+    assert parse_toml(text) == tomllib.loads(text)
+
+
+def test_a_long_dotted_name_is_refused_in_an_override_and_in_a_dictionary():
+    name = ".".join("a" * 200)
+    with pytest.raises(UsageError, match=SENTENCE):
+        override({}, f"rule.options={{{name} = 1}}", {})
+    with pytest.raises(UsageError, match=SENTENCE):
+        option_tables.nested({name: 1})
+
+
+def test_a_toml_file_may_have_4_mb_and_one_without_an_end_is_refused(tmp_path):
+    path = tmp_path / "a.toml"
+    path.write_text("a = 1\n#".ljust(4_000_000))
+    assert read_toml("FILE", path) == {"a": 1}
+    path.write_text("a = 1\n#".ljust(4_000_001))
+    for large in (path, Path("/dev/zero")):
+        with pytest.raises(UsageError, match="expected a TOML file of at most 4 MB"):
+            read_toml("FILE", large)

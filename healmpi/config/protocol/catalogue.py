@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from importlib import resources
@@ -38,7 +37,7 @@ from healmpi.plugins.finding import (
     find,
     source_of,
 )
-from healmpi.settings import NoSettings, Section, UsageError, as_text, from_table, full_name
+from healmpi.settings import NoSettings, Section, UsageError, from_table, full_name, read_toml
 
 CUSTOM = "custom"
 """Name of a custom class in `name` options, and of an algorithm that is not in ALGORITHMS."""
@@ -74,9 +73,7 @@ class Algorithm(NamedTuple):
 
 _FILE = resources.files("healmpi") / "algorithms" / "algorithms.toml"
 
-ALGORITHMS = {
-    name: Algorithm(**table) for name, table in tomllib.loads(as_text(_FILE.read_bytes())).items()
-}
+ALGORITHMS = {name: Algorithm(**table) for name, table in read_toml("algorithms", _FILE).items()}
 
 
 def name_of(topology: str, rule: str) -> str:
