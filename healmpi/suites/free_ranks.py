@@ -51,7 +51,7 @@ class Claims:
         self.stop_file = folder / f"{_STOPPED}{job}"
 
     def take(self, names: Sequence[str], rank: int, takers: int) -> Iterator[int]:
-        """Yield the index of each name that this rank gets, until none is left. Raises OSError.
+        """Yield the index of each name that this rank gets, until none is left.
 
         - takers: the number of ranks that take runs. Each begins with the one of its own number
         """
@@ -62,10 +62,16 @@ class Claims:
             claim = self._folder / f"{_prefix(names[index])}{self._job}"
             if claim.name in seen:
                 continue
-            if _created(claim):
+            try:
+                is_mine = _created(claim)
+            except OSError:
+                # The ranks then take turns. The run itself will say what is wrong with the folder.
+                is_mine = index % takers == rank
+            if is_mine:
                 yield index
             # One look at the folder spares an attempt for each run that others have taken.
-            seen = set(os.listdir(self._folder))
+            with contextlib.suppress(OSError):
+                seen = set(os.listdir(self._folder))
 
     def stop(self) -> bool:
         """Ask all ranks to stop. Returns False if another rank has done so before."""

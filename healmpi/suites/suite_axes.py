@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from typing import Any, NamedTuple
 
 from healmpi.config.catalogue import ALGORITHMS
@@ -62,10 +62,10 @@ class Axis(NamedTuple):
         others = [name for name in options if name != "run.seed" and not name.startswith("faults.")]
         return self.name == "algorithm" or bool(others)
 
-    def name_of(self, label: str) -> str:
-        """What the user has called the value with this label; else the label."""
-        names = {value.label: value.name for value in self.values}
-        return names.get(label) or label
+    @property
+    def names(self) -> dict[str, str]:
+        """What the user has called each value that has a name, by its label."""
+        return {value.label: value.name for value in self.values if value.name}
 
 
 class Place(NamedTuple):
@@ -196,27 +196,34 @@ def labels_under(axis: Axis, overrides: Mapping[str, Any]) -> dict[str, str]:
         label: {option: value for option, value in own.items() if option not in overrides}
         for label, own in options.items()
     }
+    # Twins differ only in what the overrides set.
+    twins_of: dict[Hashable, list[Value]] = {}
+    for value in axis.values:
+        twins_of.setdefault(_hashable(remaining[value.label]), []).append(value)
     named_option, _ = _option_and_prefix(axis.name)
     labels = {}
-    for value in axis.values:
-        label = value.label
-        twins = [other for other in options if remaining[other] == remaining[label]]
-        forced = {
-            option: overrides[option]
-            for option in overrides
-            if any(option in options[twin] for twin in twins)
-        }
-        unchanged = [twin for twin in twins if forced.items() <= options[twin].items()]
-        has_merged = any(options[twin] != options[label] for twin in twins)
-        is_misnamed = named_option in replaced_in(value, overrides)
-        if label in unchanged or not (has_merged or is_misnamed):
-            labels[label] = label
-        elif unchanged:
-            labels[label] = unchanged[0]
-        else:
-            origin = f"-from-{twins[0]}" if remaining[label] else ""
-            labels[label] = _label_of(axis.name, forced) + origin
+    for twins in twins_of.values():
+        first = twins[0].label
+        own = [options[twin.label] for twin in twins]
+        forced = {name: overrides[name] for name in overrides if any(name in one for one in own)}
+        unchanged = [twin.label for twin in twins if forced.items() <= options[twin.label].items()]
+        has_merged = any(one != options[first] for one in own)
+        origin = f"-from-{first}" if remaining[first] else ""
+        new_label = unchanged[0] if unchanged else _label_of(axis.name, forced) + origin
+        for twin in twins:
+            is_misnamed = named_option in replaced_in(twin, overrides)
+            stays = twin.label in unchanged or not (has_merged or is_misnamed)
+            labels[twin.label] = twin.label if stays else new_label
     return labels
+
+
+def _hashable(value: Any) -> Hashable:
+    """A key that is equal for equal values."""
+    if isinstance(value, dict):
+        return frozenset((name, _hashable(entry)) for name, entry in value.items())
+    if isinstance(value, list | tuple):
+        return tuple(map(_hashable, value))
+    return value if isinstance(value, Hashable) else id(value)
 
 
 def _label_of(axis: str, options: Mapping[str, Any]) -> str:

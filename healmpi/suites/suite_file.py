@@ -81,6 +81,9 @@ SHIPPED = resources.files("healmpi") / "suites"
 
 KEYS = ("title", "base", "axes", "exclude", "tuning", "tuned", "per_rank", "spread")
 
+MOST_RUNS = 100_000
+"""Limit for the combinations of a suite, and for its trials. Checking so many takes ten minutes."""
+
 AUTO, ALWAYS, NEVER = SPREADS = ("auto", "always", "never")
 """When a run is spread over all ranks, instead of going to one that is free."""
 
@@ -197,12 +200,14 @@ def from_table(
     if seeds:
         _check_seeds(seeds, forced)
         table = _with_seed_axis(table)
-    places = _places(table, ranks)
+    places = _places(table, ranks, len(seeds))
     axes = axes_of(table["axes"])
     runs, unknown = _selected([*_runs(places, axes, forced, seeds)], only)
     tuning = TuningPlan.of(table, places, out, forced, seeds)
     title = _title(name, table)
     of_keys = tuning.of_keys(lambda trial: last(overridden(trial, overrides))) if tuning else {}
+    names_of = {axis.name: axis.names for axis in axes}
+    algorithm_of = _algorithm_namer(axes, forced)
     experiments = []
     for _, called, labels, place in runs:
         tuned = None
@@ -212,8 +217,8 @@ def from_table(
         experiment = _experiment(
             called, place.base, labels, place.values, overrides, ranks, folder, last
         )
-        names = {axis.name: axis.name_of(labels[axis.name]) for axis in axes}
-        algorithm = _algorithm(axes, place.labels, forced)
+        names = {axis: known.get(labels[axis], labels[axis]) for axis, known in names_of.items()}
+        algorithm = algorithm_of(place.labels)
         experiments.append(
             replace(experiment, names=names, title=title, algorithm=algorithm, tuned=tuned)
         )
@@ -235,13 +240,21 @@ def _title(name: str, table: Mapping[str, Any]) -> str:
     return str(table.get("title", Path(name).stem))
 
 
-def _algorithm(axes: Sequence[Axis], labels: Mapping[str, str], forced: Mapping[str, Any]) -> str:
-    """The suite's name for the algorithm of a combination, which overrides can have replaced."""
-    return ", ".join(
-        axis.name_of(labels_under(axis, forced)[labels[axis.name]])
+def _algorithm_namer(
+    axes: Sequence[Axis], forced: Mapping[str, Any]
+) -> Callable[[Mapping[str, str]], str]:
+    """Gives the suite's name for the algorithm of a combination, which overrides can have replaced."""
+    choosing = [
+        (axis.name, labels_under(axis, forced), axis.names)
         for axis in axes
         if axis.chooses_algorithm
-    )
+    ]
+
+    def name_of(labels: Mapping[str, str]) -> str:
+        renamed = ((under[labels[axis]], names) for axis, under, names in choosing)
+        return ", ".join(names.get(label, label) for label, names in renamed)
+
+    return name_of
 
 
 def _spread(table: Mapping[str, Any]) -> str:
@@ -264,6 +277,8 @@ class _Run(NamedTuple):
 
 
 def _check_seeds(seeds: Sequence[int], forced: Mapping[str, Any]) -> None:
+    if len([*itertools.islice(seeds, MOST_RUNS + 1)]) > MOST_RUNS:  # a range can exceed `len`
+        raise UsageError(f"--seeds has too many values: at most {MOST_RUNS:,} are allowed")
     if "run.seed" in forced:
         raise UsageError("--seeds", list(seeds), "it cannot be combined with --set run.seed")
     if any(type(seed) is not int or seed < 0 for seed in seeds) or len(set(seeds)) < len(seeds):
@@ -383,12 +398,13 @@ class Trials:
         last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
     ):
         table = read(name) if table is None else table
-        places = _places(table, ranks)
+        places = _places(table, ranks, len(seeds))
         self._forced = options_in(last(overridden({}, overrides)))
         tuning = TuningPlan.of(table, places, out, self._forced, seeds)
         if tuning is None:
             raise UsageError("--tune", True, f"the suite {name} has no table `tuning`")
         self._tuning = tuning
+        self._algorithm_of = _algorithm_namer(tuning.axes, self._forced)
         self._context = overrides, ranks, folder_of(name) if name else None
         self._last = last
         self._title = _title(name, table)
@@ -398,6 +414,9 @@ class Trials:
             raise _no_match(unknown[0], list(places))
         selected = (run.place.labels for run in runs)
         self.steps = {tuning.given.key(one): tuning.given.steps_for(one) for one in selected}
+        if (count := sum(step.size for steps in self.steps.values() for step in steps)) > MOST_RUNS:
+            allowed = f"expected at most {MOST_RUNS:,} trials for all of them, not {count:,}"
+            raise UsageError("tuning.for_each", list(tuning.given.for_each), allowed)
         # Refuse a wrong value of a late step before the work starts.
         for key, steps in self.steps.items():
             tuning_file.check_ladders(steps)
@@ -427,8 +446,7 @@ class Trials:
         if not trial.config.data.validation_fraction:
             allowed = "expected more than 0, since trials must not be scored on the test samples"
             raise UsageError("tuning.base.data.validation_fraction", 0, allowed)
-        algorithm = _algorithm(self._tuning.axes, place.labels, self._forced)
-        return replace(trial, title=self._title, algorithm=algorithm)
+        return replace(trial, title=self._title, algorithm=self._algorithm_of(place.labels))
 
 
 def folder_of(name: str) -> Path | None:
@@ -436,8 +454,18 @@ def folder_of(name: str) -> Path | None:
     return None if name in shipped() else path_of(name).parent
 
 
-def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, Place]:
-    """Return the combinations of a suite file by name, in the order in which they run."""
+def _check_size(axes: Sequence[Axis], seeds: int) -> None:
+    sizes = {axis.name: len(axis.values) for axis in axes} | ({"--seeds": seeds} if seeds else {})
+    if math.prod(sizes.values()) > MOST_RUNS:
+        allowed = f"expected at most {MOST_RUNS:,} combinations of these numbers of values"
+        raise UsageError("axes", sizes, f"{allowed}, before any is excluded; split the suite")
+
+
+def _places(table: dict[str, Any], ranks: int = 1, seeds: int = 0) -> dict[str, Place]:
+    """Return the combinations of a suite file by name, in the order in which they run.
+
+    - seeds: the number of values of `--seeds`
+    """
     for key in table:
         if key not in KEYS:
             allowed = f"unknown key in a suite; the known keys are {', '.join(KEYS)}"
@@ -448,6 +476,7 @@ def _places(table: dict[str, Any], ranks: int = 1) -> dict[str, Place]:
     if not axes:
         allowed = "expected at least one axis, since experiments are named after their values"
         raise UsageError("axes", {}, allowed)
+    _check_size(axes, seeds)
     base, exclusions = _base(table, ranks), _exclusions(table, axes)
     places: dict[str, Place] = {}
     for choice in itertools.product(*(axis.values for axis in slow_first)):

@@ -83,6 +83,11 @@ class Step(NamedTuple):
     start: Any = None
     number: int = 0
 
+    @property
+    def size(self) -> int:
+        """The number of combinations of its values."""
+        return math.prod(map(len, self.options.values()))
+
     def candidates(self, best: Choice) -> list[Choice]:
         """What the step compares. The best choice so far comes first, so that it wins ties."""
         if not self.is_ladder:
@@ -135,7 +140,11 @@ def ends_of(name: str, steps: Sequence[Step]) -> tuple[float, ...]:
 
 def values_of(name: str, steps: Sequence[Step]) -> list[Any]:
     """The values that these steps list for an option, each once."""
-    values = [value for step in steps for value in step.options.get(name, ())]
+    return each_once([value for step in steps for value in step.options.get(name, ())])
+
+
+def each_once(values: Sequence[Any]) -> list[Any]:
+    """The values without repetitions, in their order. Some may be lists, which no set can hold."""
     return [value for index, value in enumerate(values) if value not in values[:index]]
 
 
@@ -344,10 +353,13 @@ def _grid(given: Any, axes: Mapping[str, Collection[str]]) -> Step:
         if unknown := [name for name in names if file_label(name) not in list(axes[axis])]:
             allowed = f"expected one of {', '.join(axes[axis])}"
             raise UsageError(f"tuning.steps.{axis}", unknown[0], allowed)
-    if (count := math.prod(map(len, options.values()))) > MOST_TRIALS:
-        allowed = f"expected at most {MOST_TRIALS} combinations of values in a step, not {count}"
+    step = Step(options, {axis: [*map(file_label, names)] for axis, names in only.items()})
+    if step.size > MOST_TRIALS:
+        allowed = (
+            f"expected at most {MOST_TRIALS} combinations of values in a step, not {step.size}"
+        )
         raise UsageError("tuning.steps", list(options), allowed)
-    return Step(options, {axis: [*map(file_label, names)] for axis, names in only.items()})
+    return step
 
 
 def _choices(name: str, table: Mapping[str, Any]) -> dict[str, Choice]:

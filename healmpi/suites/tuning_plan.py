@@ -58,8 +58,8 @@ class TuningPlan:
         preferred = [place for place in places.values() if given.on.items() <= place.labels.items()]
         first = {given.key(one.labels): one for one in reversed([*preferred, *places.values()])}
         sections = [table.get("base", {}), *(one.sections for axis in axes for one in axis.values)]
-        taken = [options_in(one).get("run.seed") for one in sections]
-        taken += [*seeds, forced.get("run.seed")]
+        named = [options_in(one).get("run.seed") for one in sections]
+        taken = {seed for seed in (*named, *seeds, forced.get("run.seed")) if type(seed) is int}
         seed = next(seed for seed in itertools.count(tuning_file.FIRST_SEED) if seed not in taken)
         scores = {} if out is None else tuning_scores.stored(out)
         return TuningPlan(given, axes, first, scores, forced, table.get("per_rank", {}), seed)
@@ -90,9 +90,10 @@ class TuningPlan:
 
     def of_keys(self, overriding: Overriding) -> dict[str, Tuned]:
         """The tuning of the experiments with each key."""
-        return {key: self._of_key(key, overriding) for key in self.first}
+        names = {axis.name: axis.names for axis in self.axes}
+        return {key: self._of_key(key, overriding, names) for key in self.first}
 
-    def _of_key(self, key: str, overriding: Overriding) -> Tuned:
+    def _of_key(self, key: str, overriding: Overriding, names: dict[str, dict[str, str]]) -> Tuned:
         labels = self.first[key].labels
         steps = self.given.steps_for(labels)
         place = self.trial(key)
@@ -105,8 +106,7 @@ class TuningPlan:
             scores = None  # the user has edited or removed the choice
         if chosen is not None:
             chosen = {name: value for name, value in chosen.items() if name not in self.forced}
-        axes = {axis.name: axis for axis in self.axes}
-        name = "-".join(axes[axis].name_of(labels[axis]) for axis in self.given.for_each)
+        name = "-".join(names[axis].get(labels[axis], labels[axis]) for axis in self.given.for_each)
         return Tuned(key, name or key, steps, trial, chosen, scores)
 
     def _as_given(self, key: str) -> Place:

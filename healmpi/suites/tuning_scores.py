@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.files.atomic import replacing
+from healmpi.files.nesting import parse_json
 from healmpi.results import printable
 from healmpi.settings import COLUMNS, UsageError, toml_value, wrapped
+from healmpi.suites.tuning_file import each_once
 
 FOLDER = "tuning"
 """The subfolder for the results of the trials."""
@@ -61,8 +63,7 @@ class Scores:
 
     def tried(self, option: str) -> list[Any]:
         """The values that trials have had for an option, each once."""
-        values = [one.values[option] for one in self.candidates if option in one.values]
-        return [value for index, value in enumerate(values) if value not in values[:index]]
+        return each_once([one.values[option] for one in self.candidates if option in one.values])
 
 
 def stored(out: Path) -> dict[str, Scores]:
@@ -71,7 +72,7 @@ def stored(out: Path) -> dict[str, Scores]:
     if not path.exists():
         return {}
     try:
-        tables = json.loads(path.read_text(encoding="utf-8"))
+        tables = parse_json(path.read_bytes())
         return {key: _scores(table) for key, table in tables.items()}
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
         allowed = f"{path} cannot be read ({error}); remove it, and --tune writes it again"

@@ -104,6 +104,11 @@ def test_each_run_is_taken_once_and_no_file_is_left(tmp_path):
     assert len([*tmp_path.iterdir()]) == 1, "that of job b to run2, which is not done"
 
 
+def test_ranks_take_turns_if_they_cannot_write_their_claims(tmp_path):
+    claims = Claims(tmp_path / "missing", "a")
+    assert [[*claims.take("abcde", rank, 2)] for rank in range(3)] == [[0, 2, 4], [1, 3], []]
+
+
 def test_the_stop_file_of_a_killed_job_goes_once_no_run_is_under_way(tmp_path):
     claims = Claims(tmp_path, "killed")
     claims.stop()

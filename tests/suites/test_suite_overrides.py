@@ -3,7 +3,9 @@
 import h5py
 import pytest
 
+from healmpi import option_tables
 from healmpi.cli.dispatch import main
+from healmpi.settings import UsageError
 from healmpi.suites import suite_file
 
 BASE = '[base]\nrun = {nodes = 6, cycles = 10}\ndata.dataset = "synthetic"\n[axes]\n'
@@ -104,3 +106,28 @@ def test_wrong_seeds_are_refused(load, words, capfd):
     load(LISTS)
     assert main(["suite", "a.toml", "-o", "out", "--seeds", *words.split()]) == 2
     assert "--seeds" in capfd.readouterr().err
+
+
+def test_more_than_100_000_combinations_are_refused_before_they_are_listed(load):
+    values = list(range(1, 1001))
+    two_axes = f'"learner.batch_size" = {values}\n"learner.local_steps" = {values[:100]}\n'
+    with pytest.raises(UsageError, match="'seed': 1000} is not allowed: expected at most 100,000"):
+        load(f"{two_axes}seed = {values}")
+    with pytest.raises(UsageError, match="'--seeds': 2} is not allowed: expected at most 100,000"):
+        load(two_axes, seeds=[1, 2])
+    with pytest.raises(UsageError, match="--seeds has too many values: at most 100,000"):
+        load(LISTS, seeds=range(10**30))
+
+
+def test_more_than_100_000_trials_are_refused_before_they_are_listed(here):
+    values = list(range(1, 1001))
+    axes = f'"learner.batch_size" = {values[:101]}\n[tuning]\n"learner.local_steps" = {values}\n'
+    (here / "a.toml").write_text(BASE + axes)
+    with pytest.raises(UsageError, match="at most 100,000 trials for all of them, not 101,000"):
+        suite_file.Trials("a.toml", (), 1, (), None)
+
+
+def test_a_long_range_in_the_options_of_a_program_is_refused():
+    assert option_tables.plain({"a": range(3)}) == {"a": [0, 1, 2]}
+    with pytest.raises(UsageError, match=r"a\.b = range.* at most 1,000,000 values"):
+        option_tables.plain({"a": {"b": range(10**30)}})
