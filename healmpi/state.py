@@ -5,7 +5,8 @@ and numbers (booleans, integers, floats, bytes), random generators, messages and
 own types are stored as they are. Everything else is a list that begins with a type name: ["tuple",
 1, 2]. The bytes of arrays are stored separately, in the order in which the arrays occur in the
 JSON. Mutable objects (arrays, generators, lists, dicts, sets) that occur twice are stored once, and
-are the same object again after reading: ["same", 3] refers to the fourth mutable object.
+are the same object again after reading: ["same", 3] refers to the fourth such object. So are long
+tuples and frozensets of integers, which are written as ["shared", ["tuple", ...]].
 
 Reading a file never selects a class by name: a state is put into an object that the
 configuration has created.
@@ -13,7 +14,6 @@ configuration has created.
 
 from __future__ import annotations
 
-import functools
 import math
 import random
 import re
@@ -43,6 +43,9 @@ Python converts long decimal numbers slowly, and rejects those above a certain l
 """
 
 ARRAY_TYPE = re.compile(r"[<>|][biufS][1-9][0-9]{0,8}")
+
+SHARED_LENGTH = 100
+"""Longer lists of ids are stored once, since each node of an all-reduce holds all its members."""
 
 WORDS = 625
 """Number of 32-bit words in the state of Python's generator."""
@@ -219,25 +222,15 @@ def encode(value: Any, parts: Parts = lambda value: None) -> tuple[Any, list[np.
 
 
 class _Encoder:
+    """It must not refer to itself, as a table of its bound methods would. It holds all models of a
+    state, which would then stay in memory until one of the rare garbage collections.
+    """
+
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self.arrays: list[np.ndarray] = []
         # id -> (number, object). Holding the object keeps its id from being reused.
         self._seen: dict[int, tuple[int, Any]] = {}
-        self._ways: dict[type, Callable[[Any], list[Any]]] = {
-            bytes: lambda value: ["bytes", value.hex()],
-            tuple: lambda value: ["tuple", *self._items(value)],
-            list: lambda value: ["list", *self._items(value)],
-            dict: lambda value: ["dict", *self._pairs(value)],
-            set: lambda value: ["set", *self._items(_in_order(value))],
-            frozenset: lambda value: ["frozenset", *self._items(_in_order(value))],
-            np.ndarray: self._array,
-            **dict.fromkeys(PYTHON_GENERATORS.values(), self._python_generator),
-            np.random.Generator: self._numpy_generator,
-            Kind: lambda value: ["kind", value.name],
-            Lost: lambda value: ["lost"],
-            Message: lambda value: ["message", numbered(value.kind).name, *self._items(value[1:])],
-        }
 
     def __call__(self, value: Any) -> Any:
         kind = type(value)
@@ -251,15 +244,20 @@ class _Encoder:
             return value if -LARGEST < value < LARGEST else ["int", hex(value)]
         if kind is float:
             return value if math.isfinite(value) else ["float", struct.pack("<d", value).hex()]
-        if kind not in self._ways:
+        if kind not in _WRITERS:
             return self._number(value)
         if kind is np.ndarray and not ARRAY_TYPE.fullmatch(value.dtype.str):
             return self._other(value)
-        if kind in CHANGEABLE:
+        is_long = kind in (tuple, frozenset) and len(value) > SHARED_LENGTH and self._are_ids(value)
+        if is_long or kind in CHANGEABLE:
             if id(value) in self._seen:
                 return ["same", self._seen[id(value)][0]]
             self._seen[id(value)] = len(self._seen), value
-        return self._ways[kind](value)
+        tree = _WRITERS[kind](self, value)
+        return ["shared", tree] if is_long else tree
+
+    def _are_ids(self, values: Any) -> bool:
+        return id(values) in self._seen or _are_short(values)
 
     def _number(self, value: Any) -> list[Any]:
         if not isinstance(value, np.generic) or not ARRAY_TYPE.fullmatch(value.dtype.str):
@@ -315,6 +313,21 @@ class _Encoder:
         return ["generator", kind.__name__, self(dict(generator.bit_generator.state))]
 
 
+_WRITERS: dict[type, Callable[[_Encoder, Any], list[Any]]] = {
+    bytes: lambda encoder, value: ["bytes", value.hex()],
+    tuple: lambda encoder, value: ["tuple", *encoder._items(value)],
+    list: lambda encoder, value: ["list", *encoder._items(value)],
+    dict: lambda encoder, value: ["dict", *encoder._pairs(value)],
+    set: lambda encoder, value: ["set", *encoder._items(_in_order(value))],
+    frozenset: lambda encoder, value: ["frozenset", *encoder._items(_in_order(value))],
+    np.ndarray: _Encoder._array,
+    **dict.fromkeys(PYTHON_GENERATORS.values(), _Encoder._python_generator),
+    np.random.Generator: _Encoder._numpy_generator,
+    Kind: lambda encoder, value: ["kind", value.name],
+    Lost: lambda encoder, value: ["lost"],
+    Message: lambda encoder, one: ["message", numbered(one.kind).name, *encoder._items(one[1:])],
+}
+
 CHANGEABLE = frozenset(
     (list, dict, set, np.ndarray, *PYTHON_GENERATORS.values(), np.random.Generator)
 )
@@ -347,40 +360,16 @@ def decode(tree: Any, take: Take, make: Callable[..., Any] | None = None) -> Any
 
 
 class _Decoder:
+    """Like `_Encoder`, it must not refer to itself."""
+
     def __init__(self, take: Take, make: Callable[..., Any] | None):
-        self._take = take
+        self._take, self._make = take, make
         self._seen: list[Any] = []
-        self._ways: dict[str, Callable[..., Any]] = {
-            "text": lambda digits: bytes.fromhex(digits).decode("utf-8", "surrogatepass"),
-            "int": lambda digits: int(digits, 16),
-            "float": lambda digits: np.frombuffer(bytes.fromhex(digits), "<f8", 1)[0].item(),
-            "number": lambda kind, digits: np.frombuffer(
-                bytes.fromhex(digits), _array_type(kind), 1
-            )[0],
-            "bytes": bytes.fromhex,
-            "tuple": lambda *items: tuple(map(self, items)),
-            "list": self._list,
-            "dict": self._dict,
-            "set": self._set,
-            "frozenset": lambda *items: frozenset(map(self, items)),
-            "array": self._array,
-            **{
-                name: functools.partial(self._python_generator, kind)
-                for name, kind in PYTHON_GENERATORS.items()
-            },
-            "generator": self._numpy_generator,
-            "same": self._same,
-            "kind": named,
-            "lost": lambda: LOST,
-            "message": lambda kind, *rest: Message(named(kind), *map(self, rest)),
-        }
-        if make is not None:
-            self._ways["other"] = lambda *parts: make(*map(self, parts))
 
     def __call__(self, tree: Any) -> Any:
         if type(tree) is dict:
             raise ValueError("a JSON object is not expected here")
-        return self._ways[tree[0]](*tree[1:]) if type(tree) is list else tree
+        return _READERS[tree[0]](self, *tree[1:]) if type(tree) is list else tree
 
     def _keep(self, value: Any) -> Any:
         self._seen.append(value)
@@ -390,6 +379,11 @@ class _Decoder:
         if number < 0:
             raise ValueError("the number of an object must not be negative")
         return self._seen[number]
+
+    def _other(self, *parts: Any) -> Any:
+        if self._make is None:
+            raise ValueError("only plain data are expected here")
+        return self._make(*map(self, parts))
 
     def _list(self, *items: Any) -> list[Any]:
         made: list[Any] = self._keep([])
@@ -428,6 +422,34 @@ class _Decoder:
         made = self._keep(np.random.Generator(bits))
         bits.state = self(state)
         return made
+
+
+_READERS: dict[str, Callable[..., Any]] = {
+    "text": lambda _, digits: bytes.fromhex(digits).decode("utf-8", "surrogatepass"),
+    "int": lambda _, digits: int(digits, 16),
+    "float": lambda _, digits: _scalar("<f8", digits).item(),
+    "number": lambda _, kind, digits: _scalar(kind, digits),
+    "bytes": lambda _, digits: bytes.fromhex(digits),
+    "tuple": lambda decoder, *items: tuple(map(decoder, items)),
+    "list": _Decoder._list,
+    "dict": _Decoder._dict,
+    "set": _Decoder._set,
+    "frozenset": lambda decoder, *items: frozenset(map(decoder, items)),
+    "array": _Decoder._array,
+    "random": lambda decoder, *state: decoder._python_generator(random.Random, *state),
+    "picker": lambda decoder, *state: decoder._python_generator(Picker, *state),
+    "generator": _Decoder._numpy_generator,
+    "same": _Decoder._same,
+    "shared": lambda decoder, tree: decoder._keep(decoder(tree)),
+    "other": _Decoder._other,
+    "kind": lambda _, name: named(name),
+    "lost": lambda _: LOST,
+    "message": lambda decoder, kind, *rest: Message(named(kind), *map(decoder, rest)),
+}
+
+
+def _scalar(kind: str, digits: str) -> Any:
+    return np.frombuffer(bytes.fromhex(digits), _array_type(kind), 1)[0]
 
 
 def _array_type(text: str) -> np.dtype:
