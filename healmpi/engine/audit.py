@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Average, Counts, Gather
-from healmpi.algorithms.records import Records, found_by, same
+from healmpi.algorithms.records import GroupRecord, Records, found_by, same
 from healmpi.node import Action
 
 
@@ -34,12 +34,19 @@ def recompute(
     """
     byzantine_actions, found = byzantine_actions or {}, []
     altered = {**(packed_actions or {}), **byzantine_actions}
+    # The members of an all-reduce share their list and their average. To check each would take
+    # time with the square of their number.
+    right_groups = set()
     for node in sorted(records.keys() - byzantine_actions.keys()):
-        others = found_by(node, records, altered)
-        found += [
-            f"cycle {cycle}, node {node}: {text}"
-            for text in records[node].objections(node, others, average)
-        ]
+        record = records[node]
+        is_group = type(record) is GroupRecord
+        group = (id(record.members), id(record.weights), id(record.result)) if is_group else None
+        if group in right_groups:
+            continue
+        objections = record.objections(node, found_by(node, records, altered), average)
+        found += [f"cycle {cycle}, node {node}: {text}" for text in objections]
+        if is_group and not objections:
+            right_groups.add(group)
     return found
 
 

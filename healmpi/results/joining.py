@@ -22,6 +22,7 @@ from .schema import (
     FAULT_COLUMNS,
     GROUP_COLUMNS,
     GROUP_OUTCOMES,
+    LONGEST_SHORT_LIST,
     OF_ALL,
     PART_COLUMNS,
     PHASES,
@@ -178,18 +179,36 @@ def _faults(run: Run) -> Joined:
 
 
 def hub_groups(run: Run) -> tuple[Joined, list[np.ndarray]]:
-    """The group `groups` without its table `members`, and the members of each report."""
+    """The group `groups` without its table `members`, and the members for each row of that."""
     tables, order = _ordered(run, "groups", GROUP_COLUMNS)
-    width = max(run.attrs["hub_count"], int(tables["size"].max(initial=0)))
+    is_long = tables["size"] > LONGEST_SHORT_LIST
+    width = max(run.attrs["hub_count"], int(tables["size"][~is_long].max(initial=0)))
     scales = {"report": np.arange(len(order)), "member": np.arange(width)}
     lists: list[np.ndarray] = []
     for part in run.parts:
         if part.committed["groups"]:
-            file = run.file(part)
-            sizes = file["groups/size"][: part.committed["groups"]]
-            flat = file["groups/members"][: part.committed["members"]]
-            lists += np.split(flat, np.cumsum(sizes)[:-1])
-    return Joined(scales | tables, {"outcomes": GROUP_OUTCOMES}), [lists[at] for at in order]
+            lists += run.file(part).members(part.committed)
+    lists = [lists[at] for at in order]
+    if is_long.any():
+        tables |= _long_lists(lists)
+        lists = [members[:0] if len(members) > LONGEST_SHORT_LIST else members for members in lists]
+    return Joined(scales | tables, {"outcomes": GROUP_OUTCOMES}), lists
+
+
+def _long_lists(lists: Sequence[np.ndarray]) -> dict[str, np.ndarray]:
+    """The tables of schema.LONG_LISTS. lists: the members of each report."""
+    arrays = {id(members): members for members in lists if len(members) > LONGEST_SHORT_LIST}
+    rows: dict[bytes, int] = {}
+    row_of = {key: rows.setdefault(members.tobytes(), len(rows)) for key, members in arrays.items()}
+    table = np.full((len(rows), max(map(len, arrays.values()))), -1, np.int32)
+    for key, members in arrays.items():
+        table[row_of[key], : len(members)] = members
+    return {
+        "list": np.arange(table.shape[0]),
+        "place": np.arange(table.shape[1]),
+        "long_lists": table,
+        "long_list": np.array([row_of.get(id(members), -1) for members in lists]),
+    }
 
 
 def _ordered(

@@ -19,7 +19,7 @@ import numpy as np
 
 from ..files import stored_options
 from .integrity import member_of, plain_attributes
-from .schema import COMMITTED, ONCE, PART_COLUMNS, PHASES, SINCE, minor_of
+from .schema import COMMITTED, LONGEST_SHORT_LIST, ONCE, PART_COLUMNS, PHASES, SINCE, minor_of
 from .upgrade import EARLIER_KINDS
 
 
@@ -98,6 +98,17 @@ class PartFile:
             "slot": attrs["view_size"],
             "label": self._width("partition/label_counts"),
         }
+
+    def members(self, committed: Mapping[str, int]) -> list[np.ndarray]:
+        """The members of each valid report, see schema.MEMBERS. Long lists may share an array."""
+        stored = self["groups/members"][: committed["members"]]
+        lists: list[np.ndarray] = []
+        start = 0
+        for size in self["groups/size"][: committed["groups"]].tolist():
+            is_repeated = size > LONGEST_SHORT_LIST and stored[start] < 0
+            lists.append(lists[stored[start]] if is_repeated else stored[start : start + size])
+            start += 1 if is_repeated else size
+        return lists
 
     def _stored(self, path: str) -> Any:
         try:

@@ -34,6 +34,7 @@ from . import (
 from .integrity import FixedGroup, Wrong, damage_of
 from .schema import (
     ATTRIBUTES,
+    LONG_LISTS,
     PART_SCHEMA,
     PEER_SCHEMA,
     PHASES,
@@ -320,7 +321,7 @@ def _validate(found: dict[str, Any]) -> None:
 
 
 def _is_needed(group: str, column: Column, minor: int) -> bool:
-    if group == "summary" or "parameter" in column.dims:
+    if group == "summary" or "parameter" in column.dims or column in LONG_LISTS:
         return False
     if group == "ranks" and not column.is_scale:
         return column.name in _FACTS

@@ -146,10 +146,12 @@ def _cycles(blocks: Sequence[_Block]) -> Iterator[CycleRows]:
 def _groups(file: PartFile, committed: Mapping[str, int]) -> Iterator[GroupRow]:
     count = committed["groups"]
     columns = {one.name: file[f"groups/{one.name}"][:count].tolist() for one in GROUP_COLUMNS}
-    ends = np.cumsum(columns.pop("size"), dtype=int)
-    members = np.split(file["groups/members"][: committed["members"]], ends[:-1])
-    for *values, those in zip(*columns.values(), members[:count], strict=True):
-        yield GroupRow(**dict(zip(columns, values, strict=True)), members=tuple(those.tolist()))
+    del columns["size"]
+    lists = file.members(committed)
+    distinct = {id(members): members for members in lists}
+    tuples = {key: tuple(members.tolist()) for key, members in distinct.items()}
+    for *values, members in zip(*columns.values(), lists, strict=True):
+        yield GroupRow(**dict(zip(columns, values, strict=True)), members=tuples[id(members)])
 
 
 def _faults(file: PartFile, committed: Mapping[str, int]) -> Iterator[FaultRow]:

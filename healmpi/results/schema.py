@@ -7,8 +7,9 @@ this form back to booleans. The attribute of a unit is `unit`, since netCDF read
 dataset with `units` to time spans. Numbers are stored in chunks with a checksum (fletcher32), and
 large tables with gzip.
 
-Groups and dimensions always exist, possibly with length 0. Only figures of merit, facts about ranks
-and `models/parameters` can be absent. In `ranks`, a missing value is 0, nan or empty. Some details:
+Groups and dimensions always exist, possibly with length 0. Only figures of merit, facts about ranks,
+long lists of members and `models/parameters` can be absent. In `ranks`, a missing value is 0, nan or
+empty. Some details:
 
     cycles/seconds   `train` and `group` are measured for each node. The other phases are measured
                      for a rank, and split equally among its nodes. With `ranks/tail_s` they add up
@@ -25,7 +26,6 @@ and `models/parameters` can be absent. In `ranks`, a missing value is 0, nan or 
 Besides those in docs/results.md, `provenance` can have these attributes:
 
     learner                       the learner that ran
-    memory_format                 see MEMORY_FORMAT
     topology, rule, average, data, partition, task, model
                                   custom code, with its file in NAME_file and NAME_sha256. The same
                                   endings record the files of `samples`, a `pretrained` model, an
@@ -58,7 +58,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.20"
+SCHEMA_VERSION = "1.21"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -116,9 +116,6 @@ last correction.
 
 EDITED = "edited_files"
 """Attribute of `provenance` that records the use of `run.edited_files`."""
-
-MEMORY_FORMAT = "memory_format"
-"""Attribute of `provenance`: 'channels-last' or 'contiguous', which a file without it had."""
 
 CORRECTED_IN = "corrected_in"
 """Attribute of `provenance`: the first value of `computation` that computes the run in this way."""
@@ -209,6 +206,8 @@ SCALES = {
     "slot": ("i4", "1", "position in the view"),
     "report": ("i4", "1", "index of the report"),
     "member": ("i4", "1", "position in the list of members"),
+    "list": ("i4", "1", "index of a long list of members"),
+    "place": ("i4", "1", "position in a long list of members"),
     "fault": ("i4", "1", "index of the fault"),
     "label": ("i4", "1", "class label"),
     "boundary": ("i4", "1", "node whose samples start here, plus one entry for the end"),
@@ -372,8 +371,21 @@ GROUP_COLUMNS = _in_parts(
 """Fields of rows.GroupRow with one value per report."""
 
 MEMBERS = Column("members", "i4", ("report", "member"), "node", -1,
-    "ids of the members in ascending order; -1: padding", "members")  # fmt: skip
-"""Parts contain the concatenated lists, since the largest size is known only at the end."""
+    "ids of the members in ascending order; -1: padding, or they are in `long_lists`", "members")  # fmt: skip
+"""Parts contain the concatenated lists, since the largest size is known only at the end.
+
+There, the single number -N in place of a long list means that of the report N rows before.
+"""
+
+LONGEST_SHORT_LIST = 1000
+"""A longer list of members is stored once. Each member reports it, which would give their square."""
+
+LONG_LISTS = (
+    *_scales("list", "place"),
+    Column("long_lists", "i4", ("list", "place"), "node", -1,
+        "the members of groups that have more than 1,000, like `members`; only if there are such groups"),
+    Column("long_list", "i4", _REPORT, "index", -1, "the row of `long_lists` with the report's members; -1: none"),
+)  # fmt: skip
 
 FAULT_COLUMNS = _in_parts(
     "faults",
@@ -584,7 +596,7 @@ A file contains only those that apply to the run.
 TABLES: dict[str, tuple[Column, ...]] = {
     "cycles": _CYCLES,
     "overlay": _OVERLAY,
-    "groups": (*_scales("report", "member"), *GROUP_COLUMNS, MEMBERS),
+    "groups": (*_scales("report", "member"), *GROUP_COLUMNS, MEMBERS, *LONG_LISTS),
     "faults": (*_scales("fault"), *FAULT_COLUMNS),
     "partition": _PARTITION,
     "models": _MODELS,
@@ -593,8 +605,8 @@ TABLES: dict[str, tuple[Column, ...]] = {
 }
 """Every dataset of a merged file by group. `fact_column` declares further facts about ranks.
 
-Figures of merit, facts about ranks, and `models/parameters` with its dimension exist only if the
-run has them.
+Figures of merit, facts about ranks, LONG_LISTS, and `models/parameters` with its dimension exist
+only if the run has them.
 """
 
 

@@ -185,14 +185,16 @@ def _contradictions(file: Upgraded) -> list[str]:
     """Groups for which two reports contain different members."""
     epochs, table = file["groups/epoch"][:], file["groups/members"]
     step = max(1, BLOCK_BYTES // (4 * max(1, table.shape[1])))
+    long_lists = file["groups"].get("long_list", np.zeros(len(epochs)))[:].tolist()
     members_of: dict[int, int] = {}
     wrong: dict[int, None] = {}
     for start in range(0, len(epochs), step):
-        for epoch, row in zip(
-            epochs[start : start + step].tolist(), table[start : start + step], strict=True
+        rows = slice(start, start + step)
+        for epoch, row, long in zip(
+            epochs[rows].tolist(), table[rows], long_lists[rows], strict=True
         ):
             # Store hashes, since a file can contain millions of reports.
-            members = hash(row.tobytes())
+            members = hash((row.tobytes(), long))
             if members_of.setdefault(epoch, members) != members:
                 wrong[epoch] = None
     return [f"the member lists reported for group {_list(list(wrong))} differ"] if wrong else []

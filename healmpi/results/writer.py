@@ -65,6 +65,7 @@ from healmpi.results.schema import (
     FAULT_COLUMNS,
     GROUP_COLUMNS,
     GROWING,
+    LONGEST_SHORT_LIST,
     OF_ALL,
     PART_SCHEMA,
     PHASES,
@@ -679,7 +680,7 @@ def _new_rows(cycles: Sequence[Cycle]) -> tuple[dict[str, np.ndarray], tuple[int
     groups = [group for _, of_cycle, _ in cycles for group in of_cycle]
     faults = [fault for _, _, of_cycle in cycles for fault in of_cycle]
     views = {row.cycle: row.views for row in rows if row.views is not None}
-    members = [node for group in groups for node in group.members]
+    members = _members_of(groups)
 
     names = ("cycle", *OF_ALL, *(one.name for one in CYCLE_COLUMNS), CLASS_HITS.name)
     blocks = {f"cycles/{name}": np.stack([row.column(name) for row in rows]) for name in names}
@@ -692,6 +693,17 @@ def _new_rows(cycles: Sequence[Cycle]) -> tuple[dict[str, np.ndarray], tuple[int
     if faults:
         blocks |= _column_blocks("faults", FAULT_COLUMNS, faults)
     return blocks, (len(rows), len(views), len(groups), len(members), len(faults))
+
+
+def _members_of(groups: Sequence[GroupRow]) -> list[int]:
+    """The concatenated lists of members, see schema.MEMBERS."""
+    members: list[int] = []
+    first_rows: dict[tuple[int, ...], int] = {}
+    for row, group in enumerate(groups):
+        is_long = group.size > LONGEST_SHORT_LIST
+        first = first_rows.setdefault(group.members, row) if is_long else row
+        members += group.members if first == row else [first - row]
+    return members
 
 
 def _column_blocks(

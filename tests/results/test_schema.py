@@ -27,6 +27,7 @@ from healmpi.results.folder import PartsFolder
 from healmpi.results.schema import (
     FIGURES,
     HEADLINE_FIGURES,
+    LONG_LISTS,
     PART_TABLES,
     PHASES,
     ROBUST,
@@ -213,7 +214,8 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
     simulated |= {"ranks/model_bytes", "ranks/allreduce_s", "ranks/core_wait_share", "ranks/bare_s"}
     # Only real runs have these: tests/engine/test_scoring.py, runs/test_memory_need.py, api/test_notes.py.
     simulated |= {"ranks/models_scored", "ranks/expected_memory_bytes", "summary/majority_accuracy"}
-    assert set(seen) == set(declared) - {"ranks/damage", "ranks/incident"} - simulated, (
+    rare = {"ranks/damage", "ranks/incident", *(f"groups/{one.name}" for one in LONG_LISTS)}
+    assert set(seen) == set(declared) - rare - simulated, (
         "a complete run has every declared dataset"
     )
     assert {declared[f"ranks/{name}"].unit for name in ("odd_s", "pid", "word")} == {

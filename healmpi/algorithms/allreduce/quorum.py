@@ -12,8 +12,9 @@ A single lost message would make a whole group fail, so each is sent several tim
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from typing import Any
+import functools
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
 
 from healmpi.algorithms.bitmaps import bitmap_of, ids_in
 from healmpi.messages import PACKET_IDS, Message, kind, to_each
@@ -79,6 +80,51 @@ def unfolded(payload: tuple[int, ...]) -> Sequence[int]:
     return *listed, *payload[1 + 2 * words :]
 
 
+GROUPS_KEPT = 32
+"""For so many groups, the nodes of a process share what follows from the list of members.
+
+If each node had its own, time and memory would grow with the square of the nodes.
+"""
+
+
+class Listed(NamedTuple):
+    """The group of a JOIN.
+
+    - members: ascending. weights: 1 for those whose models count, else 0
+    - mark: None without a codec
+    """
+
+    members: tuple[int, ...]
+    weights: tuple[int, ...]
+    mark: int | None
+
+
+@functools.lru_cache(GROUPS_KEPT)
+def listed_in(payload: tuple[int, ...], has_mark: bool) -> Listed:
+    ids = [*unfolded(payload)]
+    mark = ids.pop() if has_mark else None
+    members = _shared(tuple(node if node >= 0 else ~node for node in ids))
+    return Listed(members, _shared(tuple(int(node >= 0) for node in ids)), mark)
+
+
+@functools.lru_cache(2 * GROUPS_KEPT)
+def _shared(ids: tuple[int, ...]) -> tuple[int, ...]:
+    """The same object for equal tuples, which the other caches then find without comparing them."""
+    return ids
+
+
+@functools.lru_cache(GROUPS_KEPT)
+def by_weight(members: tuple[int, ...], weights: tuple[int, ...]) -> tuple[list[int], list[int]]:
+    """The members whose models count, and the outdated ones. Both lists are shared."""
+    pairs = list(zip(members, weights, strict=True))
+    return [node for node, weight in pairs if weight], [
+        node for node, weight in pairs if not weight
+    ]
+
+
+_as_set = functools.lru_cache(GROUPS_KEPT)(frozenset[int])
+
+
 def repeated(targets: Iterable[int], attempt: int, *fields: Any) -> list[Any]:
     """Return the copies of a message for these targets. fields: see `to_each`."""
     return to_each([*targets] * COPIES * (attempt + 1), *fields)
@@ -114,9 +160,9 @@ class Quorum(Stateful):
         """Forget all reports."""
         self._ready, self._called, self.wake = {}, None, NEVER
 
-    def note_group(self, tick: int, members: Collection[int]) -> None:
+    def note_group(self, tick: int, members: Sequence[int]) -> None:
         """Note a group that was announced in this tick, by any coordinator."""
-        self._members, self._announced = frozenset(members), tick
+        self._members, self._announced = _as_set(tuple(members)), tick
 
     def note_average(self, cycle: int, epoch: int, members: tuple[int, ...]) -> None:
         """Note that a group has averaged, so that its communicator can be reused."""
@@ -164,7 +210,7 @@ class Quorum(Stateful):
         self.clear()
         if not ready:
             return []
-        members = tuple(sorted(ready))
+        members = _shared(tuple(sorted(ready)))
         newest = max(one.payload[1] for one in ready.values())
         listed = tuple(node if ready[node].payload[1] == newest else ~node for node in members)
         marks = {mark for report in ready.values() for mark in report.payload[3:]}

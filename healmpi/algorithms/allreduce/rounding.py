@@ -17,16 +17,23 @@ or slow nodes.
 
 from __future__ import annotations
 
+import functools
 import zlib
 from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.algorithms.allreduce.quorum import GROUPS_KEPT
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.heal_fast.slice_codec import SliceCodec, no_error, widened
 from healmpi.algorithms.records import GroupRecord, Records, same
 from healmpi.node import Action, EnterGroup
 from healmpi.state import Stateful
+
+
+@functools.lru_cache(GROUPS_KEPT)
+def _as_array(members: tuple[int, ...]) -> np.ndarray:
+    return np.array(members, np.int64)
 
 
 class Rounding(Stateful):
@@ -50,7 +57,7 @@ class Rounding(Stateful):
         self._members = members
         self._average_error = error
         checksum = 0
-        for part in (model, np.array(members, np.int64), error):
+        for part in (model, _as_array(members), error):
             checksum = zlib.crc32(part.data, checksum)
         self.mark = checksum >> 1
 
@@ -97,14 +104,17 @@ class RoundedRecord(NamedTuple):
 
     def objections(self, node: int, records: Records, average: Average) -> list[str]:
         """Return a sentence for each error."""
-        group = GroupRecord(self.sent, self.members, self.weights, self.result)
-        if objections := group.objections(node, records, average):
-            return objections
         first = next(
             member
             for member in self.members
-            if type(records[member]) is RoundedRecord and records[member].members == self.members
+            if type(record := records.get(member)) is RoundedRecord
+            and record.members == self.members
         )
+        # One member checks the average for all that have the same.
+        if first == node or not same(records[first].result, self.result):
+            group = GroupRecord(self.sent, self.members, self.weights, self.result)
+            if objections := group.objections(node, records, average):
+                return objections
         if same(records[first].adopted, self.adopted):
             return []
         return [f"rounded the average of group {list(self.members)} unlike node {first}"]

@@ -33,6 +33,7 @@ coordinator costs at most one round. During a partition each side forms its own 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -321,16 +322,13 @@ class AllReduce(Rule):
 
     def _join(self, tick: int, message: Message) -> list[Action]:
         """Follow a JOIN. All members enter one hop after it was sent."""
-        listed = quorum.unfolded(message.payload)
+        members, weights, mark = quorum.listed_in(message.payload, self._rounding is not None)
         packed = 0
         if self._rounding:
-            *listed, mark = listed
             if mark == self._rounding.mark:
                 packed = self._rounding.packed
             elif mark != UNPACKED:
                 return []  # it answers a report that the node has made before a restart
-        members = tuple(one if one >= 0 else ~one for one in listed)
-        weights = tuple(int(one >= 0) for one in listed)
         epoch, reused = divmod(message.number, 2)
         self.quorum.note_group(message.tick, members)
         # A node that was late or did not train begins its next round together with the others.
@@ -404,12 +402,13 @@ class AllReduce(Rule):
         if self.phase is not Phase.ENTERED or event.epoch != self._group[0]:
             return []
         group, tick = EnterGroup(*self._group), event.tick
-        self.average.note(event.refused, max(0, sum(group.weights) - event.refused))
+        counting, _ = quorum.by_weight(group.members, group.weights)
+        self.average.note(event.refused, max(0, len(counting) - event.refused))
         self.quorum.note_average(self._cycle, group.epoch, group.members)
         self.record = GroupRecord(group.vector, group.members, group.weights, event.vector)
         if event.vector is None:
             return self._settled(tick, self._conclude("empty"))
-        counted = group.weights[group.members.index(self.node)] > 0
+        counted = group.weights[bisect_left(group.members, self.node)] > 0
         has_own = counted and is_finite(group.vector)
         model = event.vector
         if self._rounding:
@@ -451,7 +450,7 @@ class AllReduce(Rule):
     def _conclude(self, outcome: str) -> list[Action]:
         """End an attempt in which the node had a group. Returns the report for the results."""
         epoch, members, weights, _, reused, *_ = self._group
-        weight = weights[members.index(self.node)]
+        weight = weights[bisect_left(members, self.node)]
         self._end()
         return [
             GroupReport(self._attempt, epoch, self._coordinator, outcome, reused, weight, members)
@@ -474,10 +473,8 @@ class AllReduce(Rule):
             self.outer.forget()
             self._take_momentum()
             return []
-        pairs = list(zip(group.members, group.weights, strict=True))
-        givers = [member for member, weight in pairs if weight]
-        takers = [member for member, weight in pairs if not weight]
-        mine = takers[givers.index(self.node) :: len(givers)]
+        givers, takers = quorum.by_weight(group.members, group.weights)
+        mine = takers[bisect_left(givers, self.node) :: len(givers)]
         memory = self.outer.memory()
         return to_each(mine, OUTER_MOMENTUM, self.node, self._cycle, tick, memory, group.epoch)
 

@@ -56,6 +56,7 @@ class _OpenGroup:
     - settled: whether all ranks of the group know that it is complete in time
     - result: the average, float32 [size], or None
     - packed: see EnterGroup
+    - other_ranks: those that have members; None until they are needed
     """
 
     group: tuple[int, tuple[int, ...], tuple[int, ...], bool]
@@ -66,6 +67,7 @@ class _OpenGroup:
     settled: bool = False
     result: np.ndarray | None = None
     packed: int = 0
+    other_ranks: list[int] | None = None
 
     @property
     def can_complete(self) -> bool:
@@ -118,18 +120,22 @@ class SimulatedGroups:
             open_group = _OpenGroup(group, entered, cost, packed=action.packed)
             self._open[action.epoch] = open_group
         # All ranks must have the same members for an epoch.
-        assert open_group.group[1] == action.members, (
-            f"group {action.epoch} has two member lists: {open_group.group[1]} and {action.members}"
+        members = open_group.group[1]
+        assert members is action.members or members == action.members, (
+            f"group {action.epoch} has two member lists: {members} and {action.members}"
         )
         open_group.entered[node] = open_group.waiting[node] = tick
         open_group.vectors[node] = action.vector
-        self._mark_changed(action.epoch)
+        # Only the first and the last member change the time of the outcome.
+        if len(open_group.waiting) == 1 or open_group.can_complete:
+            self._mark_changed(action.epoch)
         refused = not is_finite(action.vector)
         if refused:
             self._rejected.setdefault(action.epoch, set()).add(node)
-        others = {self._rank_of(member) for member in action.members} - {self._rank}
+        if open_group.other_ranks is None:
+            open_group.other_ranks = sorted({*map(self._rank_of, members)} - {self._rank})
         self._entries += [
-            GroupEntry(rank, action.epoch, node, tick, refused) for rank in sorted(others)
+            GroupEntry(rank, action.epoch, node, tick, refused) for rank in open_group.other_ranks
         ]
 
     def _mark_changed(self, epoch: int) -> None:
@@ -236,17 +242,14 @@ class SimulatedGroups:
     def earliest(self) -> int:
         """When a node of this rank next receives an outcome; NEVER if none waits."""
         if self._next is None:
+            # A member receives the outcome no earlier than the tick after it has entered.
             taken = (
-                self._outcome_at(open_group, tick)
+                max(self._end(open_group), min(open_group.waiting.values()) + 1)
                 for open_group in self._open.values()
-                for tick in open_group.waiting.values()
+                if open_group.waiting
             )
             self._next = min(taken, default=NEVER)
         return self._next
-
-    def _outcome_at(self, open_group: _OpenGroup, entered: int) -> int:
-        """When a member receives the outcome: no earlier than the tick after it has entered."""
-        return max(self._end(open_group), entered + 1)
 
     def outcomes(self, now: int) -> list[Outcome]:
         """Outcomes that nodes of this rank receive now, sorted by node."""
@@ -255,13 +258,9 @@ class SimulatedGroups:
         self._next = None
         found: list[Outcome] = []
         for epoch, open_group in self._open.items():
-            due = [
-                node
-                for node, tick in open_group.waiting.items()
-                if self._outcome_at(open_group, tick) <= now
-            ]
-            if not due:
+            if not open_group.waiting or self._end(open_group) > now:
                 continue
+            due = [node for node, tick in open_group.waiting.items() if tick < now]
             counts = len(open_group.group[1]), len(self._rejected.get(epoch, ()))
             event = (
                 GroupAveraged(now, epoch, open_group.result, *counts, open_group.packed)
