@@ -10,14 +10,19 @@ from __future__ import annotations
 import math
 import sys
 from collections import defaultdict
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import numpy as np
+
 from healmpi.algorithms.codecs.codec import NONE, TOPK
-from healmpi.clocks.choose import machines_of
+from healmpi.clocks.choose import links_of, machines_of
+from healmpi.clocks.load import load_of
 from healmpi.clocks.realtime.deferred_evaluation import MOST_KEPT_BYTES
 from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP, REALTIME, SIMULATED
+from healmpi.engine import budget
 from healmpi.faults.kinds import Bursts, Crash, Trace
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused
@@ -25,6 +30,7 @@ from healmpi.learning.footprint import Footprint
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.machine import allocator, memory
 from healmpi.network.machines import ALWAYS
+from healmpi.node import HUBS, SLICES
 from healmpi.settings import UsageError, plural
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -57,15 +63,26 @@ class Need(NamedTuple):
     expected: float
 
 
-def check(config: Config, footprint: Footprint, nodes: int, ranks: Ranks, sharers: int = 0) -> Need:
+def check(
+    config: Config,
+    footprint: Footprint,
+    nodes: int,
+    ranks: Ranks,
+    sharers: int = 0,
+    keeps_state: bool = False,
+) -> Need:
     """Return what this rank needs. Called on all ranks together.
 
     - nodes: the number of nodes of this rank
     - sharers: how many processes of this machine have runs like this one; 0: no other could help
+    - keeps_state: whether the run can be extended, see Limits.keep
 
     Raises NeedsMoreRanks if there are sharers, and otherwise Refused.
     """
     need, limits = need_of(config, footprint, nodes, ranks.size), memory.limits()
+    if footprint.is_built:
+        queued = queued_bytes(config, footprint.floats, ranks.size, keeps_state)
+        need = need._replace(expected=need.expected + queued * nodes / config.run.nodes)
     if sharers:
         if any(MARGIN * need.expected * (sharers if one.key else 1) > one.size for one in limits):
             raise NeedsMoreRanks
@@ -121,6 +138,8 @@ def _cures(config: Config, footprint: Footprint) -> str:
     cures = ["fewer nodes"] if config.run.nodes > 1 else []
     if config.learns:
         cures += [f"a smaller model{config.chosen.model.sized_by}"]
+    if queued_bytes(config, footprint.floats, 1, True):
+        cures += ["a clock.period_s in which the links carry the models of a cycle"]
     if footprint.step_bytes > 4 * footprint.floats:
         cures += ["a smaller learner.batch_size"]
     if _states(config) and config.learner.optimizer_state == "keep":
@@ -170,6 +189,48 @@ def _expected_for_learning(config: Config, footprint: Footprint, share: float, r
         found += 4 * footprint.trained_floats * states * keepers
         found += max(footprint.step_bytes, footprint.evaluation_bytes)
     return found + footprint.unbuilt_bytes(share)
+
+
+def queued_bytes(config: Config, floats: int, ranks: int, keeps_state: bool) -> float:
+    """The models that wait for links which are slower than the period, on all ranks together.
+
+    The default period allows for the links, and clients wait for an answer before they send again.
+    """
+    chosen, run = config.chosen, config.run
+    is_timed = config.clock.kind != LOCKSTEP and config.clock.period_s and floats
+    if not is_timed or chosen.rule.needs in (HUBS, SLICES):
+        return 0.0
+    try:
+        links = links_of(config, floats)
+    except UsageError:
+        return 0.0  # it is reported when the clock is made
+    load = load_of(config, floats, 0, ())
+    if links is None or not load.traffic:
+        return 0.0
+    period = max(1, round(config.clock.period_s * TICKS_IN_S))
+    cycles: float = budget.last_cycle(config, period)
+    if run.megabytes:
+        float_bytes = 1e6 * config.network.model_mb / floats or 4
+        cycles = min(cycles, 1e6 * run.megabytes / (run.nodes * load.traffic * float_bytes))
+    drops_late = config.clock.kind == SIMULATED and not (keeps_state or run.megabytes)
+
+    def passing(ticks_per_float: Sequence[float], floats_in_cycle: float) -> np.ndarray:
+        """The share of a cycle's messages that each of these links carries in a period."""
+        return period / np.maximum(period, floats_in_cycle * np.array(ticks_per_float or [0]))
+
+    def waiting(passed: np.ndarray) -> float:
+        """The number of cycles whose messages wait at an average link."""
+        # What is sent after that share of the run cannot arrive, see simulated/late_models.py.
+        return cycles * float(np.mean((1 - passed) * (passed if drops_late else 1)))
+
+    up = passing(links.capacities.up, load.traffic)
+    down = passing(links.capacities.down, load.traffic * float(up.mean()))
+    # The messages of a cycle share a model, but each rank gets a copy. At a downlink they come
+    # from several nodes.
+    receivers = load.traffic / load.largest
+    copies = min(receivers, ranks)
+    models = copies * waiting(up) + receivers * float(up.mean()) * waiting(down)
+    return 4 * load.usual * run.nodes * min(models, copies * cycles)
 
 
 def _least_for_learning(config: Config, footprint: Footprint, share: float) -> float:

@@ -137,10 +137,10 @@ class Prepared:
         return self.config.chosen.vector_size(self.model_size)
 
 
-def prepare(config: Config, ranks: Ranks, sharers: int = 0) -> Prepared:
+def prepare(config: Config, ranks: Ranks, sharers: int = 0, keeps_state: bool = False) -> Prepared:
     """Load and check everything that the run needs.
 
-    Called on all ranks together. Raises Refused. For `sharers`, see memory_need.check.
+    Called on all ranks together. Raises Refused. For the last arguments, see memory_need.check.
     """
     global _started
     begun, _started = _started or time.perf_counter(), None
@@ -171,7 +171,7 @@ def prepare(config: Config, ranks: Ranks, sharers: int = 0) -> Prepared:
     nodes = len(place[0].hosted[ranks.rank])
 
     def expected_bytes(sizes: Footprint) -> float:
-        need = memory_need.check(config, sizes, nodes, ranks, sharers)
+        need = memory_need.check(config, sizes, nodes, ranks, sharers, keeps_state)
         return need.expected + memory_need.FILE_BYTES
 
     if not config.learns:

@@ -23,6 +23,7 @@ from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.host import RealTimeHost
 from healmpi.clocks.realtime.transport import RealTimeTransport
+from healmpi.clocks.simulated.host import SimulatedHost
 from healmpi.config.configuration import Config
 from healmpi.config.effects import refusals
 from healmpi.config.effects.idle_faults import Length
@@ -36,17 +37,14 @@ from healmpi.engine.joint_end_of_cycle import JointEndOfCycle
 from healmpi.engine.recorder import Sink
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks
-from healmpi.learning.learners.learner import Learner
 from healmpi.ledger import optional_packages
 from healmpi.machine import memory, signals
 from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
-from healmpi.results.schema import MEMORY_FORMAT
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
 from healmpi.runs.long_evaluation import noting_long_evaluation
 from healmpi.runs.options import Options
-from healmpi.runs.output_path import contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
 from healmpi.runs.real_time_run import RealTimeRun
@@ -62,6 +60,10 @@ AnyHost = Host | overlay_only.OverlayOnlyHost
 
 class NotResumed(RunFailed):
     """The nodes could not restore their state from a checkpoint."""
+
+
+class MustRepeat(NotResumed):
+    """The checkpoint is that of a shorter run, and lacks something that this one needs."""
 
 
 class Display(Protocol):
@@ -110,7 +112,7 @@ def run(
     if (trace := options.trace) is not None:
         ranks.of_first(lambda: trace.check_place(out.path, options.force, options.resume))
     options = replace(options, limits=options.limits.with_files(out.stop_file))
-    prepared = prepare(config, ranks)
+    prepared = prepare(config, ranks, keeps_state=options.limits.keep)
     with ranks.refuse_together():
         if not (options.resume and out.folder.has_begun()):
             _check_faults_come(prepared)
@@ -151,12 +153,13 @@ def execute(
     try:
         return _execute(prepared, ranks, out, watch, options, started)
     except NotResumed as error:
-        if not options.force:
+        if not (options.force or isinstance(error, MustRepeat)):
             raise
         note(f"{error}; the run starts again")
         if prepared.learner is not None:
             prepared.learner.restore({})
-        return _execute(prepared, ranks, out, watch, replace(options, resume=False), started)
+        anew = replace(options, resume=False, force=True)
+        return _execute(prepared, ranks, out, watch, anew, started)
 
 
 def _execute(
@@ -169,8 +172,6 @@ def _execute(
 ) -> Path | None:
     config, folder = prepared.config, out.folder
     plan, saved = out.plan(prepared, ranks, options)
-    if plan.index is not None and prepared.learner is not None:
-        _keep_memory_format(prepared.learner, ranks, out)
     ledger = _ledger(prepared, ranks, folder, options) if config.chosen.has_ledger else None
     # A run whose ranks are killed on purpose cannot be saved.
     if options.limits.is_resumable and not config.faults.real:
@@ -228,17 +229,6 @@ def _ledger(prepared: Prepared, ranks: Ranks, folder: PartsFolder, options: Opti
     return LedgerRun(prepared, ranks, folder, options.force)
 
 
-def _keep_memory_format(learner: Learner, ranks: Ranks, out: OutputPath) -> None:
-    """With an edited network or another torch, the trial may choose otherwise than at the start."""
-    stored = ranks.of_first(
-        lambda: contents.provenance(out.look(verify=False), out.folder).get(MEMORY_FORMAT, "")
-    )
-    learner.keep_memory_format(stored)
-    if stored not in ("", learner.memory_format) and ranks.rank == 0:
-        before = f"the run began with {stored} images, with which its network fails now"
-        note(f"{before}: the last bits may differ from those of an uninterrupted run")
-
-
 def _capability(ranks: Ranks, index: Index | None) -> str:
     """Return the CPU capability that torch uses. Prints a note if the run began with another."""
     here = provenance.capability()
@@ -289,6 +279,8 @@ def _run(
         if saved is not None:
             _restore(ranks, transport, host, saved, folder)
             transport.facts.add("resumed")
+        if isinstance(host, SimulatedHost) and not options.limits.keep:
+            host.drop_late_models()
         if options.trace is not None:
             from healmpi.runs.trace.session import Session
 
@@ -371,6 +363,10 @@ def _restore(
     except RunFailed as error:
         transport.finish()
         raise NotResumed(f"{folder.path} cannot be resumed: {error}") from None
+    if isinstance(host, SimulatedHost) and ranks.anywhere(host.lacks_models()):
+        transport.finish()
+        why = "it lacks the models that were to arrive after its end (--keep-state keeps them)"
+        raise MustRepeat(f"{folder.path} has a shorter run, and {why}")
 
 
 def _host(

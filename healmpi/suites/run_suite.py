@@ -360,7 +360,7 @@ class _Runner:
 
         prepared = None
         try:
-            prepared = prepare(experiment.config, self.ranks, self.sharers)
+            prepared = prepare(experiment.config, self.ranks, self.sharers, limits.keep)
             prepared = replace(prepared, suite=experiment.about)
             run_one.execute(prepared, self.ranks, self.paths[name], watch, options, started)
         except NeedsMoreRanks:

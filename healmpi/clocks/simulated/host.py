@@ -8,6 +8,7 @@ from typing import Any, cast
 from healmpi.clocks.lockstep.driver import LockstepDriver
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.driver import SimulatedDriver
+from healmpi.clocks.simulated.transport import InTime
 from healmpi.config.configuration import Config
 from healmpi.engine.driver import Driver
 from healmpi.engine.end_of_cycle import Watch
@@ -36,6 +37,7 @@ class SimulatedHost(Host):
         self.end_of_cycle = JointEndOfCycle(self._context, sink, watch)
         self._clock = cast(SimulatedClock, transport.clock)
         self._driver = SimulatedDriver(self._context, self._clock)
+        self._queue = cast(InTime, transport).queue
         self._timeless = LockstepDriver(self._context)
         self._injector.on_restart = lambda node, *details: self._driver.restart(node)
 
@@ -46,6 +48,21 @@ class SimulatedHost(Host):
         if self._clock.timeless and self._timeless.needs_no_messages and is_whole:
             return self._timeless
         return self._driver
+
+    # Models that cannot arrive, see late_models.py.
+
+    @property
+    def _end(self) -> int:
+        cycles = self._config.run.warmup_cycles + self._budget.last_cycle
+        return min(cycles * self._clock.period, self._budget.last_tick)
+
+    def drop_late_models(self) -> None:
+        """From now on, keep no model that cannot arrive before the end of the run."""
+        self._queue.end = self._end
+
+    def lacks_models(self) -> bool:
+        """After `resume`: whether a shorter run has dropped a model that this one needs."""
+        return self._queue.lacks_model_until(self._end)
 
     # Checkpoints.
 

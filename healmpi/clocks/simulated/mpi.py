@@ -14,13 +14,13 @@ from healmpi.algorithms.averaging import Average
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.hub_groups import GroupEntry
 from healmpi.clocks.simulated.idle_ranks import IdleRanks
+from healmpi.clocks.simulated.late_models import DroppingQueue
 from healmpi.clocks.simulated.transport import InTime
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup
 from healmpi.transport.interface import FAILED, TickEnd
 from healmpi.transport.mpi.transport import MpiRank
 from healmpi.transport.placement import Placement
-from healmpi.transport.timed_queue import TimedQueue
 from healmpi.transport.wire import NOTICE
 
 
@@ -36,8 +36,8 @@ class SimulatedMpiTransport(InTime, MpiRank):
         timeout_s: float,
         wire_checks: bool = False,
     ):
-        self.clock, self._queue = clock, TimedQueue(clock.links)
-        super().__init__(nodes, self._queue.put, average, timeout_s, wire_checks, None)
+        self.clock, self.queue = clock, DroppingQueue(clock.links, clock.period)
+        super().__init__(nodes, self.queue.put, average, timeout_s, wire_checks, None)
         self.facts.add("lookahead_us", clock.lookahead)
         # A group may be unused for several cycles, so its communicator may have been freed.
         self._backend.resumed = True
@@ -58,7 +58,7 @@ class SimulatedMpiTransport(InTime, MpiRank):
                     due, action = links.send(tick, action)
                 rank = self._rank_of[action[2]]
                 if rank == self.rank:
-                    self._queue.put(due, action)
+                    self.queue.put(due, action)
                 else:
                     if due < self._earliest_sent:
                         self._earliest_sent = due
@@ -77,9 +77,9 @@ class SimulatedMpiTransport(InTime, MpiRank):
         groups = self.hub_groups
         groups.settle(exchanged=False)
         while True:
-            following = min(wake, self._queue.earliest(), groups.earliest(), end)
+            following = min(wake, self.queue.earliest(), groups.earliest(), end)
             if wake != FAILED and following < min(self._horizon, end):
-                return TickEnd(following, groups.outcomes(following), self._queue.take(following))
+                return TickEnd(following, groups.outcomes(following), self.queue.take(following))
             following = min(following, groups.earliest_completion())
             for entry in groups.take_entries():
                 refused = (entry.node,) if entry.refused else None

@@ -15,12 +15,12 @@ from healmpi.algorithms.averaging import Average
 from healmpi.clocks import timeouts
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.hub_groups import SimulatedGroups
+from healmpi.clocks.simulated.late_models import DroppingQueue
 from healmpi.messages import Message
 from healmpi.node import NEVER, Action, EnterGroup
 from healmpi.transport.hub_groups import Backend
 from healmpi.transport.interface import FAILED, Arrival, Facts, IsBroken, TickEnd, TransportBase
 from healmpi.transport.local import SingleProcess
-from healmpi.transport.timed_queue import TimedQueue
 
 
 class InTime(TransportBase):
@@ -28,7 +28,7 @@ class InTime(TransportBase):
 
     clock: SimulatedClock
     facts: Facts
-    _queue: TimedQueue
+    queue: DroppingQueue
 
     def _open_groups(
         self, rank: int, size: int, rank_of: Callable[[int], int], backend: Backend
@@ -45,26 +45,26 @@ class InTime(TransportBase):
         )
 
     def next_arrival(self, limit: int) -> Arrival | None:
-        return self._queue.next(min(limit, self.quiet_until()))
+        return self.queue.next(min(limit, self.quiet_until()))
 
     def quiet_until(self) -> int:
         return self.hub_groups.earliest()
 
     def interrupt(self, tick: int, failed: Set[int], is_broken: IsBroken) -> None:
-        self._queue.lose_unsent(failed, tick)
+        self.queue.lose_unsent(failed, tick)
         self.hub_groups.interrupt(tick, is_broken)
 
     def drain(self) -> dict[int, list[Message]]:
-        return self._queue.drain()
+        return self.queue.drain()
 
     def state(self) -> Any:
         links = None if self.clock.links is None else self.clock.links.state()
-        return self.facts.counts, (self._queue.state(), self.hub_groups.state(), links)
+        return self.facts.counts, (self.queue.state(), self.hub_groups.state(), links)
 
     def resume(self, state: Any) -> None:
         counts, (queue, groups, links) = state
         self.facts.counts.update(counts)
-        self._queue.restore(queue)
+        self.queue.restore(queue)
         self.hub_groups.restore(groups)
         if self.clock.links is not None:
             self.clock.links.restore(links)
@@ -83,11 +83,11 @@ class SimulatedTransport(InTime, SingleProcess):
     ):
         super().__init__(average)
         self.clock, self.direct = clock, direct and clock.timeless
-        self._queue = TimedQueue(clock.links)
+        self.queue = DroppingQueue(clock.links, clock.period)
         self._open_groups(0, model_size, lambda node: 0, self._backend)
 
     def act(self, node: int, tick: int, actions: list[Action]) -> list[Action]:
-        links, put, rest = self.clock.links, self._queue.put, []
+        links, put, rest = self.clock.links, self.queue.put, []
         for action in actions:
             if type(action) is Message:
                 if links is None:
@@ -104,8 +104,8 @@ class SimulatedTransport(InTime, SingleProcess):
         groups = self.hub_groups
         groups.settle(exchanged=True)
         following = (
-            FAILED if wake == FAILED else min(wake, self._queue.earliest(), groups.earliest(), end)
+            FAILED if wake == FAILED else min(wake, self.queue.earliest(), groups.earliest(), end)
         )
         if following in (FAILED, end):
             return TickEnd(following, [], {})
-        return TickEnd(following, groups.outcomes(following), self._queue.take(following))
+        return TickEnd(following, groups.outcomes(following), self.queue.take(following))
