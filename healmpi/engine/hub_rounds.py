@@ -15,7 +15,7 @@ from healmpi.engine.driver import Context
 from healmpi.results.headline import FIRST_TIMED_CYCLE
 from healmpi.transport.interface import HubRound
 
-MOST_CYCLES = 20
+MOST_CYCLES = 100
 """Only the first of the timed cycles are noted."""
 
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 import ctypes
 import gc
 
+from healmpi.machine import model_buffers
+
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _MMAP_MAX = -1, -3, -4  # mallopt(3)
 _USUAL_MMAP_MAX = 65536
 _NO_LIMIT = -1
@@ -20,6 +22,7 @@ _KEPT_BYTES = 2**30
 
 def keep_freed_memory() -> bool:
     """Make the allocator of this process keep freed memory. Returns whether that was possible."""
+    model_buffers.reuse(0)
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is None:
         return False
@@ -30,13 +33,15 @@ def keep_freed_memory() -> bool:
 
 
 def keep_large_blocks(block_bytes: int) -> None:
-    """Also keep blocks of this size, until the next `keep_freed_memory`.
+    """Also keep the blocks of models of this size, until the next `keep_freed_memory`.
 
     glibc maps each block of more than 32 MiB anew, unless it may map none at all. Call this after
     the data are read, whose large temporary arrays would leave holes.
     """
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None and block_bytes >= _LARGEST_MMAP_THRESHOLD:
+    if block_bytes < _LARGEST_MMAP_THRESHOLD:
+        return
+    model_buffers.reuse(block_bytes // 4)
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         mallopt(_MMAP_MAX, 0)
         mallopt(_TRIM_THRESHOLD, _NO_LIMIT)
 
@@ -49,6 +54,7 @@ def return_once() -> None:
 
 def return_freed_memory() -> None:
     """Undo `keep_freed_memory`, as far as glibc allows: its limits stay at their usual maximum."""
+    model_buffers.reuse(0)
     library = ctypes.CDLL(None)
     if hasattr(library, "mallopt") and hasattr(library, "malloc_trim"):
         library.mallopt(_MMAP_MAX, _USUAL_MMAP_MAX)

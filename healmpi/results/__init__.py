@@ -23,6 +23,7 @@
     survey          reads all cycles once, for these two
     curves          reduces the nodes' scores to a number for each cycle, for all readers
     headline        computes the figures of class C, and warns if ranks lacked cores
+    steady_time     finds the end of a warm-up, and the usual time with its interval
     caveats         records handicaps and what newcomers did, and says when there is no verdict
     privacy         adds up the epsilon that nodes have spent
     overview        what `healmpi.Result` knows about a run

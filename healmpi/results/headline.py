@@ -1,8 +1,10 @@
 """The figures by which machines are compared, and whether times mean anything (docs/classes.md).
 
 A cycle is *whole* if the run has all its hubs, they average together, and all live nodes get an
-average. Whole cycles before the first fault give the speed, and the first one after it ends the
-healing.
+average. Whole cycles before the first fault give the speed, once their times are steady. The first
+one after it ends the healing.
+
+The times decide only which cycles count, never how many are run, so they change no model.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from healmpi.results import steady_time
 from healmpi.results.hosting import as_index, of_ranks, threads_and_cores
 from healmpi.results.schema import PHASES
 from healmpi.results.upgrade import Upgraded
@@ -24,6 +27,9 @@ MOST_CORE_WAIT = 0.1
 
 FIRST_TIMED_CYCLE = 2
 """In cycle 1 the ranks map their memory and open their connections."""
+
+WIDEST = 0.1
+"""How far the interval may reach to either side of a headline figure, as a share of it."""
 
 
 class _Cycles(NamedTuple):
@@ -41,12 +47,16 @@ class _Cycles(NamedTuple):
     busiest_bytes: np.ndarray
     is_whole: np.ndarray
 
+    @property
+    def averaging_s(self) -> np.ndarray:
+        return self.seconds - self.training_s
+
 
 def figures(file: Upgraded) -> dict[str, float]:
     """The figures of `results.headline`; none for a run without it, or an incomplete one."""
-    ranks = file["ranks"]
-    if "model_bytes" not in ranks or not file.attrs["complete"]:
+    if not _has_figures(file):
         return {}
+    ranks = file["ranks"]
     model_gb = ranks["model_bytes"][0] / 1e9
     found = {"peak_memory_mb": ranks["peak_memory_bytes"][:].max() / 1e6}
     if "allreduce_s" in ranks:
@@ -54,27 +64,56 @@ def figures(file: Upgraded) -> dict[str, float]:
         found["allreduce_gb_per_s"] = file.attrs["ranks"] * model_gb / found["allreduce_s"]
 
     cycles = _cycles(file)
-    numbers = file["cycles/cycle"][:]
-    faults = file["faults/cycle"][:][file["faults/kind"][:] != b"none"]
-    is_before = numbers < min(faults, default=np.inf)
-    is_timed = cycles.is_whole & is_before & (numbers >= FIRST_TIMED_CYCLE)
-    if is_timed.any():
-        found["cycle_s"] = np.median(cycles.seconds[is_timed])
-        models = np.median(cycles.trained[is_timed])
-        averaging_s = (cycles.seconds - cycles.training_s)[is_timed]
-        found["averaging_s"] = np.median(averaging_s)
-        found["averaging_gb_per_s"] = models * model_gb / found["averaging_s"]
-        found["averaging_gb_per_s_min"] = models * model_gb / averaging_s.max()
-        found["averaging_gb_per_s_max"] = models * model_gb / averaging_s.min()
-        found["busiest_link_models"] = np.median(cycles.busiest_bytes[is_timed]) / 1e9 / model_gb
+    timed = _timed(file, cycles)
+    if len(timed.seconds):
+        found |= _speed(timed, model_gb)
         if "allreduce_s" in ranks:
             found["allreduce_ratio"] = found["allreduce_s"] / found["averaging_s"]
         if "bare_s" in ranks:
             found["bare_s"] = ranks["bare_s"][0]
             found["bare_ratio"] = found["bare_s"] / found["averaging_s"]
-    if (whole_again := np.flatnonzero(cycles.is_whole[~is_before])).size:
+    is_after = file["cycles/cycle"][:] >= _first_fault(file)
+    if (whole_again := np.flatnonzero(cycles.is_whole[is_after])).size:
         found["healing_cycles"] = whole_again[0] + 1
-        found["healing_s"] = cycles.seconds[~is_before][: whole_again[0] + 1].sum()
+        found["healing_s"] = cycles.seconds[is_after][: whole_again[0] + 1].sum()
+    return found
+
+
+def _has_figures(file: Upgraded) -> bool:
+    return "model_bytes" in file["ranks"] and bool(file.attrs["complete"])
+
+
+def _first_fault(file: Upgraded) -> float:
+    """Its cycle; infinite if there is none."""
+    return min(file["faults/cycle"][:][file["faults/kind"][:] != b"none"], default=np.inf)
+
+
+def _timed(file: Upgraded, cycles: _Cycles) -> _Cycles:
+    """The whole cycles before the first fault, without those whose times were not yet steady."""
+    numbers = file["cycles/cycle"][:]
+    is_in_range = (numbers >= FIRST_TIMED_CYCLE) & (numbers < _first_fault(file))
+    rows = np.flatnonzero(cycles.is_whole & is_in_range)
+    steady = rows[steady_time.warm_up(cycles.averaging_s[rows]) :]
+    return _Cycles(*(column[steady] for column in cycles))
+
+
+def _speed(timed: _Cycles, model_gb: float) -> dict[str, float]:
+    """The figures of one or more timed cycles."""
+    averaged_gb = np.median(timed.trained) * model_gb
+    averaging_s = steady_time.trimmed_mean(timed.averaging_s)
+    found = {
+        "timed_cycles": len(timed.seconds),
+        "cycle_s": steady_time.trimmed_mean(timed.seconds),
+        "averaging_s": averaging_s,
+        "busiest_link_models": np.median(timed.busiest_bytes) / 1e9 / model_gb,
+        "averaging_gb_per_s_min": averaged_gb / timed.averaging_s.max(),
+        "averaging_gb_per_s_max": averaged_gb / timed.averaging_s.min(),
+    }
+    half_width = steady_time.half_width(timed.averaging_s)
+    if np.isfinite(half_width):
+        found["averaging_interval"] = half_width
+    if half_width <= WIDEST:
+        found["averaging_gb_per_s"] = averaged_gb / averaging_s
     return found
 
 
@@ -105,8 +144,22 @@ def _cycles(file: Upgraded) -> _Cycles:
 
 
 def notes(file: Upgraded) -> list[str]:
-    """A warning if the ranks did not have cores of their own."""
-    return _too_many_threads(file) or _waited_for_core(file)
+    """Warnings if the ranks did not have cores of their own, or there is no headline figure."""
+    return (_too_many_threads(file) or _waited_for_core(file)) + _no_headline(file)
+
+
+def _no_headline(file: Upgraded) -> list[str]:
+    if not _has_figures(file):
+        return []
+    seconds = _timed(file, _cycles(file)).averaging_s
+    half_width = steady_time.half_width(seconds)
+    if half_width <= WIDEST:
+        return []
+    if len(seconds) < steady_time.LEAST:
+        reason = f"it needs {steady_time.LEAST} timed cycles, and the run has {len(seconds)}"
+    else:
+        reason = f"its interval is +-{100 * half_width:.1f} %, and the limit {100 * WIDEST:.0f} %"
+    return [f"there is no headline figure: {reason}. Run more cycles before the first fault"]
 
 
 def _waited_for_core(file: Upgraded) -> list[str]:

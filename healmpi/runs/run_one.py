@@ -41,6 +41,7 @@ from healmpi.ledger import optional_packages
 from healmpi.machine import memory, signals
 from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
+from healmpi.results.steady_time import trimmed_mean
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
 from healmpi.runs.long_evaluation import noting_long_evaluation
@@ -320,7 +321,7 @@ def _baseline(prepared: Prepared, ranks: Ranks) -> dict[str, float]:
     if ranks.size > 1:
         from healmpi.transport.mpi.baseline import allreduce_seconds  # needs mpi4py
 
-        facts["allreduce_s"] = allreduce_seconds(prepared.model_size)
+        facts["allreduce_s"] = trimmed_mean(allreduce_seconds(prepared.model_size))
     return facts
 
 
@@ -334,7 +335,7 @@ def _bare_calls(prepared: Prepared, ranks: Ranks, host: Host) -> dict[str, float
 
     peak = memory.peak_bytes()  # without the buffers of these calls
     seconds = bare_seconds(rounds, prepared.placement.rank_of, prepared.vector_size)
-    return {"bare_s": seconds, "peak_memory_bytes": peak}
+    return {"bare_s": trimmed_mean(seconds), "peak_memory_bytes": peak}
 
 
 def _transport(prepared: Prepared, ranks: Ranks) -> Transport:

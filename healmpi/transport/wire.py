@@ -28,6 +28,7 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.machine import model_buffers
 from healmpi.messages import HEADER_BYTES, KIND_OF, LONGEST_WAY, LOST, Message, message_of
 
 HEADER = struct.Struct("<BBHIiiiIq")
@@ -109,7 +110,7 @@ def announced(buffer: Any) -> list[tuple[int, Message]]:
                     target,
                     cycle,
                     low | high << 16,
-                    np.empty(floats, FLOAT32),
+                    model_buffers.empty(floats),
                     number,
                 )
             ),

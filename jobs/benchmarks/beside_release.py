@@ -10,7 +10,8 @@ Both versions use this Python and its packages, and take turns in going first.
 
 - main: wall time of each version's own jobs/main.sh, until its second results file is written.
 - claim: wall time of `mpirun -n 2 ... suite claim`, as in the README.
-- C: `averaging_s` of class C on two ranks, and the `bare_ratio` of this version.
+- C: `averaging_s` of class C on two ranks, and all figures of this version. With `--rounds 10`,
+  their ranges show how well the class repeats.
 """
 
 from __future__ import annotations
@@ -67,6 +68,13 @@ def class_c(tree: Path, folder: Path) -> Figures:
 MEASUREMENTS = {"main": main_job, "claim": claim, "C": class_c}
 
 
+def print_figures(runs: list[Figures]) -> None:
+    """A run with a wide interval has no headline, so each figure says how many runs have it."""
+    for name in dict.fromkeys(name for run in runs for name in run):
+        values = [run[name] for run in runs if name in run]
+        print(f"C, {name}: {spread(values, 3)} in {len(values)} of {len(runs)} runs")
+
+
 def compare(name: str, earlier: Path, rounds: int) -> Row:
     """Return a row of the table. For class C, print its other figures."""
     found: dict[Path, list[Figures]] = {earlier: [], HERE: []}
@@ -77,8 +85,8 @@ def compare(name: str, earlier: Path, rounds: int) -> Row:
     before, now = ([one["seconds"] for one in found[tree]] for tree in (earlier, HERE))
     ratios = [new / old for new, old in zip(now, before, strict=True)]
     digits = 3 if name == "C" else 1
-    for figure in found[HERE][0] if name == "C" else ():
-        print(f"C, {figure}: {spread([one[figure] for one in found[HERE]], 3)}")
+    if name == "C":
+        print_figures(found[HERE])
     return {
         "": name,
         "earlier, s": spread(before, digits),

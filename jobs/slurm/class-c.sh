@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Class C, for computing centres: HEAL averages 25 million parameters, with one node for each rank.
-# Takes a few minutes. Adapt jobs/site.sh, then from the top folder:
+# Takes a few minutes on a fast network. Adapt jobs/site.sh, then from the top folder:
 #   sbatch jobs/slurm/class-c.sh [--set section.field=value ...]
 #   sbatch --nodes=32 jobs/slurm/class-c.sh
 # Results: out/healmpi-class-c-JOBID/heal-s1.h5, or in DIR=FOLDER. The log ends with the headline
@@ -12,7 +12,7 @@
 #SBATCH --cpus-per-task=1
 #SBATCH --hint=nomultithread
 #SBATCH --exclusive
-#SBATCH --time=00:20:00
+#SBATCH --time=00:40:00
 #SBATCH --signal=B:USR1@120
 #SBATCH --requeue
 #SBATCH --open-mode=append

@@ -32,11 +32,14 @@ FACTS = {
 }
 
 
-def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]:
-    """Three nodes on two ranks, with a fault in cycle 5. The arguments are cycles."""
-    rows = random_run(folder, cycles=len(SECONDS))
+def figures_with(folder, stale=(), without_hub=(), apart=(), times=SECONDS) -> dict[str, float]:
+    """Three nodes on two ranks, with a fault in the third cycle from the end.
+
+    times: the seconds of each cycle. The other arguments are cycles.
+    """
+    rows = random_run(folder, cycles=len(times))
     for of_rank in rows:
-        for row, seconds in zip(of_rank, SECONDS, strict=True):
+        for row, seconds in zip(of_rank, times, strict=True):
             row.seconds[:] = 0
             row.seconds[:, PHASES.index("train")] = seconds / 8  # rank 0 has two nodes
             row.seconds[:, PHASES.index("messaging")] = 3 * seconds / 8
@@ -47,7 +50,7 @@ def figures_with(folder, stale=(), without_hub=(), apart=()) -> dict[str, float]
             row.staleness[:] = row.cycle in stale
             row.is_hub[:] = row.cycle not in without_hub
     groups = [group_row(cycle=cycle, members=(0,)) for cycle in apart]
-    faults = [FaultRow(5, 2, 0, "crash", "start")]
+    faults = [FaultRow(len(times) - 2, 2, 0, "crash", "start")]
     out = write_run(folder / "a.h5", rows, groups, faults, rank_facts=FACTS)
     _, figures = info.conclusion(merge.merge(out, remove_parts=True))
     return {figure.name: figure.value for figure in figures if figure.name in HEADLINE_FIGURES}
@@ -64,6 +67,7 @@ def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
         "healing_s": 10 + 20,
         "allreduce_s": 0.5,
         "allreduce_gb_per_s": 2 * 2 / 0.5,
+        "timed_cycles": 2,
         "cycle_s": 3,
         "averaging_s": 2.25,
         "busiest_link_models": kinds_with_models * 3 / 2,
@@ -72,8 +76,36 @@ def test_only_whole_cycles_give_the_speed_and_end_the_healing(flaw, tmp_path):
         "bare_ratio": 1.8 / 2.25,
         "averaging_gb_per_s_min": 3 * 2 / 3,
         "averaging_gb_per_s_max": 3 * 2 / 1.5,
-        "averaging_gb_per_s": 3 * 2 / 2.25,
     }
+    assert notes_in(tmp_path)[-1].startswith(
+        "there is no headline figure: it needs 20 timed cycles, and the run has 2."
+    )
+
+
+def notes_in(folder) -> list[str]:
+    with h5py.File(folder / "a.h5") as file:
+        return list(file["summary"].attrs.get("notes", ()))
+
+
+def test_the_headline_comes_from_the_cycles_after_the_warm_up(tmp_path):
+    warm_up = [50, 30, 20, 12, 12, 12]
+    figures = figures_with(tmp_path, times=[*warm_up, *[7, 9] * 12, 1, 1, 1])
+    assert figures["timed_cycles"] == 24
+    assert figures["averaging_s"] == 0.75 * 8
+    assert figures["averaging_gb_per_s"] == 3 * 2 / 6
+    # Trimming leaves 16 of 24 times, and each is an eighth off their mean.
+    error = (24 / 23) ** 0.5 / 8 * 24**0.5 / 16
+    assert figures["averaging_interval"] == pytest.approx(2.2 * error)
+    assert not any("headline" in note for note in notes_in(tmp_path))
+
+
+def test_a_headline_with_a_wide_interval_is_not_given(tmp_path):
+    figures = figures_with(tmp_path, times=[50, *[6, 10] * 12, 1, 1, 1])
+    assert figures["averaging_s"] == 0.75 * 8
+    assert "averaging_gb_per_s" not in figures
+    assert notes_in(tmp_path)[-1].startswith(
+        "there is no headline figure: its interval is +-17.2 %, and the limit 10 %."
+    )
 
 
 def test_a_run_that_does_not_heal_has_no_time_to_heal(tmp_path):
@@ -134,6 +166,7 @@ def test_class_c_grows_with_the_ranks(ranks, nodes, hubs):
     assert experiment.config.run.nodes == nodes
     assert experiment.config.elevator.hub_count == hubs
     assert experiment.config.topology.view_size == nodes - 1
+    assert (experiment.config.faults.crash_cycle, experiment.config.run.cycles) == (61, 63)
 
 
 @pytest.mark.parametrize(
@@ -155,11 +188,15 @@ def test_a_wrong_entry_of_per_rank_is_refused(entry, tmp_path):
 
 @pytest.mark.mpi
 def test_class_c_ends_with_its_figures_and_records_the_memory_of_each_rank(tmp_path):
-    small = sets("model.hidden=[10]")
+    small = sets("model.hidden=[10]", "run.cycles=25", "faults.crash_cycle=23")
     done = healmpi_mpi("mpich", 4, "suite", "C", *small, "-o", "C", cwd=tmp_path)
     assert done.code == 0, done.err
     ending = done.out.partition("\nVALID\n")[2].splitlines()
-    assert [line.split()[1] for line in ending] == list(HEADLINE_FIGURES)
+    figures = {name: float(value) for _, name, value, _ in map(str.split, ending)}
+    is_wide = figures["averaging_interval"] > 0.1  # as it may be on a busy machine
+    assert ("note: there is no headline figure" in done.out) == is_wide
+    assert list(figures) == list(HEADLINE_FIGURES)[: -1 if is_wide else None]
+    assert figures["timed_cycles"] in (20, 21)
     assert "FOM healing_cycles 1 cycle" in ending
     with h5py.File(tmp_path / "C/heal-s1.h5") as file:
         assert file["ranks/model_bytes"][0] == 4 * (101 * 10 + 11 * 10)

@@ -14,8 +14,9 @@ from healmpi.algorithms.averaging import (
     note_finite,
     sum_in_order,
 )
+from healmpi.machine import model_buffers
 
-BLOCK_VALUES = 2**17
+BLOCK_VALUES = 2**16
 """A long mean is added, divided and checked in such blocks, which stay in the cache."""
 
 
@@ -44,7 +45,7 @@ class Mean(Average):
         if [*weights] == [1] and not vectors[0].flags.writeable:
             result, is_sound = vectors[0], is_finite(vectors[0])
         else:
-            result = np.empty_like(vectors[0]) if self._out is None else self._out.view()
+            result = model_buffers.empty(len(vectors[0])) if self._out is None else self._out.view()
             is_sound = _write_mean(vectors, weights, result)
             result.setflags(write=False)
         if is_sound:

@@ -13,53 +13,61 @@ from __future__ import annotations
 import itertools
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 import numpy as np
 from mpi4py import MPI
 
+from healmpi.machine import model_buffers
 from healmpi.transport.interface import HubRound
+from healmpi.transport.mpi.hub_groups import slices_of
 
-REPEATS = 5
+REPEATS = 20
 
 
-def allreduce_seconds(floats: int) -> float:
-    """Median time of the slowest rank to sum float32 [floats] over all ranks.
+def allreduce_seconds(floats: int) -> np.ndarray:
+    """Times of the slowest rank to sum float32 [floats] over all ranks: float64 [REPEATS].
 
     Called on all ranks together. The calls end because the ranks have just met.
     """
     world = MPI.COMM_WORLD
-    vector = np.ones(floats, np.float32)
-    total = np.empty_like(vector)
-    world.Allreduce(vector, total)  # opens the connections and maps the memory
-    seconds = np.zeros(REPEATS)
-    for repeat in range(REPEATS):
-        world.Barrier()
-        started = time.perf_counter()
-        world.Allreduce(vector, total)
-        seconds[repeat] = time.perf_counter() - started
-    world.Allreduce(MPI.IN_PLACE, seconds, MPI.MAX)
-    return float(np.median(seconds))
+    vector, total = _ones(floats), _ones(floats)
+    world.Allreduce(vector, total)  # opens the connections
+    return np.array([_timed(world, world.Allreduce, vector, total) for _ in range(REPEATS)])
 
 
-def bare_seconds(rounds: Sequence[HubRound], rank_of: Sequence[int], floats: int) -> float:
-    """Median time of the slowest rank for the bare calls of these rounds.
+def bare_seconds(rounds: Sequence[HubRound], rank_of: Sequence[int], floats: int) -> np.ndarray:
+    """Times of the slowest rank for the bare calls of these rounds: float64 [rounds].
 
     Called on all ranks together. The calls end because the ranks have just met, and each has a
     receive for every send.
     """
     comm = MPI.COMM_WORLD.Dup()
-    calls, seconds = _BareCalls(comm, rank_of, floats), np.zeros(len(rounds))
-    for one in rounds:
-        calls.play(one)  # maps the memory
-    for index, one in enumerate(rounds):
-        comm.Barrier()
-        started = time.perf_counter()
-        calls.play(one)
-        seconds[index] = time.perf_counter() - started
-    comm.Allreduce(MPI.IN_PLACE, seconds, MPI.MAX)
+    calls = _BareCalls(comm, rank_of, floats)
+    seconds = np.zeros(len(rounds))
+    for index, round_ in enumerate(rounds):
+        buffers = calls.buffer_count
+        seconds[index] = _timed(comm, calls.play, round_)
+        if comm.allreduce(calls.buffer_count > buffers, MPI.LOR):
+            seconds[index] = _timed(comm, calls.play, round_)  # without creating buffers
     comm.Free()
-    return float(np.median(seconds))
+    return seconds
+
+
+def _timed(comm: MPI.Intracomm, work: Callable[..., None], *arguments: Any) -> float:
+    """Time of the slowest rank for work that all begin together."""
+    comm.Barrier()
+    started = time.perf_counter()
+    work(*arguments)
+    return comm.allreduce(time.perf_counter() - started, MPI.MAX)
+
+
+def _ones(floats: int) -> np.ndarray:
+    """A vector in the same kind of memory as the models of the run."""
+    vector = model_buffers.empty(floats)
+    vector.fill(1)
+    return vector
 
 
 class _BareCalls:
@@ -68,9 +76,13 @@ class _BareCalls:
     def __init__(self, comm: MPI.Intracomm, rank_of: Sequence[int], floats: int):
         self._comm, self._rank, self._rank_of = comm, comm.Get_rank(), rank_of
         self._floats = floats
-        self._trained = defaultdict[int, np.ndarray](self._new)  # by node
+        self._trained = defaultdict[int, np.ndarray](lambda: _ones(floats))  # by node
         self._buffers: list[np.ndarray] = []
         self._open: list[MPI.Request] = []
+
+    @property
+    def buffer_count(self) -> int:
+        return len(self._trained) + len(self._buffers)
 
     def play(self, round_: HubRound) -> None:
         """Make the calls of a round. They follow each other as in the run."""
@@ -111,8 +123,8 @@ class _BareCalls:
         if len(hubs) == 1:
             return sums[hubs[0]]
         ranks = sorted({self._rank_of[hub] for hub in hubs})
-        bounds = [index * self._floats // len(ranks) for index in range(len(ranks) + 1)]
-        slices = dict(zip(ranks, itertools.starmap(slice, itertools.pairwise(bounds)), strict=True))
+        bounds = slices_of(self._floats, len(ranks))
+        slices = dict(zip(ranks, itertools.starmap(slice, bounds), strict=True))
         mine = slices.pop(self._rank)
         length = mine.stop - mine.start
         spaces = (
@@ -137,13 +149,10 @@ class _BareCalls:
         self._wait()
         return total
 
-    def _new(self) -> np.ndarray:
-        return np.ones(self._floats, np.float32)
-
     def _unused_buffers(self) -> Iterator[np.ndarray]:
         for index in itertools.count():
             if index == len(self._buffers):
-                self._buffers.append(self._new())
+                self._buffers.append(_ones(self._floats))
             yield self._buffers[index]
 
     def _send(self, vector: np.ndarray | None, rank: int) -> None:

@@ -30,7 +30,8 @@ from dataclasses import dataclass, field
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.algorithms.averaging import BLOCK
+from healmpi.algorithms.averaging import BLOCK, MOST_AT_ONCE
+from healmpi.machine import model_buffers
 from healmpi.transport.backoff import Backoff
 from healmpi.transport.hub_groups import GuardedAverage, Reduction, Stage
 from healmpi.transport.interface import Facts
@@ -104,9 +105,9 @@ class MpiGroupBackend:
 
     def prepare(self, reduction: Reduction, size: int) -> None:
         ranks = len(reduction.ranks)
-        unit = BLOCK if self._average.measures else 1  # the sum of a block is computed on one rank
-        bounds = [min(size, index * -(-size // unit) // ranks * unit) for index in range(ranks + 1)]
-        slices = list(itertools.pairwise(bounds)) if self._sliced else [(0, size)] * ranks
+        slices = (
+            slices_of(size, ranks, self._average.measures) if self._sliced else [(0, size)] * ranks
+        )
         comm = self._communicator(reduction) if ranks > 1 else None
         reduction.handle = _Collectives(comm, size, slices)
 
@@ -158,7 +159,7 @@ class MpiGroupBackend:
         place = reduction.ranks.index(self._rank)
         low, high = (bound + place * self._extra for bound in collectives.slices[place])
         checksums = self._extra * len(reduction.ranks)
-        collectives.result = np.empty(collectives.size + checksums, np.float32)
+        collectives.result = model_buffers.empty(collectives.size + checksums)
         return collectives.result[low:high]
 
     def _average_received(self, reduction: Reduction, out: np.ndarray | None) -> np.ndarray | None:
@@ -281,7 +282,7 @@ class MpiGroupBackend:
         collectives.own = [vector[slice(*collectives.slices[place])] for vector in vectors]
         receive_counts = [count * lengths[place] for count in reduction.members_at]
         send_counts[place] = receive_counts[place] = 0
-        collectives.received = np.empty(sum(receive_counts), np.float32)
+        collectives.received = model_buffers.empty(sum(receive_counts))
         collectives.buffers += [send, collectives.received]
         collectives.requests.append(
             collectives.comm.Ialltoallv(
@@ -351,6 +352,19 @@ class MpiGroupBackend:
     def _free(self, comm: MPI.Intracomm) -> None:
         comm.Free()
         self._facts.add("communicators_freed")
+
+
+def slices_of(size: int, ranks: int, in_blocks: bool = False) -> list[tuple[int, int]]:
+    """The part of the vectors that each rank averages, (from, to).
+
+    in_blocks: whether the rule adds up blocks, each of which must then be on one rank
+    """
+    unit = model_buffers.LINE_FLOATS if size > MOST_AT_ONCE else 1
+    if in_blocks:
+        unit = BLOCK
+    units = -(-size // unit)
+    bounds = [min(size, index * units // ranks * unit) for index in range(ranks + 1)]
+    return list(itertools.pairwise(bounds))
 
 
 def _offsets(counts: list[int]) -> list[int]:

@@ -20,7 +20,7 @@ NODES, HUBS, FLOATS = 9, 4, 1001
 
 ranks = Ranks(*mpi.place(), mpi)
 options = ["model.hidden=[10]", f"run.nodes={NODES}", f"elevator.hub_count={HUBS}"]
-options += ["topology.view_size=8", "data.samples=900"]
+options += ["topology.view_size=8", "data.samples=900", "run.cycles=9", "faults.crash_cycle=7"]
 run = simulate_config(suite_file.load("C", options).experiments[0].config, ranks=ranks)
 rounds = run.host.end_of_cycle.hub_rounds.timed(ranks.allgather)
 assert len(rounds) == 5, "cycles 2 to 6"
