@@ -9,7 +9,7 @@ from typing import Any
 
 from healmpi.config.configuration import Config
 from healmpi.datasets import corrections
-from healmpi.results.schema import UNRECORDED
+from healmpi.results.schema import MEMORY_FORMAT, UNRECORDED
 from healmpi.runs import computation, stored_reading
 from healmpi.runs.preparation import Prepared, without_clock
 from healmpi.settings import UsageError
@@ -37,4 +37,6 @@ def prepared(
     if why := "; ".join(changes) or stored_reading.difference(provenance, run.data):
         allowed = f"its data are now read differently ({why}); {way_out}"
         raise UsageError("OUT.h5", str(results), allowed)
+    if run.learner is not None:
+        run.learner.keep_memory_format(provenance.get(MEMORY_FORMAT, ""))
     return run

@@ -38,6 +38,7 @@ class Model:
     - Settings: its options
     - needs_images: whether it accepts only images of 28 x 28 pixels
     - reads_tokens: whether its inputs are tokens, int64 [batch, positions]
+    - may_convolve: whether it may have convolutions of torch, which gain from channels last
     - cost: computation per sample, in arbitrary units
     - sized_by: the options that make it smaller, in parentheses, for messages
     - start: file with the initial weights of all networks of the run, including those of newcomers;
@@ -49,6 +50,7 @@ class Model:
     Settings: ClassVar[type[Section]] = NoSettings
     needs_images: ClassVar[bool] = False
     reads_tokens: ClassVar[bool] = False
+    may_convolve: ClassVar[bool] = False
     cost: ClassVar[float] = 2.0
     sized_by: ClassVar[str] = ""
 
@@ -150,6 +152,7 @@ class CustomModel(Model):
     shipped tasks also recognise a final softmax or sigmoid; a custom loss gets the outputs as they are.
     """
 
+    may_convolve: ClassVar[bool] = True
     cost: ClassVar[float] = 12.0
 
     def __init__(self, factory: str, function: Callable[..., Any], settings: Section | None = None):

@@ -21,14 +21,15 @@ def isolated() -> Iterator[None]:
 
     Generators of GPUs are not restored.
     """
-    kept = _states()
+    kept = states()
     try:
         yield
     finally:
-        _restore(kept)
+        restore(kept)
 
 
-def _states() -> tuple[Any, Any, Any]:
+def states() -> tuple[Any, Any, Any]:
+    """The states of the three generators, for `restore`."""
     torch = sys.modules.get("torch")  # if it is not loaded, nobody uses its generator
     return (
         np.random.get_state(),
@@ -37,11 +38,11 @@ def _states() -> tuple[Any, Any, Any]:
     )
 
 
-def _restore(states: tuple[Any, Any, Any]) -> None:
-    np.random.set_state(states[0])
-    random.setstate(states[1])
-    if states[2] is not None:
-        sys.modules["torch"].default_generator.set_state(states[2])
+def restore(kept: tuple[Any, Any, Any]) -> None:
+    np.random.set_state(kept[0])
+    random.setstate(kept[1])
+    if kept[2] is not None:
+        sys.modules["torch"].default_generator.set_state(kept[2])
 
 
 class Apart(AbstractContextManager[None]):
@@ -52,13 +53,13 @@ class Apart(AbstractContextManager[None]):
         self._outside: Any = None
 
     def __enter__(self) -> None:
-        self._outside = _states()
+        self._outside = states()
         if self._inside is not None:
-            _restore(self._inside)
+            restore(self._inside)
 
     def __exit__(self, *error: object) -> None:
-        self._inside = _states()
-        _restore(self._outside)
+        self._inside = states()
+        restore(self._outside)
 
 
 FIRST_SEED = 67280421310721

@@ -26,6 +26,7 @@ empty. Some details:
 Besides those in docs/results.md, `provenance` can have these attributes:
 
     learner                       the learner that ran
+    memory_format                 see MEMORY_FORMAT
     topology, rule, average, data, partition, task, model
                                   custom code, with its file in NAME_file and NAME_sha256. The same
                                   endings record the files of `samples`, a `pretrained` model, an
@@ -116,6 +117,9 @@ last correction.
 
 EDITED = "edited_files"
 """Attribute of `provenance` that records the use of `run.edited_files`."""
+
+MEMORY_FORMAT = "memory_format"
+"""Attribute of `provenance`: 'channels-last' or 'contiguous', which a file without it had."""
 
 CORRECTED_IN = "corrected_in"
 """Attribute of `provenance`: the first value of `computation` that computes the run in this way."""

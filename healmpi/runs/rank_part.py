@@ -27,7 +27,7 @@ from healmpi.results.caveats import HANDICAPS, NEWCOMER_IDS, NEWCOMER_START
 from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import as_index
-from healmpi.results.schema import CORRECTED_IN, PRIVACY_PLAN, SUITE
+from healmpi.results.schema import CORRECTED_IN, MEMORY_FORMAT, PRIVACY_PLAN, SUITE
 from healmpi.results.writer import Partition, PartWriter
 from healmpi.runs import computation
 from healmpi.runs.preparation import Prepared
@@ -131,6 +131,7 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
     )
     if prepared.learner is not None:
         facts["learner"] = prepared.learner.kind
+        facts[MEMORY_FORMAT] = prepared.learner.memory_format
     if prepared.learner is not None and prepared.learner.noise:
         facts[PRIVACY_PLAN] = _privacy_plan(prepared, prepared.learner)
     if prepared.learner is not None and config.chosen.choices["rule"].own:

@@ -37,15 +37,18 @@ from healmpi.engine.joint_end_of_cycle import JointEndOfCycle
 from healmpi.engine.recorder import Sink
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks
+from healmpi.learning.learners.learner import Learner
 from healmpi.ledger import optional_packages
 from healmpi.machine import memory, signals
 from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
+from healmpi.results.schema import MEMORY_FORMAT
 from healmpi.results.steady_time import trimmed_mean
 from healmpi.results.writer import PartWriter
 from healmpi.runs import conversion, rank_part, trackers
 from healmpi.runs.long_evaluation import noting_long_evaluation
 from healmpi.runs.options import Options
+from healmpi.runs.output_path import contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare, say_data
 from healmpi.runs.real_time_run import RealTimeRun
@@ -173,6 +176,8 @@ def _execute(
 ) -> Path | None:
     config, folder = prepared.config, out.folder
     plan, saved = out.plan(prepared, ranks, options)
+    if plan.index is not None and prepared.learner is not None:
+        _keep_memory_format(prepared.learner, ranks, out)
     ledger = _ledger(prepared, ranks, folder, options) if config.chosen.has_ledger else None
     # A run whose ranks are killed on purpose cannot be saved.
     if options.limits.is_resumable and not config.faults.real:
@@ -228,6 +233,17 @@ def _ledger(prepared: Prepared, ranks: Ranks, folder: PartsFolder, options: Opti
     from healmpi.runs.ledger_run import LedgerRun
 
     return LedgerRun(prepared, ranks, folder, options.force)
+
+
+def _keep_memory_format(learner: Learner, ranks: Ranks, out: OutputPath) -> None:
+    """With an edited network or another torch, the trial may choose otherwise than at the start."""
+    stored = ranks.of_first(
+        lambda: contents.provenance(out.look(verify=False), out.folder).get(MEMORY_FORMAT, "")
+    )
+    learner.keep_memory_format(stored)
+    if stored not in ("", learner.memory_format) and ranks.rank == 0:
+        before = f"the run began with {stored} images, with which its network fails now"
+        note(f"{before}: the last bits may differ from those of an uninterrupted run")
 
 
 def _capability(ranks: Ranks, index: Index | None) -> str:

@@ -96,6 +96,11 @@ def _has_optimizer_state(run: Run) -> bool:
     return run.chosen.task.has_optimizer or not is_plain
 
 
+def _may_use_channels_last(run: Run) -> bool:
+    is_serial = run["learner.kind"] != "vmap" and run["privacy.unit"] != "sample"
+    return is_serial and run["learner.device"] == "cpu" and run.chosen.model.may_convolve
+
+
 def _has_crashes(run: Run) -> bool:
     return bool(Crash.short(run.sections["faults"]))
 
@@ -145,6 +150,9 @@ def _is_planned(*kinds: str) -> Callable[[Run], bool]:
 SHIPPED_OPTIMIZER = Fact(
     "tasks without an optimizer of their own", lambda run: not run.chosen.task.has_optimizer
 )
+CHANNELS_LAST = Fact(
+    "'cnn', 'resnet20' and custom models on a CPU, without 'vmap' or DP-SGD", _may_use_channels_last
+)
 CHURN = Fact("runs with churn", _is_planned(Churn.name))
 CRASHES = Fact(
     "runs with faults.crash_fraction, crash_nodes, crash_hubs, crash_best_connected or crash_mtbf_s",
@@ -187,6 +195,7 @@ def _of_learning() -> dict[str, Needs]:
         "learner.final_share": (OneOf("learner.schedule", ("cosine", "linear")),),
         "learner.local_epochs": (without("learner.local_steps"),),
         "learner.optimizer_state": (Fact("optimizers other than plain SGD", _has_optimizer_state),),
+        "learner.memory_format": (CHANNELS_LAST,),
     }
 
 

@@ -19,6 +19,7 @@ from healmpi.datasets.data import Dataset
 from healmpi.datasets.lazy_rows import LazyRows
 from healmpi.datasets.targets import IGNORED
 from healmpi.learning import share
+from healmpi.learning.learners.options import CONTIGUOUS, LearnerSettings
 from healmpi.learning.local_names import local_names
 from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
 from healmpi.learning.privacy.accounting import Spending, noise_for_all, sampling_rate
@@ -28,7 +29,6 @@ from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
 from healmpi.plugins import global_generators
 
 if TYPE_CHECKING:
-    from healmpi.learning.learners.options import LearnerSettings
     from healmpi.learning.model import Model
 
 EVALUATION_BATCH = 1000
@@ -163,6 +163,7 @@ class Learner:
     - model_hashes: hashes that must be the same on every rank, keyed by their name in error
       messages
     - kind: 'serial', 'batched' or 'vmap'
+    - memory_format: that of the images which the network gets, CONTIGUOUS or CHANNELS_LAST
     - remark: a sentence for the user about `kind` or the model's input; '' if there is none
     - own_tests: for each hosted node, indices of the test samples of its owners; None: unknown
     - privacy: the section `privacy`
@@ -176,6 +177,7 @@ class Learner:
     buffers: int = 0
     places: dict[str, tuple[int, int, tuple[int, ...]]]
     model_hashes: Mapping[str, str]
+    memory_format: str = CONTIGUOUS
     remark: str = ""
     own_tests: Mapping[int, np.ndarray] | None = None
     _updates: PrivateUpdates | None = None
@@ -220,6 +222,11 @@ class Learner:
         is_same = self._given_data is self.dataset
         self.dataset = share.with_only(self.dataset, rows)
         self._given_data = self.dataset if is_same else share.with_only(self._given_data, rows)
+
+    def keep_memory_format(self, stored: str) -> None:
+        """Go on in the format with which a run has begun, unless the network fails with it now."""
+        if stored == CONTIGUOUS:
+            self.memory_format = CONTIGUOUS
 
     def samples_of(self, node: int) -> int:
         """Number of the node's training samples."""

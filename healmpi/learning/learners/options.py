@@ -20,6 +20,9 @@ REPLACED_BY_TASK = ("optimizer", "learning_rate", "momentum", "weight_decay", "w
 AUTOMATIC = -1.0
 """The learning rate or weight decay that stands for a fitting one."""
 
+CONTIGUOUS, CHANNELS_LAST = "contiguous", "channels-last"
+"""The memory formats of images."""
+
 USUAL_RATE, ADAMW_DECAY = 0.001, 0.01
 """The defaults of torch's optimizers. Those other than AdamW have no weight decay."""
 
@@ -118,6 +121,18 @@ class LearnerSettings(Section):
                 "mixed precision, as chosen by torch.autocast; slower on CPUs without instructions "
                 "for it"
             ),
+        },
+    )
+    memory_format: str = option(
+        "auto",
+        "How batches of images lie in memory. It changes the last bits of results.",
+        choices=("auto", CONTIGUOUS),
+        meanings={
+            "auto": (
+                "channels last, which is faster, for convolutional networks that compute the same "
+                "with it in a trial"
+            ),
+            CONTIGUOUS: "torch's usual format",
         },
     )
     device: str = option(

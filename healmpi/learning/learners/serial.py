@@ -30,6 +30,7 @@ from healmpi.datasets.targets import IGNORED
 from healmpi.learning import cross_entropy, wide_perceptron
 from healmpi.learning.convolutions import WithoutAutograd
 from healmpi.learning.learners import (
+    channels_last,
     device,
     ignored_targets,
     model_checks,
@@ -38,6 +39,7 @@ from healmpi.learning.learners import (
     task_checks,
     whole_test_set,
 )
+from healmpi.learning.learners.channels_last import Network
 from healmpi.learning.learners.learner import (
     Assignment,
     Evaluation,
@@ -49,13 +51,14 @@ from healmpi.learning.learners.learner import (
     evaluation_batch,
     run_to_end,
 )
-from healmpi.learning.learners.options import LearnerSettings
+from healmpi.learning.learners.options import CHANNELS_LAST, CONTIGUOUS, LearnerSettings
 from healmpi.learning.learners.rule_steps import GradientByRule
 from healmpi.learning.learners.text_inputs import Inputs, check_lazy_tokens
 from healmpi.learning.model import CustomModel
 from healmpi.learning.models.flat import FlatModel
 from healmpi.learning.models.mlp import Mlp
 from healmpi.learning.poisoning import poisoned
+from healmpi.learning.privacy.options import SAMPLE
 from healmpi.learning.task import Task, in_float64, means_of, measured
 from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
@@ -171,6 +174,10 @@ class SerialLearner(Learner):
         is_wide = type(model) is Mlp and self.size >= wide_perceptron.LEAST_PARAMETERS
         if is_wide and self.task.is_classification and is_plain and not self._has_ignored:
             self._gradient_of = functools.partial(wide_perceptron.backward, module)
+        self._channels_last = channels_last.ChannelsLast(self.flat)
+        if self._suits_channels_last(given.sizes):
+            self.memory_format = CHANNELS_LAST
+            self.model_hashes |= {"the memory format that suits it": CHANNELS_LAST}
 
     def keep_share(self) -> None:
         super().keep_share()
@@ -228,6 +235,23 @@ class SerialLearner(Learner):
         self.flat.module.train()
         global_generators.seed_all(1, self._device.type == "cuda")
         self._by_autograd(*self._tensors(*trial_samples(data, count)))
+
+    def _suits_channels_last(self, sizes: Mapping[int, int]) -> bool:
+        """Whether the network is faster with channels last, and works. All ranks find the same."""
+        settings, data = self._settings, self.dataset
+        # vmap and the hooks of DP-SGD have their own ways through a convolution.
+        is_plain = self.kind == "serial" and self.privacy.unit != SAMPLE
+        is_allowed = settings.memory_format != CONTIGUOUS and settings.device == "cpu"
+        if not (is_plain and is_allowed and self._model.may_convolve):
+            return False
+        if not channels_last.gains(self.flat.module, data.input_shape):
+            return False
+        if not self._custom:
+            return True
+        batches = model_checks.batches(sizes, settings.batch_size, settings.local_steps)
+        counts = {batch.size for batch in batches}
+        flat = FlatModel(self._build(streams.whole(self._seed, "init common")), self._unused)
+        return channels_last.works(flat, self._tensors(*trial_samples(data, max(counts))).x, counts)
 
     def _find_logits(self, sizes: Mapping[int, int]) -> probabilities.Logits:
         """Try whether a custom network returns probabilities. All ranks find the same."""
@@ -392,9 +416,14 @@ class SerialLearner(Learner):
 
     def _by_autograd(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
         """Compute the gradient of a batch. Returns its loss."""
+        if self.memory_format == CHANNELS_LAST:
+            return self._channels_last.attempt(functools.partial(self._backward, x, y))
+        return self._backward(x, y, self.flat.module)
+
+    def _backward(self, x: torch.Tensor, y: torch.Tensor, network: Network) -> torch.Tensor:
         self.flat.gradient.zero_()
         with device.repeatable(self._device):
-            outputs = self.task.predictions(self._outputs_to_train(x))
+            outputs = self.task.predictions(self._outputs_to_train(x, network))
             loss = (
                 ignored_targets.loss(self.task, outputs, y)
                 if self._has_ignored
@@ -403,7 +432,7 @@ class SerialLearner(Learner):
             loss.backward()
         return loss.detach()
 
-    def _outputs_to_train(self, x: torch.Tensor, network: Callable[..., Any] | None = None) -> Any:
+    def _outputs_to_train(self, x: torch.Tensor, network: Network | None = None) -> Any:
         """The outputs of a batch in training, in float32 whatever the precision is.
 
         - network: what to call instead of the module
@@ -609,10 +638,15 @@ class SerialLearner(Learner):
 
     def _outputs(self, x: torch.Tensor) -> torch.Tensor:
         if self._custom:
-            # The module may change its input, which the next model needs, too.
-            return self.logits.in_evaluation(self.flat.module(x.clone()))
-        parts = [self.flat.module(part) for part in x.split(FORWARD_BATCH)]
+            return self.logits.in_evaluation(self._forward(x))
+        parts = [self._forward(part) for part in x.split(FORWARD_BATCH)]
         return parts[0] if len(parts) == 1 else torch.cat(parts)
+
+    def _forward(self, x: torch.Tensor) -> Any:
+        if self.memory_format == CHANNELS_LAST:
+            return self._channels_last.attempt(lambda network: network(x))
+        # A custom module may change its input, which the next model needs, too.
+        return self.flat.module(x.clone() if self._custom else x)
 
 
 def _evaluation(task: Task, means: Mapping[str, np.ndarray]) -> Evaluation:

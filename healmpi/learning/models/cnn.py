@@ -20,6 +20,7 @@ class Cnn(Model):
     """3 x 3 convolutions, each with max pooling, down to 4 x 4 pixels; then two linear layers."""
 
     name: ClassVar[str] = "cnn"
+    may_convolve: ClassVar[bool] = True
     cost: ClassVar[float] = 150.0
 
     def sizes(self, input_shape: tuple[int, ...], classes: int) -> tuple[int, int]:

@@ -100,6 +100,11 @@ class FlatModel:
         """The module's parameters that are trained, in the order of `vector`."""
         return list(self._trainable.values())
 
+    @property
+    def unused(self) -> list[nn.Parameter]:
+        """The parameters in `vector` that are not trained."""
+        return [parameter for _, parameter in self._unused]
+
     def statistics(self) -> list[str]:
         """The names of the buffers and frozen parameters that the module changes in training."""
         frozen = [name for name, parameter in self._unused if not parameter.requires_grad]

@@ -40,6 +40,7 @@ class Resnet20(Model):
         )
 
     name: ClassVar[str] = "resnet20"
+    may_convolve: ClassVar[bool] = True
     cost: ClassVar[float] = 700.0
     settings: Settings
 
