@@ -22,11 +22,10 @@ from typing import Any
 import numpy as np
 from mpi4py import MPI
 
+from healmpi.machine.model_buffers import PAGE_BYTES
 from healmpi.settings import UsageError
 
 # Memory.
-
-PAGE_BYTES = 4096
 
 
 def word(size: int) -> np.dtype:

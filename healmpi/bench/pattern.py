@@ -26,7 +26,8 @@ from healmpi.messages import (
 )
 from healmpi.node import NEVER, Action, EnterGroup, GroupAveraged
 from healmpi.settings import UsageError
-from healmpi.transport.interface import TickEnd, Transport, rank_of_nodes
+from healmpi.transport.interface import TickEnd, Transport
+from healmpi.transport.placement import placed
 
 FIRST_LINE = "# healmpi-pattern 1, nodes: "
 COLUMNS = "cycle,tick,kind,source,target,bytes,group,members"
@@ -161,7 +162,7 @@ def read_share(path: Path, rank: int, ranks: int) -> tuple[int, Iterator[Row | N
     least one rank, and an error names the first bad line of the file.
     """
     nodes, every = read(path)
-    others = {str(node) for node, at in enumerate(rank_of_nodes(nodes, ranks)) if at != rank}
+    others = {str(node) for node, at in enumerate(placed(nodes, ranks).rank_of) if at != rank}
 
     def rows() -> Iterator[Row | None]:
         try:
@@ -274,7 +275,7 @@ class Player:
     """
 
     def __init__(self, nodes: int, rows: Iterable[Row | None], rank: int, ranks: int):
-        self._rank, self._rank_of = rank, rank_of_nodes(nodes, ranks)
+        self._rank, self._rank_of = rank, placed(nodes, ranks).rank_of
         self.counts, self.crossing, self.moved = Counter[str](), Counter[str](), Counter[str]()
         self.cycles: dict[int, int] = {}
         self.groups: set[int] = set()

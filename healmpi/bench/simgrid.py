@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from healmpi.bench.pattern import AVERAGED, Row
 from healmpi.messages import HEADER_BYTES
-from healmpi.transport.interface import rank_of_nodes
+from healmpi.transport.placement import placed
 
 MOST_REPORTING = 32
 """Up to this number of ranks, all report to each other to close a tick. More use a consensus."""
@@ -63,7 +63,7 @@ class Trace:
         message_s: float = 0.0,
         collective: bool = False,
     ):
-        self.ranks, self._rank_of = ranks, rank_of_nodes(nodes, ranks)
+        self.ranks, self._rank_of = ranks, placed(nodes, ranks).rank_of
         self._hosted = Counter(self._rank_of)
         self._training_s, self._message_s, self._collective = training_s, message_s, collective
 

@@ -17,6 +17,8 @@ from statistics import NormalDist
 
 import numpy as np
 
+from healmpi.results.steady_time import variance_factor
+
 CONFIDENCE = 0.95
 
 LEAST = 6
@@ -57,7 +59,7 @@ def interval(values: Sequence[float] | np.ndarray) -> tuple[float, float]:
     """
     if len(values) < LEAST:
         return math.nan, math.nan
-    counted = int(len(values) / max(1.0, _variance_factor(np.asarray(values))))
+    counted = int(len(values) / variance_factor(_ranks(np.asarray(values))))
     outside = max(0, _outer(counted)) * len(values) // max(1, counted)
     ordered = np.sort(values)
     return float(ordered[outside]), float(ordered[len(ordered) - 1 - outside])
@@ -80,7 +82,8 @@ def p_greater(ones: np.ndarray, others: np.ndarray) -> float:
     """
     n = len(ones)
     above = float(_ranks(np.concatenate([ones, others]))[:n].sum()) - n * (n + 1) / 2
-    return _p(above, n, len(others), max(1.0, _variance_factor(ones), _variance_factor(others)))
+    factor = max(variance_factor(_ranks(ones)), variance_factor(_ranks(others)))
+    return _p(above, n, len(others), factor)
 
 
 def least_p(n: int, m: int) -> float:
@@ -106,20 +109,6 @@ def _ranks(values: np.ndarray) -> np.ndarray:
     _, where, counts = np.unique(values, return_inverse=True, return_counts=True)
     ends = np.cumsum(counts)
     return (ends - (counts - 1) / 2)[where]
-
-
-def _variance_factor(values: np.ndarray) -> float:
-    """Return (1 + r) / (1 - r), by which correlated neighbours increase the variance.
-
-    r is their rank correlation.
-    """
-    ranks = _ranks(values)
-    ranks -= ranks.mean()
-    whole = float(ranks @ ranks)
-    if whole == 0:
-        return 1.0
-    correlation = min(0.95, float(ranks[1:] @ ranks[:-1]) / whole)
-    return (1 + correlation) / (1 - correlation)
 
 
 def holm(probabilities: Sequence[float], level: float = 1 - CONFIDENCE) -> list[bool]:

@@ -393,8 +393,3 @@ def blocks(nodes: int, ranks: int) -> list[range]:
     size, larger = divmod(nodes, ranks)
     starts = [rank * size + min(rank, larger) for rank in range(ranks + 1)]
     return [range(starts[rank], starts[rank + 1]) for rank in range(ranks)]
-
-
-def rank_of_nodes(nodes: int, ranks: int) -> list[int]:
-    """The rank of each node."""
-    return [rank for rank, block in enumerate(blocks(nodes, ranks)) for _ in block]

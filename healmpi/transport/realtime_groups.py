@@ -64,9 +64,8 @@ def averaged(
         weight if is_finite(vector) else 0
         for weight, vector in zip(group.weights, vectors, strict=True)
     ]
-    return average(vectors, weights), sum(
-        weight != counted for weight, counted in zip(group.weights, weights, strict=True)
-    )
+    refused = weights.count(0) - group.weights.count(0)
+    return average(vectors, weights), refused
 
 
 class RealTimeGroups:
@@ -124,10 +123,9 @@ class RealTimeGroups:
             group, [one.entered[member][1] for member in group.members], self._average
         )
         one.ready = max(tick for tick, _ in one.entered.values()) + self._cost(group)
+        seconds = time.perf_counter() - started
         for member in one.waiting:
-            self.seconds_of[member] = self.seconds_of.get(member, 0.0) + (
-                time.perf_counter() - started
-            ) / len(one.waiting)
+            self.seconds_of[member] = self.seconds_of.get(member, 0.0) + seconds / len(one.waiting)
 
     def absent(self, node: int, group: Commitment) -> None:
         """A node of this rank has crashed before it entered.

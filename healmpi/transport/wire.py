@@ -98,27 +98,16 @@ def announces(buffer: Any) -> bool:
 def announced(buffer: Any) -> list[tuple[int, Message]]:
     """Decode a buffer that `announce` wrote into pairs of due tick and message.
 
-    Each message has a new array, into which its vector must be received.
+    Each message has an array of its own, into which its vector must be received.
     """
-    return [
-        (
-            (low | high << 16) + way + (form >> 3 << 32),
-            message_of(
-                (
-                    KIND_OF.get(kind, kind),
-                    source,
-                    target,
-                    cycle,
-                    low | high << 16,
-                    model_buffers.empty(floats),
-                    number,
-                )
-            ),
-        )
-        for kind, form, low, high, source, target, cycle, way, number, floats in ANNOUNCEMENT.iter_unpack(
-            buffer
-        )
-    ]
+    found = []
+    for fields in ANNOUNCEMENT.iter_unpack(buffer):
+        kind, form, low, high, source, target, cycle, way, number, floats = fields
+        tick = low | high << 16
+        vector = model_buffers.empty(floats)
+        message = message_of((KIND_OF.get(kind, kind), source, target, cycle, tick, vector, number))
+        found.append((tick + way + (form >> 3 << 32), message))
+    return found
 
 
 def encode(message: Message, due: int) -> bytes:

@@ -211,14 +211,9 @@ def _bucketing(rule: Robust, models: np.ndarray, bad: int) -> np.ndarray:
     )
 
 
-Before = Callable[[Robust, np.ndarray, int], np.ndarray]
-"""A step before an average.
-
-Arguments: the rule, models float32 [m, size], f. Returns float32 [any, size].
-"""
-
-BEFORE: dict[str, Before] = {
+BEFORE: dict[str, Callable[[Robust, np.ndarray, int], np.ndarray]] = {
     NOTHING: lambda rule, models, bad: models,
     NNM: _nnm,
     BUCKETING: _bucketing,
 }
+"""The steps before an average: the rule, models float32 [m, size] and f -> float32 [any, size]."""

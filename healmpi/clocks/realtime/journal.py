@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from healmpi.files.nesting import parse_json
-from healmpi.messages import KIND_OF, Message, named
+from healmpi.messages import KIND_OF, named
 from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step
 from healmpi.node.pace import Pace
 
@@ -120,13 +120,10 @@ class Journal:
             self.put(Code.RECEIVED, node, event.tick, more)
         elif isinstance(event, CycleStarted):
             self.put(Code.BEGUN, node, event.tick, (event.cycle, int(event.learn)))
-        elif isinstance(event, GroupAveraged | GroupAbandoned):
-            self.put(
-                Code.AVERAGED if isinstance(event, GroupAveraged) else Code.ABANDONED,
-                node,
-                event.tick,
-                (event.epoch,),
-            )
+        elif isinstance(event, GroupAveraged):
+            self.put(Code.AVERAGED, node, event.tick, (event.epoch,))
+        elif isinstance(event, GroupAbandoned):
+            self.put(Code.ABANDONED, node, event.tick, (event.epoch,))
         else:
             self.put(Code.TRAINED, node, event.tick)
 
@@ -239,14 +236,3 @@ def kinds_in(folder: Path) -> dict[int, str]:
         return {int(number): name for number, name in kinds.items()}
     except ValueError, LookupError, TypeError, AttributeError:
         raise OSError(f"{folder / 'head.json'} is damaged") from None
-
-
-def fits(message: Message, source: int, cycle: int, tick: int, kind: int, number: int) -> bool:
-    """Whether a message matches these values from a journal entry."""
-    return (message.source, message.cycle, message.tick, message.kind, message.number) == (
-        source,
-        cycle,
-        tick,
-        kind,
-        number,
-    )

@@ -8,6 +8,7 @@ averages are computed anew, so if all models match bit by bit, every average of 
 
 from __future__ import annotations
 
+import operator
 import zlib
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,7 +18,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, fits, pace_of
+from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, pace_of
 from healmpi.config.configuration import Config
 from healmpi.engine.population import Population
 from healmpi.faults.kinds import ASK, STATE
@@ -40,6 +41,8 @@ from healmpi.transport.realtime_groups import averaged
 
 MOST_KEPT = 1000
 """Number of unreceived messages that are kept for each pair of nodes. Older ones count as lost."""
+
+_as_listed = operator.attrgetter("source", "cycle", "tick", "kind", "number")
 
 
 @dataclass(slots=True)
@@ -137,13 +140,10 @@ class Replay:
             assert model is not None and self._learner is not None
             model = self._learner.completed(self._learner.whole(node, model))
             self.findings.models[more[0], node] = zlib.crc32(model.data)
+        elif code is Code.BEGUN:
+            return self._pass_event(node, CycleStarted(tick, more[0], bool(more[1])))
         else:
-            return self._pass_event(
-                node,
-                CycleStarted(tick, more[0], bool(more[1]))
-                if code is Code.BEGUN
-                else GroupAbandoned(tick, more[0]),
-            )
+            return self._pass_event(node, GroupAbandoned(tick, more[0]))
         return True
 
     def _pass_event(self, node: int, event: Event) -> bool:
@@ -173,15 +173,9 @@ class Replay:
         for place in range(0, len(more), OF_MESSAGE):
             source, cycle, tick, kind, number = more[place : place + OF_MESSAGE]
             kept = self._sent[source, self._ids.id_at(node)]
-            one = next(
-                (
-                    one
-                    for one in kept
-                    if id(one) not in taken
-                    and fits(one, source, cycle, tick, self._kinds[kind], number)
-                ),
-                None,
-            )
+            listed = source, cycle, tick, self._kinds[kind], number
+            fitting = (one for one in kept if _as_listed(one) == listed and id(one) not in taken)
+            one = next(fitting, None)
             if one is None:
                 return None
             taken.add(id(one))

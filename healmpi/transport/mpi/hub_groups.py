@@ -260,23 +260,14 @@ class MpiGroupBackend:
         lengths = [high - low + self._extra for low, high in collectives.slices]
         hosted = len(reduction.hosted)
         send_counts = [hosted * length for length in lengths]
+        # Without slices, all ranks receive the same whole vectors.
+        bounds = collectives.slices if self._sliced else collectives.slices[:1]
+        offsets = _offsets(send_counts) if self._sliced else [0] * len(lengths)
+        parts = [vector[low:high] for low, high in bounds for vector in vectors]
         if self._checks is not None:
-            parts = collectives.slices if self._sliced else collectives.slices[:1]
-            send = np.concatenate(
-                [with_sum(vector[low:high]) for low, high in parts for vector in vectors]
-            )
-            offsets = _offsets(send_counts) if self._sliced else [0] * len(lengths)
-        elif not self._sliced:
-            # All ranks receive the whole vectors.
-            send = vectors[0] if hosted == 1 else np.concatenate(vectors)
-            offsets = [0] * len(lengths)
-        elif hosted == 1:
-            send, offsets = vectors[0], _offsets(send_counts)
+            send = np.concatenate([with_sum(part) for part in parts])
         else:
-            send = np.concatenate(
-                [vector[low:high] for low, high in collectives.slices for vector in vectors]
-            )
-            offsets = _offsets(send_counts)
+            send = vectors[0] if hosted == 1 else np.concatenate(parts)
 
         place = reduction.ranks.index(self._rank)
         collectives.own = [vector[slice(*collectives.slices[place])] for vector in vectors]

@@ -183,13 +183,9 @@ class Steps:
         poll, improbe, status = self._closing.poll, self._improbe, self._status
         tag, eager = self.number & 1, self._eager
         put, small, into_small, most = self._put, self._small, self._into_small, self._most
-        coming, received, looks, moving_since, moving_s = (
-            UNKNOWN,
-            0,
-            0,
-            0.0,
-            0.0,
-        )  # `looks` counts unsuccessful polls in a row
+        coming, received = UNKNOWN, 0
+        looks = 0  # unsuccessful polls in a row
+        moving_since = moving_s = 0.0
         while True:
             if coming == UNKNOWN and (reports := poll()):
                 coming, following = reports
