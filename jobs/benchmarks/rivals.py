@@ -2,14 +2,15 @@
 
     python jobs/benchmarks/rivals.py [--turns 3] [--only cnn] [--programs pfl] [--nodes 100]
 
-A turn takes about three minutes. A program that cannot be imported is left out.
+A turn takes about three minutes. A program that cannot be imported is left out. decentralizepy needs
+Linux with user namespaces and `ip`.
 
 All run FedAvg on one thread, with the same network, first weights, shards, batch size and plain
 SGD, and without evaluation. Each turn has a new seed, and reverses the order of the programs.
 A program gets a new process, and runs three times in it:
 
 1. one cycle, which warms up. Its steps and samples are counted, and must be the workload's;
-2. one cycle, whose time is that of a start and a cycle;
+2. one cycle, which also has the cost of starting and ending a run;
 3. the workload's cycles and one more. Plain torch then scores the model.
 
 The rate comes from the difference of the last two times. They are processor seconds of the process
@@ -18,51 +19,44 @@ and all its children, so the waiting of decentralizepy's processes is free.
 
 from __future__ import annotations
 
-import argparse
 import copy
 import dataclasses
-import importlib
+import functools
 import importlib.util
-import multiprocessing
 import resource
 import statistics
 import sys
-from concurrent.futures import ProcessPoolExecutor
 from types import ModuleType
 from typing import NamedTuple
 
 import torch
 import torch._dynamo  # each process would import it for its first optimizer, in seconds
+from costs.command_line import Parser
 from costs.common import Row, machine, markdown, spread
 from rivals_parts.workloads import WORKLOADS, Job, Workload, loss
+from testbed.supervisor import FORK, run_each
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 RIVALS = ("pfl", "blazefl", "decentralizepy")
-FORK = multiprocessing.get_context("fork")
+DEADLINE_S = 3600
 
 
 class Trial(NamedTuple):
-    """start_s: the time of a run beside its cycles."""
+    """run_s: the time of the long run, from samples in memory to the trained module."""
 
     trainings_per_s: float
-    start_s: float
+    run_s: float
     accuracy: float
     loss: float
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--turns", type=int, default=3, help="measurements of each pair")
+    parser = Parser(__doc__)
+    parser.number("--turns", 1, 1000, default=3, help="measurements of each pair")
+    parser.number("--nodes", 2, 100, help="instead of the workload's")
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=WORKLOADS, help="models")
     parser.add_argument("--programs", nargs="*", choices=RIVALS, default=RIVALS, help="the rivals")
-    parser.add_argument("--nodes", type=int, help="instead of the workload's, at most 100")
     options = parser.parse_args()
-    if options.turns < 1:
-        parser.error(f"--turns = {options.turns} is not allowed: expected 1 or more")
-    if options.nodes is not None and not 2 <= options.nodes <= 100:
-        parser.error(f"--nodes = {options.nodes} is not allowed: expected 2 to 100")
     names = ["healmpi", *filter(importlib.util.find_spec, options.programs)]
     if missing := [name for name in options.programs if name not in names]:
         print(f"Not installed, and so left out: {', '.join(missing)}.")
@@ -87,8 +81,7 @@ def measure(workload: Workload, names: list[str], turns: int) -> dict[str, list[
     for seed in range(1, turns + 1):
         for name in names if seed % 2 else reversed(names):
             # healmpi tunes the allocator of its process, which must not reach the others.
-            with ProcessPoolExecutor(1, FORK) as process:
-                trials[name].append(process.submit(trial, name, workload, seed).result())
+            trials[name] += run_each(functools.partial(trial, name, workload), [seed], DEADLINE_S)
     return trials
 
 
@@ -111,7 +104,7 @@ def trial(name: str, workload: Workload, seed: int) -> Trial:
     with torch.no_grad():
         outputs = network.eval()(x)
     accuracy = float((outputs.argmax(-1) == y).float().mean())
-    return Trial(workload.nodes / cycle_s, short_s - cycle_s, accuracy, float(loss(outputs, y)))
+    return Trial(workload.nodes / cycle_s, long_s, accuracy, float(loss(outputs, y)))
 
 
 def work_of_cycle(name: str, job: Job) -> tuple[int, int]:
@@ -141,12 +134,13 @@ def processor_s() -> float:
 
 
 def row(trials: list[Trial], ours: list[Trial]) -> Row:
-    rates, starts_s, accuracies, losses = map(list, zip(*trials, strict=True))
+    rates, runs_s, accuracies, losses = map(list, zip(*trials, strict=True))
     ratios = [one.trainings_per_s / rate for one, rate in zip(ours, rates, strict=True)]
+    whole = [run_s / one.run_s for one, run_s in zip(ours, runs_s, strict=True)]
     return {
         "trainings/s": f"{statistics.median(rates):.1f}",
         "healmpi / this": spread(ratios),
-        "start, s": f"{statistics.median(starts_s):z.2f}",
+        "the same for the whole run": spread(whole),
         "accuracy": spread(accuracies, 3),
         "loss": spread(losses, 3),
     }

@@ -1,11 +1,13 @@
-"""Runs decentralizepy (Dhasade et al. 2023): a process for each node, over TCP on 127.0.0.1."""
+"""Runs decentralizepy (Dhasade et al. 2023): a process for each node, which talk over TCP.
+
+They unpickle whatever arrives, so they get a network of their own, with only loopback.
+"""
 
 from __future__ import annotations
 
 import copy
 import functools
 import logging
-import multiprocessing
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
@@ -20,12 +22,12 @@ from decentralizepy.node.DPSGDNodeFederated import DPSGDNodeFederated
 from decentralizepy.node.FederatedParameterServer import FederatedParameterServer
 from decentralizepy.sharing.Sharing import Sharing
 from decentralizepy.training.Training import Training
+from learners.network import isolate
+from testbed.supervisor import run_each
 
 from .workloads import Job, Samples, loss
 
 SERVER = -1
-PORT = 19000
-"""Node n listens on PORT + 2 n + 1."""
 DEADLINE_S = 600
 
 
@@ -59,32 +61,29 @@ def train(job: Job, cycles: int) -> torch.nn.Module:
         kinds, Sharing, links, lambda: job.network, job.batches, optimizer, cycles, job.seed
     )
     network = copy.deepcopy(job.network)
-    network.load_state_dict(run(team)[SERVER])
+    network.load_state_dict(run(team)[0])
     return network
 
 
-def run(team: Team) -> dict[int, dict[str, torch.Tensor]]:
-    """Return the final state of each node that stores one."""
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
+def run(team: Team) -> list[dict[str, torch.Tensor]]:
+    """Return the final state of each node, in the order of `kinds`."""
+
+    def conduct(folder: Path) -> list[dict[str, torch.Tensor]]:
+        isolate()
         (folder / "addresses.json").write_text('{"0": "127.0.0.1"}')
-        create = functools.partial(multiprocessing.get_context("fork").Process, daemon=True)
-        processes = [create(target=_run_node, args=(team, node, folder)) for node in team.kinds]
-        for process in processes:
-            process.start()
-        for process in processes:
-            process.join(DEADLINE_S)
-            if process.exitcode != 0:
-                sys.exit("a node of decentralizepy has failed or does not end")
-        return {int(path.stem): torch.load(path) for path in folder.glob("*.pt")}
+        return run_each(functools.partial(_run_node, team, folder), team.kinds, DEADLINE_S)
+
+    with tempfile.TemporaryDirectory() as folder:
+        (states,) = run_each(conduct, [Path(folder)], DEADLINE_S)
+    return states
 
 
-def _run_node(team: Team, node: int, folder: Path) -> None:
+def _run_node(team: Team, folder: Path, node: int) -> dict[str, torch.Tensor]:
     def model() -> torch.nn.Module:
         torch.set_num_threads(1)  # the node has just taken its share of all cores
         network = team.build()
         network.shared_parameters_counter = None
-        network.dump_weights = lambda *_: torch.save(network.state_dict(), folder / f"{node}.pt")
+        network.dump_weights = lambda *_: None
         return network
 
     def dataset(*place: object, random_seed: int) -> SimpleNamespace:
@@ -104,7 +103,7 @@ def _run_node(team: Team, node: int, folder: Path) -> None:
         **given, training=Training, comm=TCP, sharing=team.sharing
     )
     # By default a waiting node wakes every 50 ms, which would cost processor time.
-    sockets = {"addresses_filepath": folder / "addresses.json", "offset": PORT, "recv_timeout": -1}
+    sockets = {"addresses_filepath": folder / "addresses.json", "recv_timeout": -1}
     seed = 1000 * team.seed + node
     config = {
         "DATASET": named("dataset") | {"model_class": "model", "random_seed": seed},
@@ -122,3 +121,4 @@ def _run_node(team: Team, node: int, folder: Path) -> None:
     quiet = {"log_dir": folder, "log_level": logging.ERROR, "train_evaluate_after": team.cycles + 1}
     ended = team.kinds[node](node, 0, Linear(1, nodes), graph, config, team.cycles, **quiet)
     ended.communication.context.destroy(linger=5000)  # others wait for its last message
+    return ended.model.state_dict()

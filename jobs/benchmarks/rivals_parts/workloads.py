@@ -43,7 +43,7 @@ class Workload:
 
 
 WORKLOADS = {
-    "perceptron": Workload("mlp", nodes=20, cycles=30),
+    "perceptron": Workload("mlp", nodes=20, cycles=40),
     "lenet5": Workload("lenet5", nodes=20, cycles=25),
     "cnn": Workload(users_cnn, nodes=6, cycles=15, rate=0.05, has_cifar_shape=True),
     "resnet20": Workload("resnet20", nodes=3, cycles=10, has_cifar_shape=True),
