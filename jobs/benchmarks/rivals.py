@@ -30,7 +30,6 @@ from types import ModuleType
 from typing import NamedTuple
 
 import torch
-import torch._dynamo  # each process would import it for its first optimizer, in seconds
 from costs.command_line import Parser
 from costs.common import Row, machine, markdown, spread
 from rivals_parts.workloads import WORKLOADS, Job, Workload, loss
@@ -76,8 +75,10 @@ def program(name: str) -> ModuleType:
 
 def measure(workload: Workload, names: list[str], turns: int) -> dict[str, list[Trial]]:
     trials: dict[str, list[Trial]] = {name: [] for name in names}
+    # Import here what would take each process seconds. An optimizer imports torch._dynamo.
+    importlib.import_module("torch._dynamo")
     for name in names:
-        program(name)  # so that all processes begin alike
+        program(name)
     for seed in range(1, turns + 1):
         for name in names if seed % 2 else reversed(names):
             # healmpi tunes the allocator of its process, which must not reach the others.
